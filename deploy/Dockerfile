@@ -1,10 +1,10 @@
-# One replica of Synod. Build from the root of a checkout:
+# Image of a Synod replica. Build from the root of a checkout:
 #
 #     docker build -f deploy/Dockerfile -t synod:local .
 #
-# Where the package index cannot be reached, put wheels of all dependencies and of the build backend into deploy/wheels
+# To build without a package index, put wheels of all dependencies and of the build backend into deploy/wheels
 # first, with the Python of the image: `pip wheel --wheel-dir deploy/wheels ".[etcd,load]" hatchling && rm
-# deploy/wheels/synod-*`. When that folder is in the build context, nothing else is asked. BASE is any image with Python
+# deploy/wheels/synod-*`. If that directory is in the build context, no index is used. BASE is any image with Python
 # 3.11 or later and pip.
 ARG BASE=python:3.11-slim-bookworm
 
@@ -24,7 +24,7 @@ RUN python3 -m venv --without-pip /opt/synod \
     && python3 -m pip --python /opt/synod/bin/python install ".[etcd,load]"
 
 FROM ${BASE}
-# `tc` and `ip` shape and cut the networks of replicas; they are used from outside, never by the replica itself.
+# `tc` and `ip` shape and partition the network. The Docker driver runs them; the replica does not.
 RUN command -v tc >/dev/null \
     || (apt-get update && apt-get install -y --no-install-recommends iproute2 && rm -rf /var/lib/apt/lists/*)
 RUN groupadd --system --gid 10001 synod \

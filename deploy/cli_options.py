@@ -83,8 +83,8 @@ class ClusterTarget(msgspec.Struct, frozen=True, kw_only=True):
         elsewhere = os.environ.get("SYNOD_ENDPOINTS", "")
         if elsewhere and not Cluster.exists(self.folder or default_directory()):
             raise click.ClickException(
-                f"{self.folder or default_directory()} holds no cluster; SYNOD_ENDPOINTS applies only to client commands, so pass "
-                f"--endpoints {elsewhere} to use that cluster"
+                f"{self.folder or default_directory()} holds no cluster; SYNOD_ENDPOINTS applies only to client "
+                f"commands, so pass --endpoints {elsewhere} to use that cluster"
             )
         return open_cluster(self.folder)
 

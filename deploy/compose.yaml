@@ -1,10 +1,10 @@
-# Three replicas of MultiPaxos: `docker compose up --build` in this folder (docker-compose 1.29 and later do, too), then
+# Three MultiPaxos replicas. Run `docker compose up --build` in this directory (or docker-compose 1.29+), then
 #
-#     synod put greeting hello                             # from a checkout
-#     docker compose exec replica-1 synod get greeting     # or without one
+#     synod put message hello                             # from a checkout
+#     docker compose exec replica-1 synod get message     # or without one
 #
 # with the replicas at 127.0.0.1:7001, 7002 and 7003. Data is in the volumes data-1 to data-3; `docker compose down`
-# keeps them and `docker compose down --volumes` deletes them all. Never delete one of them alone: a replica without its
+# keeps them and `docker compose down --volumes` deletes them all. Never delete just one of them: a replica without its
 # data has forgotten what it promised, and its peers refuse it.
 #
 #     docker compose --profile observe up        # Prometheus at 127.0.0.1:9090, Grafana at 127.0.0.1:3000 as well
@@ -27,12 +27,12 @@ x-replica: &replica
 x-settings: &settings
   SYNOD_CLUSTER: compose
   SYNOD_DATA: /data/replica
-  SYNOD_BOOTSTRAP: "true" # an empty volume is formatted; one that holds a replica is left as it is
+  SYNOD_BOOTSTRAP: "true" # an empty volume is formatted; existing data is kept
   SYNOD_MEMBERS: "1=replica-1:7101/127.0.0.1:7001,2=replica-2:7101/127.0.0.1:7002,3=replica-3:7101/127.0.0.1:7003"
   SYNOD_LISTEN_PEER: "0.0.0.0:7101"
   SYNOD_LISTEN_CLIENT: "0.0.0.0:7001"
   SYNOD_LISTEN_METRICS: "0.0.0.0:7201"
-  # For `synod` inside a container: there the published addresses above lead to no other replica.
+  # For `synod` inside a container: the published addresses above do not work there.
   SYNOD_ENDPOINTS: "replica-1:7001,replica-2:7001,replica-3:7001"
 
 services:

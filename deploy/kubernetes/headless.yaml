@@ -1,4 +1,4 @@
-# Gives each replica a name of its own, also before it is ready: replicas need each other to become so.
+# Headless service: gives each replica a DNS name even before it is ready, because readiness needs the peers.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,5 +1,5 @@
-# `kubectl apply -k deploy/kubernetes`; an overlay names the image of your registry, the size of the disks and the
-# namespace (see the README beside this file's folder).
+# `kubectl apply -k deploy/kubernetes`; use an overlay to set the image, the volume size and the
+# namespace (see docs/how-to/cluster.md).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

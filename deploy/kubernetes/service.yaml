@@ -1,4 +1,4 @@
-# Where clients begin: whichever ready replica; it tells them where the others are.
+# Entry point for clients: routes to any ready replica, from which they discover the others.
 apiVersion: v1
 kind: Service
 metadata:

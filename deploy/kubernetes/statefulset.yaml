@@ -1,8 +1,9 @@
-# Three replicas. Pod synod-0 is replica 1, and so on: ids are 1 or more and never used twice.
+# Three replicas. Pod synod-0 is replica 1, and so on: ids start at 1 and are never reused.
 #
 # The number of replicas is part of the cluster's configuration (SYNOD_MEMBERS), which its members decided; `kubectl
 # scale` does not change it. A replica whose volume was lost is refused by its peers under its old id, since it has
-# forgotten what it promised: give the pod a new id in the ConfigMap synod-ids, and replace the member (../README.md).
+# forgotten what it promised: give the pod a new id in the ConfigMap synod-ids, and replace the member
+# (docs/how-to/cluster.md).
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -55,9 +56,9 @@ spec:
             - name: SYNOD_CLUSTER
               value: kubernetes
             - name: SYNOD_DATA
-              value: /data/replica # beside what a file system puts at its root
+              value: /data/replica # not the volume's root, which may hold lost+found
             - name: SYNOD_BOOTSTRAP
-              value: "true" # an empty volume is formatted; one that holds a replica is left as it is
+              value: "true" # an empty volume is formatted; existing data is kept
             - name: SYNOD_MEMBERS
               value: "\
                 1=synod-0.synod-replicas.$(NAMESPACE).svc:7101/synod-0.synod-replicas.$(NAMESPACE).svc:7001,\
@@ -80,14 +81,14 @@ spec:
               containerPort: 7101
             - name: metrics
               containerPort: 7201
-          startupProbe: # opening and checking a large store may take its time
+          startupProbe: # opening and checking a large store can be slow
             grpc:
               port: 7001
               service: alive
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 150
-          livenessProbe: # whether the loop answers, not whether there is a leader: a restart would not bring one
+          livenessProbe: # checks that the event loop responds; a restart would not fix a missing leader
             grpc:
               port: 7001
               service: alive

@@ -1,4 +1,4 @@
-# When a person should look at a cluster, for Prometheus (`rule_files`). The job is `synod`, a target each replica.
+# Prometheus alert rules (`rule_files`). They expect the job `synod`, with one target per replica.
 groups:
   - name: synod
     rules:
@@ -7,23 +7,22 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: No replica serves.
+          summary: No replica is serving.
           description: >-
-            Writes and linearizable reads fail. `synod status` says of each replica why; bring up as many as make a
-            majority.
+            Writes and linearizable reads fail. `synod status` gives the reason for each replica. Bring up a majority.
       - alert: SynodReplicaDown
         expr: up{job="synod"} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not answer."
-          description: Start it again. If its disk is lost, `synod member replace` puts a new replica in its place.
+          description: Restart it. If its disk is lost, use `synod member replace`.
       - alert: SynodReplicaNotReady
         expr: synod_ready{job="synod"} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} runs and does not serve."
+          summary: "{{ $labels.instance }} is running but not serving."
           description: The field `problem` of `synod status` says why.
       - alert: SynodNoFailureLeft
         expr: >-
@@ -33,44 +32,44 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: Just a majority of the replicas serves, and the next failure stops the cluster.
+          summary: Only a bare majority of the replicas is serving; one more failure stops the cluster.
           description: Bring the others back, or replace them.
       - alert: SynodNoRoom
         expr: synod_resting{job="synod"} == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} takes part in nothing for want of room on its disk."
-          description: Free space, or delete and compact. It goes on by itself.
+          summary: "{{ $labels.instance }} is paused because its disk is nearly full."
+          description: Free space, or delete and compact. It resumes automatically.
       - alert: SynodWentBack
         expr: max by (job) (synod_members_to_replace{job="synod"}) > 0
         labels: { severity: critical }
         annotations:
-          summary: The data of a member went back to an older copy, so it takes part in nothing.
-          description: "`synod status` names it; `synod member replace` puts a new replica in its place."
+          summary: A member's data was rolled back to an older copy, so it is excluded.
+          description: "`synod status` names it. Use `synod member replace`."
       - alert: SynodDamaged
         expr: synod_damaged{job="synod"} > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} cannot vouch for its data, and serves nobody."
+          summary: "{{ $labels.instance }} may have corrupt data and has stopped serving."
           description: Its log and `synod status` say whether to start it again or to replace it.
       - alert: SynodReplicasDiffer
         expr: max by (job) (synod_replicas_differing{job="synod"}) > 0
         labels: { severity: critical }
         annotations:
           summary: Replicas hold different data.
-          description: "`synod status` says who differs, and from which revision on; `synod verify` looks again."
+          description: "`synod status` says which differ, and from which revision; `synod verify` checks again."
       - alert: SynodLeaderChanges
         expr: max by (job) (increase(synod_leader_changes_total{job="synod"}[15m])) > 5
         labels: { severity: warning }
         annotations:
-          summary: Leadership moves again and again.
-          description: Look for an overloaded machine, a slow disk or a flaky link; writes stand still each time.
+          summary: The leader changes frequently.
+          description: Look for an overloaded machine, a slow disk or a flaky link; each change stalls writes.
       - alert: SynodSlowDisk
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(synod_sync_seconds_bucket{job="synod"}[5m]))) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: One in a hundred commits on {{ $labels.instance }} takes more than half a second.
+          summary: The 99th percentile commit latency on {{ $labels.instance }} exceeds half a second.
           description: Every write waits for the disks of a majority.
       - alert: SynodEventLoopLag
         expr: >-
@@ -87,7 +86,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is {{ $value }} positions behind."
-          description: It does not catch up, so it makes up for no failure of another.
+          description: It is not catching up, so it cannot cover for another replica's failure.
       - alert: SynodRefuses
         expr: >-
           sum by (job) (rate(synod_operations_refused_total{job="synod"}[5m]))
@@ -95,5 +94,5 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: More than one in twenty operations is refused.
+          summary: More than 5 % of operations are rejected.
           description: Queues are full, or a disk nearly is; the replicas' logs and `synod status` say which.

@@ -97,7 +97,7 @@ def test_a_certificate_names_hosts_as_clients_look_for_them(tmp_path):
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert set(names.get_values_for_type(x509.DNSName)) > {"xn--zrich-kva.example", "*.example.org"}
     for host in ("localhost,10.0.0.1", "my host", "example.org:7001", "https://example.org", ""):
-        with pytest.raises(CertificateError, match="is no host"):
+        with pytest.raises(CertificateError, match="is not a valid host"):
             authority.replica(2, [host])
     assert not (tmp_path / "replica-2.pem").exists()
 

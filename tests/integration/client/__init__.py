@@ -1,1 +1,1 @@
-"""The client on real replicas."""
+"""Integration tests of the client against real replicas."""

@@ -1,4 +1,4 @@
-"""Locks and elections: one holder at a time, with tokens that grow; and what becomes of holders that are lost."""
+"""Tests of locks and elections: mutual exclusion, fencing tokens and lost holders."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -25,8 +25,8 @@ async def store() -> AsyncIterator[AsyncStore]:
         yield store
 
 
-async def places(store: AsyncStore, name: str, count: int) -> None:
-    """Wait until so many hold or want a lock."""
+async def wait_for_contenders(store: AsyncStore, name: str, count: int) -> None:
+    """Wait until ``count`` contenders hold or await the lock."""
     async with asyncio.timeout(30):
         while True:
             found = store.range(f"locks/{name}/", keys_only=True)
@@ -35,7 +35,7 @@ async def places(store: AsyncStore, name: str, count: int) -> None:
             await store.watch(f"locks/{name}/", revision=(found.revision or 0) + 1).next()
 
 
-async def test_one_holds_a_lock_at_a_time_in_the_order_of_asking_and_tokens_grow(store):
+async def test_a_lock_is_exclusive_and_fifo_with_increasing_tokens(store):
     holding: list[int] = []
     order: list[int] = []
     tokens: list[int] = []
@@ -54,7 +54,7 @@ async def test_one_holds_a_lock_at_a_time_in_the_order_of_asking_and_tokens_grow
             tasks = []
             for number in range(8):
                 tasks.append(asyncio.create_task(work(number)))
-                await places(store, "shared", number + 2)
+                await wait_for_contenders(store, "shared", number + 2)
         await asyncio.gather(*tasks)
     assert order == list(range(8))
     assert tokens == sorted(set(tokens))
@@ -62,18 +62,18 @@ async def test_one_holds_a_lock_at_a_time_in_the_order_of_asking_and_tokens_grow
     assert await store.leases() == []
 
 
-async def test_whoever_waits_for_too_long_gives_the_place_up(store):
+async def test_a_contender_that_times_out_leaves_the_queue(store):
     async with store.lock("x") as held:
         waiting = store.lock("x")
         with pytest.raises(NotAcquired):
             await waiting.acquire(timeout_s=0.1)
         assert [item.key async for item in store.range("locks/x/")] == [held.key]
         impatient = asyncio.create_task(store.lock("x").acquire())
-        await places(store, "x", 2)
+        await wait_for_contenders(store, "x", 2)
         impatient.cancel()
         with pytest.raises(asyncio.CancelledError):
             await impatient
-        await places(store, "x", 1)
+        await wait_for_contenders(store, "x", 1)
         held.check()
 
 
@@ -108,7 +108,7 @@ async def test_a_lock_whose_key_was_removed_is_lost(store):
     assert await store.get("guarded") is None
 
 
-async def test_other_conditions_of_a_guarded_transaction_are_told_apart_from_a_lost_lock(store):
+async def test_a_failed_condition_is_distinguished_from_a_lost_lock(store):
     async with store.lock("x") as lock:
         with pytest.raises(ConditionFailed):
             await lock.transaction([Put(b"a", b"1")], [Compare(b"a", "exists", "=", 1)])
@@ -122,7 +122,7 @@ async def test_the_fence_guards_any_transaction(store):
     assert not (await store.transaction([fence], [Put(b"a", b"2")])).succeeded
 
 
-async def test_a_name_is_a_name_and_a_lock_is_not_entered_twice(store):
+async def test_names_are_validated_and_a_lock_is_not_reentrant(store):
     for name in ("", "a/b"):
         with pytest.raises(InvalidArgument):
             store.lock(name)
@@ -133,7 +133,7 @@ async def test_a_name_is_a_name_and_a_lock_is_not_entered_twice(store):
         _ = lock.token
 
 
-async def test_candidates_lead_one_after_the_other_and_everybody_sees_who(store):
+async def test_candidates_lead_in_order_and_observers_see_each(store):
     observer = store.election("boss")
     seen = observer.observe()
     assert await anext(seen) is None
@@ -160,7 +160,7 @@ async def test_candidates_lead_one_after_the_other_and_everybody_sees_who(store)
     await seen.aclose()
 
 
-def test_the_synchronous_face_has_all_that():
+def test_the_synchronous_api_has_leases_locks_and_elections():
     with connect("memory:") as store:
         with store.watch("a/", previous=True) as watch:
             store.put("a/1", "x")
@@ -200,7 +200,7 @@ def test_the_synchronous_face_has_all_that():
         assert next(seen) is None
 
 
-async def test_the_synchronous_face_works_where_a_loop_is_running_as_in_a_notebook():
+async def test_the_synchronous_api_works_inside_a_running_event_loop():
     with connect("memory:") as store, store.watch() as watch, store.lock("x") as lock:
         assert lock.held
         assert watch.next(timeout_s=30).events[0].key == lock.key

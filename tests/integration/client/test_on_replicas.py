@@ -1,4 +1,4 @@
-"""The client on three real replicas, whose leader stops, yields and comes back under load."""
+"""Tests of the client against three real replicas, with leader failures and transfers under load."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -46,18 +46,18 @@ async def test_every_operation(store, cluster):
 
 
 @pytest.mark.parametrize("consistency", ["linearizable", "log", "read-index"])
-async def test_every_way_to_read_reflects_what_was_acknowledged(store, consistency):
+async def test_every_consistency_level_reflects_acknowledged_writes(store, consistency):
     for n in range(20):
         await store.put("key", str(n))
         assert (await store.get("key", consistency=consistency)).value == b"%d" % n
 
 
-async def test_a_way_to_read_that_the_protocol_does_not_offer_is_refused(store):
+async def test_an_unsupported_consistency_level_is_rejected(store):
     with pytest.raises(Unsupported):
         await store.get("key", consistency="quorum")
 
 
-async def test_reads_by_lease_reflect_what_was_acknowledged_and_have_to_be_asked_for(tmp_path):
+async def test_lease_reads_reflect_acknowledged_writes_and_are_opt_in(tmp_path):
     async with nodes(tmp_path, protocol__name="raft", protocol__options="lease_s=0.2") as cluster:
         await cluster.start()
         await cluster.ready()
@@ -96,7 +96,7 @@ async def count_up(store: AsyncStore, stop: asyncio.Event) -> int:
 
 
 async def counted(store: AsyncStore, tasks: int, disturb) -> int:
-    """Additions acknowledged to so many tasks while ``disturb`` does its worst."""
+    """Return the number of additions acknowledged to ``tasks`` tasks while ``disturb`` runs."""
     stop = asyncio.Event()
     counters = [asyncio.create_task(count_up(store, stop)) for _ in range(tasks)]
     try:
@@ -159,7 +159,7 @@ async def test_unbatched_replicas_answer_the_same(tmp_path):
             assert sorted(result.revision for result in written) == list(range(1, 301))
 
 
-async def test_status_tells_of_all_replicas_from_one_endpoint(cluster):
+async def test_status_finds_all_replicas_from_one_endpoint(cluster):
     async with connect_async(cluster.members[2][1]) as store:
         found = await store.status()
         assert [status.replica for status in found] == [1, 2, 3]
@@ -167,7 +167,7 @@ async def test_status_tells_of_all_replicas_from_one_endpoint(cluster):
         assert [status.role for status in found].count("leader") == 1
 
 
-async def test_the_synchronous_face_on_replicas(cluster):
+async def test_the_synchronous_api_works_on_real_replicas(cluster):
     def use() -> int:
         with connect(endpoints(cluster), timeout_s=60) as store:
             store.put_many([(f"k{n}", "v") for n in range(500)])

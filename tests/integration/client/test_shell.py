@@ -1,4 +1,4 @@
-"""`synod watch`, `synod lease` and `synod lock` against a replica; and what a fork does to those who watch and hold."""
+"""Tests of `synod watch`, `synod lease` and `synod lock`, and of watches and locks across a fork."""
 
 import json
 import os
@@ -53,7 +53,7 @@ def test_changes_are_printed_as_they_come(synod, store):
     assert deletion == {"revision": first + 2, "events": [{"event": "delete", "key": "shown/a"}]}
 
 
-def test_a_watch_of_what_is_compacted_names_the_revision_to_resume_from(synod, store):
+def test_a_compacted_watch_names_the_revision_to_resume_from(synod, store):
     revision = store.put("gone", "1").revision
     store.put("gone", "2")
     store.compact(revision)
@@ -101,13 +101,13 @@ def test_a_command_runs_while_a_lock_is_held(synod, store, tmp_path):
 
 
 def in_child(work: Callable[[], Any]) -> str:
-    """What ``work`` returned in a forked process."""
+    """Return the result of ``work`` in a forked process."""
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:
         try:
             os.write(writer, repr(work()).encode())
-        except BaseException as error:  # noqa: BLE001 - the child says what went wrong, whatever it is
+        except BaseException as error:  # noqa: BLE001 - the child reports any failure
             os.write(writer, f"failed: {error!r}".encode())
         finally:
             os._exit(0)
@@ -118,7 +118,7 @@ def in_child(work: Callable[[], Any]) -> str:
     return answer
 
 
-def test_a_forked_child_holds_nothing_and_watches_on_while_the_parent_goes_on(store):
+def test_a_forked_child_inherits_watches_but_no_locks(store):
     lease = store.lease(30)
     lock = store.lock("forked")
     token = lock.acquire()

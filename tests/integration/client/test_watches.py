@@ -1,4 +1,4 @@
-"""Watches and leases through the client: in process, and on real replicas that stop, move and fall behind."""
+"""Tests of watches and leases, embedded and on real replicas that stop or fall behind."""
 
 import asyncio
 import random
@@ -38,21 +38,21 @@ async def more(written: dict[int, Any]) -> None:
 
 
 class BreakablePort(GrpcPort):
-    """The way to the replicas, whose streams can be broken."""
+    """A gRPC port whose streams the test can break."""
 
     def __init__(self, url: str, options: PortOptions) -> None:
         super().__init__(url, options)
         self.streams: list[tuple[str, GrpcStream]] = []
 
     async def attach(self, endpoint: str, hello: wire.Hello) -> GrpcStream:
-        attachment = await super().attach(endpoint, hello)
-        self.streams.append((endpoint, attachment))
-        return attachment
+        stream = await super().attach(endpoint, hello)
+        self.streams.append((endpoint, stream))
+        return stream
 
     async def break_streams(self) -> None:
         streams, self.streams = self.streams, []
-        for _, attachment in streams:
-            await attachment.close()
+        for _, stream in streams:
+            await stream.close()
 
 
 def breakable(cluster: Nodes, ports: list[BreakablePort]) -> AsyncStore:
@@ -77,7 +77,7 @@ async def taken(watch: Any, count: int) -> list[WatchBatch]:
 # ------------------------------------------------------------------------------------------------------- in process
 
 
-async def test_a_watch_hears_of_each_change_once_and_in_order(store):
+async def test_a_watch_reports_each_change_once_and_in_order(store):
     async with store.watch("a/") as watch:
         await store.put("a/1", "x")
         await store.put("b", "not this one")
@@ -90,7 +90,7 @@ async def test_a_watch_hears_of_each_change_once_and_in_order(store):
         await watch.next()
 
 
-async def test_a_watch_goes_on_from_a_read_without_losing_anything(store):
+async def test_a_watch_continues_from_a_read_without_a_gap(store):
     await store.put("a", "1")
     await store.put("a", "2")
     pages = store.range("a")
@@ -104,7 +104,7 @@ async def test_a_watch_goes_on_from_a_read_without_losing_anything(store):
     watch.close()
 
 
-async def test_events_come_one_by_one_to_whoever_prefers_that(store):
+async def test_events_can_be_iterated_individually(store):
     await store.transaction([], [Put(b"a", b"1"), Put(b"b", b"2")])
     await store.put("c", "3")
     heard = []
@@ -129,7 +129,7 @@ async def test_a_compacted_revision_is_a_clear_error_with_the_revision_to_resume
     assert [batch.revision for batch in batches] == [4, 5]
 
 
-async def test_a_watch_of_a_revision_to_come_waits_for_it(store):
+async def test_a_watch_of_a_future_revision_waits_for_it(store):
     watch = store.watch(revision=3)
     waiting = asyncio.create_task(watch.next())
     for n in range(4):
@@ -147,7 +147,7 @@ async def test_a_wait_that_is_cancelled_loses_nothing(store):
         assert [batch.revision for batch in await taken(watch, 2)] == [1, 2]
 
 
-async def test_whoever_does_not_take_what_comes_rests_and_misses_nothing(store, monkeypatch):
+async def test_a_slow_consumer_is_paused_and_misses_nothing(store, monkeypatch):
     monkeypatch.setattr(replica.client.watches.engine, "BUFFERED_BYTES_MAX", 2000)
     async with store.watch() as watch, store.watch() as quick:
         for n in range(300):
@@ -159,7 +159,7 @@ async def test_whoever_does_not_take_what_comes_rests_and_misses_nothing(store, 
         assert [batch.revision for batch in await taken(watch, 300)] == list(range(1, 301))
 
 
-async def test_what_makes_no_sense_is_refused_where_it_is_said(store):
+async def test_invalid_watch_arguments_are_rejected_at_once(store):
     for arguments in ({"prefix": "a", "key": "b"}, {"puts": False, "deletes": False}, {"key": ""}):
         with pytest.raises(InvalidArgument):
             store.watch(**arguments)
@@ -180,7 +180,7 @@ async def test_a_closed_store_ends_its_watches():
         await waiting
 
 
-async def test_a_store_in_a_file_tells_its_history_after_it_was_closed(tmp_path):
+async def test_a_file_store_serves_its_history_after_reopening(tmp_path):
     url = f"file:{tmp_path / 'store'}?durability=none"
     async with connect_async(url) as store:
         for n in range(5):
@@ -202,7 +202,7 @@ async def test_a_lease_is_renewed_in_the_background_until_it_is_revoked(store):
         renewal = (await store.describe_lease(lease.id)).renewal
 
         async with asyncio.timeout(30):
-            while (await store.describe_lease(lease.id)).renewal < renewal + 3:  # noqa: ASYNC110 - nobody tells
+            while (await store.describe_lease(lease.id)).renewal < renewal + 3:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0.05)
         described = await store.describe_lease(lease.id, names=True)
         assert (described.names, described.ttl_ms, lease.held) == ((b"a",), 1500, True)
@@ -233,7 +233,7 @@ async def test_a_lease_that_is_not_renewed_ends_and_says_so(store):
     assert await store.get("a") is None
 
 
-async def test_a_lease_that_somebody_revoked_is_lost_to_its_holder(store):
+async def test_a_lease_revoked_by_another_client_is_lost_to_its_holder(store):
     lease = await store.lease(1.5)
     await store.revoke_lease(lease.id)
     async with asyncio.timeout(30):
@@ -276,7 +276,7 @@ async def test_each_revision_is_seen_once_whatever_happens_to_replicas_and_strea
             async def watch(store: AsyncStore, seen: dict[int, WatchBatch]) -> None:
                 following = store.watch(revision=1)
                 last = 0
-                # Until it is told of the last write, which may be before the writer has its answer.
+                # Until it receives the last write, which may be before the writer gets its response.
                 while not last or seen[last].events[0].key != b"the end":
                     async with asyncio.timeout(PATIENCE_S):
                         batch = await following.next()
@@ -316,7 +316,7 @@ async def test_each_revision_is_seen_once_whatever_happens_to_replicas_and_strea
         await cluster.agree()
 
 
-async def test_every_replica_tells_the_same_and_a_newcomer_as_far_back_as_compaction(tmp_path):
+async def test_all_replicas_report_the_same_events_and_a_new_one_back_to_the_compaction(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -375,7 +375,7 @@ async def test_leases_outlive_a_change_of_leaders_while_they_are_renewed_and_end
             await cluster.agree()
 
 
-async def test_where_changes_are_ordered_key_by_key_watches_and_leases_are_refused_and_it_is_said_why(tmp_path):
+async def test_per_key_ordering_rejects_watches_and_leases_with_a_reason(tmp_path):
     async with nodes(tmp_path, protocol__name="abd") as cluster:
         await cluster.start()
         await cluster.ready()

@@ -1,4 +1,4 @@
-"""A backup taken under load, restored elsewhere, and what a folder says of itself."""
+"""Tests of backup under load, restore, and inspection of a data directory."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def synod(*arguments: str, status: int = 0) -> Any:
-    """What the program prints, as JSON if it is that."""
+    """Run the CLI and return its output, parsed if it is JSON."""
     done = CliRunner().invoke(main, list(arguments))
     assert done.exit_code == status, done.output
     return json.loads(done.stdout) if done.stdout.startswith("{") else done.output
@@ -88,7 +88,7 @@ def test_a_backup_under_load_is_restored_with_the_same_keys_and_revisions(cluste
 
 
 @pytest.mark.timeout(120)
-def test_a_backup_is_restored_into_nothing_that_holds_something_and_damage_restores_nothing(tmp_path: Path) -> None:
+def test_restore_rejects_a_non_empty_directory_and_a_damaged_backup(tmp_path: Path) -> None:
     (tmp_path / "full").mkdir()
     (tmp_path / "full" / "kept").write_text("mine")
     (tmp_path / "bad").write_bytes(b"SYNODBAK and then nothing of the kind")
@@ -103,7 +103,7 @@ def test_a_backup_is_restored_into_nothing_that_holds_something_and_damage_resto
 
 
 @pytest.mark.timeout(120)
-def test_damage_is_told_part_by_part_and_nothing_is_changed_by_looking(tmp_path: Path) -> None:
+def test_inspect_reports_damage_per_component_and_changes_nothing(tmp_path: Path) -> None:
     found = Cluster.create(tmp_path / "cluster", replicas=1, base_port=0)
     found.up()
     with connect(found.endpoints[0]) as store:

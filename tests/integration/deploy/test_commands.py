@@ -1,4 +1,4 @@
-"""``synod cluster`` and ``synod member`` as a person types them, on real processes."""
+"""End-to-end tests of ``synod cluster`` and ``synod member`` on real processes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def folder(tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.mark.timeout(300)
-def test_a_cluster_lives_through_what_its_commands_do_to_it(folder: str) -> None:
+def test_a_cluster_survives_all_lifecycle_commands(folder: str) -> None:
     done("cluster", "up", "--folder", folder, "--base-port", "0")
     endpoints = ",".join(Cluster.open(folder).endpoints)
     done("put", "--endpoints", endpoints, "greeting", "hello")
@@ -51,13 +51,13 @@ def test_a_cluster_lives_through_what_its_commands_do_to_it(folder: str) -> None
     assert all(row["ready"] for row in json.loads(done("cluster", "status", "--folder", folder, "--json")))
     done("cluster", "restart", "--folder", folder, "leader")
 
-    assert "replica 4 stands in the place of replica 2" in done("member", "replace", "--folder", folder, "2")
+    assert "replica 4 has replaced replica 2" in done("member", "replace", "--folder", folder, "2")
     members = json.loads(done("member", "list", "--folder", folder, "--json"))
     assert members["epoch"] == 2
     assert [member["replica"] for member in members["members"]] == [1, 3, 4]
     again = synod("member", "replace", "--folder", folder, "1", "--with", "2")
     assert again.exit_code == 1
-    assert "given before" in again.output
+    assert "used before" in again.output
 
     done("cluster", "down", "--folder", folder)
     done("cluster", "up", "--folder", folder)
@@ -107,7 +107,7 @@ def test_a_replacement_whose_outcome_is_unknown_is_finished_by_another_call(
         patched.setattr(admin, "replace_member", silent)
         with pytest.raises(ClusterError, match=r"not known whether .*member replace 2"):
             cluster.replace(2, timeout_s=0.5)
-    with pytest.raises(ClusterError, match="still taking the place of replica 2"):
+    with pytest.raises(ClusterError, match="still replacing replica 2"):
         cluster.replace(3)
     assert cluster.replace(2) == 4
     assert [replica.replica for replica in cluster.layout.replicas] == [1, 4, 3]

@@ -1,4 +1,4 @@
-"""The dashboard: every query of it returns data from a Prometheus that scrapes a live cluster."""
+"""Tests that every Grafana dashboard query returns data from a Prometheus that scrapes a live cluster."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.nodes import free_addresses
 OBSERVABILITY = Path(__file__).parents[3] / "deploy" / "observability"
 PATIENCE_S = 120.0
 RATE_INTERVAL = "15s"
-"""What Grafana puts in the place of ``$__rate_interval``: several scrapes."""
+"""Substitute for Grafana's ``$__rate_interval``: several scrape intervals."""
 
 
 def dashboard() -> dict[str, Any]:
@@ -40,7 +40,7 @@ def queries() -> list[str]:
     return [query.replace("$__rate_interval", RATE_INTERVAL) for query in found]
 
 
-def test_the_dashboard_shows_what_one_asks_first_and_no_panel_covers_another() -> None:
+def test_the_dashboard_has_the_key_panels_and_none_overlap() -> None:
     panels = dashboard()["panels"]
     titles = " ".join(panel["title"] for panel in panels).lower()
     for subject in ("throughput", "time goes", "elections", "queues", "lag", "disk"):

@@ -1,4 +1,4 @@
-"""Clusters in containers and in network namespaces, for real where there is an engine or where we are root."""
+"""Tests of real clusters in containers (needs Docker) and in network namespaces (needs root)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def synod(*arguments: str) -> Result:
 
 
 def digests(cluster: Cluster) -> set[str]:
-    """The digests of all replicas' states at one frontier, once they have come to the same."""
+    """Return the state digests of all replicas once they have applied the same position."""
     deadline = time.monotonic() + SETTLE_S
     while True:
         frontier = max(status.applied for status in cluster.status())
@@ -39,7 +39,7 @@ def digests(cluster: Cluster) -> set[str]:
 
 
 def survives(cluster: Cluster) -> None:
-    """Write, kill the leader, write, bring it back, cut the new leader off, heal: all the same in the end."""
+    """Write through a leader kill, a restart and a partition, then check that all replicas agree."""
     with connect(",".join(cluster.endpoints), timeout_s=60.0) as store:
         store.put("before", "1")
         killed = cluster.leader()
@@ -84,7 +84,7 @@ class TestNamespaces:
         return "\n".join(line for line in shown.splitlines() if mine in line)
 
     @pytest.mark.timeout(300)
-    def test_a_cluster_in_namespaces_survives_kills_and_cuts_and_leaves_nothing(self, folder: Path) -> None:
+    def test_a_cluster_in_namespaces_survives_kills_and_partitions_and_leaves_nothing(self, folder: Path) -> None:
         cluster = Cluster.create(folder, driver="namespace", topology="wan3", options=PATIENT)
         cluster.up()
         assert cluster.layout.shaped_by in {"netem", "transport"}
@@ -93,7 +93,7 @@ class TestNamespaces:
             assert link.achieved_ms is not None
             assert link.achieved_ms >= 0.9 * link.declared_ms
         survives(cluster)
-        # The tool has crashed: all that the next one has is the folder, and that names no process.
+        # Simulate a crash of the managing process: only the directory remains, and it names no process.
         forgotten = Cluster.open(folder)
         for replica in forgotten.layout.replicas:
             replica.process = 0
@@ -102,7 +102,7 @@ class TestNamespaces:
         assert self.left(forgotten) == ""
         assert [each.running for each in cluster.status()] == [False] * 3
 
-    def test_a_cluster_that_does_not_come_up_is_taken_away(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_a_cluster_that_fails_to_start_is_removed(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         made: list[Cluster] = []
 
         def late(cluster: Cluster, **options: object) -> None:
@@ -145,7 +145,9 @@ class TestContainers:
         assert said.stdout.split() == ["10001"]
         assert "/wheels" in said.stderr
 
-    def test_a_cluster_in_containers_survives_kills_and_cuts_and_leaves_nothing(self, image: str, folder: Path) -> None:
+    def test_a_cluster_in_containers_survives_kills_and_partitions_and_leaves_nothing(
+        self, image: str, folder: Path
+    ) -> None:
         cluster = Cluster.create(
             folder, driver="docker", image=image, topology="wan3", options=PATIENT, base_port=0, metrics=True
         )
@@ -187,7 +189,7 @@ class TestContainers:
         assert not folder.exists()
         assert f"127.0.0.1:{port - 1}" not in engine("ps", "--all", "--format", "{{.Ports}}")
 
-    def test_the_plain_file_is_a_cluster_by_itself(self, image: str) -> None:
+    def test_the_standalone_compose_file_starts_a_cluster(self, image: str) -> None:
         ports = (7001, 7002, 7003)
         for port in ports:
             with socket.socket() as probe:

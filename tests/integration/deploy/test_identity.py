@@ -1,4 +1,4 @@
-"""A store that goes on from less than was acknowledged is another one: for its clients, watches and sessions, too."""
+"""Tests that a restored or recovered cluster has a new identity for its clients, watches and sessions."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def idle_program(endpoints: str, sources: Path | None) -> Iterator[subprocess.Po
             program.kill()
 
 
-def told(program: subprocess.Popen[str]) -> list[str]:
+def read_output(program: subprocess.Popen[str]) -> list[str]:
     assert program.stdout is not None
     line = program.stdout.readline()
     assert line, "the program has ended"
@@ -45,11 +45,11 @@ def told(program: subprocess.Popen[str]) -> list[str]:
     return found
 
 
-def go_on(program: subprocess.Popen[str], seconds: str = "") -> list[str]:
+def resume(program: subprocess.Popen[str], seconds: str = "") -> list[str]:
     assert program.stdin is not None
     program.stdin.write(f"{seconds}\n")
     program.stdin.flush()
-    return told(program)
+    return read_output(program)
 
 
 def value(store: Store, key: str) -> bytes:
@@ -59,7 +59,7 @@ def value(store: Store, key: str) -> bytes:
 
 
 def restored_in_place(cluster: Cluster, backup: Path, folder: Path) -> Cluster:
-    """A cluster from the backup, where the other one was."""
+    """Restore the backup at the addresses of the original cluster."""
     made = restore_cluster(backup, folder, base_port=0)
     for entry in made.layout.replicas:
         before = cluster.layout.replica(entry.replica)
@@ -70,9 +70,7 @@ def restored_in_place(cluster: Cluster, backup: Path, folder: Path) -> Cluster:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("release", ["present", "first"])
-def test_programs_that_know_what_a_backup_lacks_are_told_so_when_it_has_been_restored(
-    tmp_path: Path, release: str
-) -> None:
+def test_clients_of_the_original_cluster_are_rejected_after_a_restore(tmp_path: Path, release: str) -> None:
     sources = released_sources(tmp_path / "sources") if release == "first" else None
     cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0)
     restored = None
@@ -83,7 +81,7 @@ def test_programs_that_know_what_a_backup_lacks_are_told_so_when_it_has_been_res
             store.put("kept", "value")
         synod("backup", str(tmp_path / "backup"), "--endpoints", endpoints)
         with idle_program(endpoints, sources) as program:
-            assert told(program) == [2, 3]
+            assert read_output(program) == [2, 3]
             cluster.down()
             restored = restored_in_place(cluster, tmp_path / "backup", tmp_path / "restored")
             restored.up()
@@ -95,7 +93,7 @@ def test_programs_that_know_what_a_backup_lacks_are_told_so_when_it_has_been_res
                 with pytest.raises(Compacted, match="before this store was restored"):
                     store.get("kept", revision=1)
                 for _ in range(2):
-                    refused, news = go_on(program)
+                    refused, news = resume(program)
                     assert refused.startswith("WrongCluster"), refused
                     assert "restored from a backup" in refused
                     assert news.startswith("Compacted" if sources else "WrongCluster"), news
@@ -109,7 +107,7 @@ def test_programs_that_know_what_a_backup_lacks_are_told_so_when_it_has_been_res
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("release", ["present", "first"])
-def test_programs_of_a_cluster_that_lost_its_majority_are_told_so_by_the_survivors(
+def test_clients_of_the_original_cluster_are_rejected_after_recovery_from_quorum_loss(
     tmp_path: Path, release: str
 ) -> None:
     sources = released_sources(tmp_path / "sources") if release == "first" else None
@@ -121,7 +119,7 @@ def test_programs_of_a_cluster_that_lost_its_majority_are_told_so_by_the_survivo
             store.put("kept", "value")
         cluster.stop(3)
         with idle_program(endpoints, sources) as program:
-            assert told(program) == [2, 3]
+            assert read_output(program) == [2, 3]
             cluster.kill(1)
             cluster.kill(2)
             cluster.recover([3])
@@ -135,8 +133,8 @@ def test_programs_of_a_cluster_that_lost_its_majority_are_told_so_by_the_survivo
             cluster.add()
             with connect(cluster.endpoints[1], timeout_s=60.0) as store:
                 assert value(store, "witness") == b"another history"
-            # It goes on looking for the other two until its time is up, and then says what it has met.
-            while "recovered" not in (outcome := go_on(program, "2")[0]):
+            # It retries the other two until its deadline, then reports what it found.
+            while "recovered" not in (outcome := resume(program, "2")[0]):
                 assert not outcome.isdecimal()
             cluster.restart(3)
             with connect(survivor, timeout_s=60.0) as store:

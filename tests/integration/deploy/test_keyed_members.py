@@ -1,4 +1,4 @@
-"""Lost disks are replaced under load, on real processes, where keys are ordered one by one or not at all."""
+"""Tests of replacing lost replicas under load, for protocols with per-key ordering or none."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from replica.client import NotCommitted, SynodError, connect
 KEYS = 20
 
 PAUSE_S = 0.01
-"""Between two writes: what counts is that they go on, not how many there are."""
+"""Pause between writes: the test needs progress, not throughput."""
 
 
 @pytest.fixture
@@ -70,14 +70,14 @@ class Load:
                     last = time.monotonic()
 
     def await_more(self, timeout_s: float = 60.0) -> None:
-        """Return once writes go on."""
+        """Wait until further writes are acknowledged."""
         deadline, before = time.monotonic() + timeout_s, self.count
         while self.count < before + KEYS:
             assert time.monotonic() < deadline, f"no writes within {timeout_s} s"
             time.sleep(0.02)
 
     def check(self, endpoints: list[str]) -> None:
-        """What was acknowledged last is there, unless a write of unknown outcome came to the surface."""
+        """Assert that each key has its last acknowledged value, or that of a write with an unknown outcome."""
         with connect(",".join(endpoints), timeout_s=60.0) as store:
             for key, number in self.acknowledged.items():
                 item = store.get(key)
@@ -86,7 +86,7 @@ class Load:
 
 
 def replace(cluster: Cluster, lost: int) -> int:
-    """As somebody does who is told that another replica has to be up for that."""
+    """Replace a replica, retrying while the change needs another replica to be up."""
     while True:
         try:
             return cluster.replace(lost, timeout_s=120.0)
@@ -116,7 +116,7 @@ def test_a_lost_disk_is_replaced_under_load_though_another_replica_is_killed_mea
         replacing = beside.submit(replace, cluster, 3)
         while not replacing.done() and cluster.layout.last_replica == 3:
             time.sleep(0.01)
-        # Past the cluster's own commands: two at a time would write its folder at once.
+        # Use the driver directly: two concurrent commands would both write the cluster's directory.
         driver, other = cluster._driver, cluster.layout.replica(2)
         driver.kill(folder, other)
         driver.start(folder, cluster.layout, other)

@@ -1,4 +1,4 @@
-"""Replicas are killed one after the other under load, on real processes, where keys move between regions."""
+"""Tests that kill each replica in turn under load, for protocols whose keys move between regions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["folder"]
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("protocol", ["vpaxos", "wankeeper"])
-def test_replicas_that_are_killed_in_turn_take_nothing_along(folder: Path, protocol: str) -> None:
+def test_killing_each_replica_in_turn_loses_no_write(folder: Path, protocol: str) -> None:
     cluster = Cluster.create(folder, protocol=protocol, base_port=0)
     cluster.up()
     with Load(cluster.endpoints) as load:

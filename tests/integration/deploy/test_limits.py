@@ -1,4 +1,4 @@
-"""The longest keys and largest values on real processes: every protocol, across restart, snapshot and backup."""
+"""Tests of maximum-size keys and values under every protocol, across restart, snapshot and backup."""
 
 import asyncio
 import random
@@ -17,7 +17,7 @@ LARGEST = random.Random(0).randbytes(VALUE_BYTES_MAX)
 ZEROS, ONES = bytes(KEY_BYTES_MAX), b"\xff" * KEY_BYTES_MAX
 PREFIX = b"\xe9\x00" * (KEY_BYTES_MAX // 2 - 2)
 MANY = 1100
-"""So many of the longest keys are more than one peer message holds."""
+"""This many maximum-length keys exceed one peer message."""
 
 
 def contents():

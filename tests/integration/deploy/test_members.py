@@ -1,4 +1,4 @@
-"""Members that are replaced, added and removed while others are down, on real processes."""
+"""Tests of adding, replacing and removing members while others are down, on real processes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from replica.client import connect
 
 
 class Clusters:
-    """Makes clusters in a folder; the last is taken down at the end."""
+    """Creates clusters in a directory; the last is taken down at the end."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -54,7 +54,7 @@ def read(cluster: Cluster) -> str:
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(("replicas", "down"), [(3, [3]), (5, [4, 5])])
-def test_a_live_member_is_replaced_with_as_many_down_as_the_cluster_bears(
+def test_a_live_member_is_replaced_with_the_maximum_number_of_replicas_down(
     clusters: Clusters, replicas: int, down: list[int]
 ) -> None:
     cluster = clusters.up(replicas)
@@ -64,7 +64,7 @@ def test_a_live_member_is_replaced_with_as_many_down_as_the_cluster_bears(
     new = replicas + 1
     assert cluster.replace(2) == new
     write(cluster, "after")
-    # Who was down during the first change of the members goes on with them.
+    # A replica that was down during the first change rejoins the new members.
     for replica in down:
         cluster.start(replica)
     cluster.stop(1)
@@ -73,7 +73,7 @@ def test_a_live_member_is_replaced_with_as_many_down_as_the_cluster_bears(
 
 
 @pytest.mark.timeout(240)
-def test_a_change_that_would_leave_nobody_to_elect_a_leader_is_refused(clusters: Clusters) -> None:
+def test_a_change_that_would_lose_the_election_quorum_is_rejected(clusters: Clusters) -> None:
     cluster = clusters.up(protocol="fpaxos", options={"q1": 3, "q2": 1})
     leader = cluster.leader()
     assert leader is not None
@@ -87,7 +87,7 @@ def test_a_change_that_would_leave_nobody_to_elect_a_leader_is_refused(clusters:
 
 
 @pytest.mark.timeout(240)
-def test_quorums_of_a_size_follow_the_members_and_can_be_named(clusters: Clusters) -> None:
+def test_explicit_quorum_sizes_follow_the_membership_and_can_be_set(clusters: Clusters) -> None:
     cluster = clusters.up(protocol="fpaxos", options={"q1": 2, "q2": 2})
     write(cluster, "of three")
     assert cluster.replace(1) == 4
@@ -99,7 +99,7 @@ def test_quorums_of_a_size_follow_the_members_and_can_be_named(clusters: Cluster
     assert cluster.add(options={"q1": 5, "q2": 1}) == 7
     assert cluster.layout.options == {"q1": 5, "q2": 1}
     write(cluster, "of five")
-    # Files, and data folders, of any age start.
+    # Configuration files and data directories from any epoch can be started.
     cluster.down()
     cluster.up()
     assert read(cluster) == "of five"
@@ -111,7 +111,7 @@ def test_a_member_is_removed_with_another_down_and_the_exit_status_says_so(clust
     cluster.kill(5)
     done = synod("member", "remove", "4", "--folder", str(clusters.folder))
     assert done.exit_code == 0, done.output
-    assert "replica 4 is no member any more; there are 4" in done.output
+    assert "replica 4 is no longer a member; there are 4" in done.output
     assert f"endpoints: {','.join(Cluster.open(clusters.folder).endpoints)}" in done.output
     refused = synod("member", "remove", "3", "--folder", str(clusters.folder))
     assert refused.exit_code == 0, refused.output
@@ -130,7 +130,7 @@ def test_a_replica_that_starts_while_the_partition_ends_is_healed_with_the_other
     starting._supervisor.start(starting.layout.replica(1))
     healed = synod("cluster", "heal", "--folder", str(clusters.folder))
     assert healed.exit_code == 0, healed.output
-    starting._apply_partition([1])
+    starting._network.apply_partition([1])
     starting._directory.save()
     cluster = Cluster.open(clusters.folder)
     assert cluster.layout.groups == []
@@ -153,7 +153,7 @@ def test_a_client_that_was_idle_finds_members_that_have_all_been_replaced(cluste
         assert not set(first.split(",")) & set(cluster.endpoints)
         idle.put("key", "after")
         seen = [event.value for event in watch.next(timeout_s=60.0).events]
-        if seen == [b"before"]:  # the replica had yet to hear of that when the watch began
+        if seen == [b"before"]:  # the replica had not applied that write when the watch started
             seen = [event.value for event in watch.next(timeout_s=60.0).events]
         assert seen == [b"after"]
         for store in (reader, late):
@@ -171,7 +171,7 @@ def test_a_replica_whose_data_was_deleted_says_so_in_a_line_and_never_serves(clu
     cluster.restart(3)  # its first start is not its last
     cluster.kill(3)
     shutil.rmtree(clusters.folder / "replica-3" / "data")
-    entry.formatted, entry.joining = False, joining  # as somebody who says --bootstrap, or --join, once more
+    entry.formatted, entry.joining = False, joining  # as if an operator passed --bootstrap or --join again
     cluster._supervisor.start(entry)
     with pytest.raises(ClusterError, match=r"data folder was lost or wiped.*`synod member replace 3`"):
         cluster.wait_ready([3])
@@ -190,9 +190,7 @@ def test_a_replica_that_waits_for_others_does_not_say_that_it_serves(clusters: C
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("protocol", "snapshot"), [("multipaxos", True), ("raft", False), ("fpaxos", True)])
-def test_survivors_of_a_lost_majority_go_on_as_a_cluster_of_their_own(
-    clusters: Clusters, protocol: str, snapshot: bool
-) -> None:
+def test_survivors_of_quorum_loss_form_a_new_cluster(clusters: Clusters, protocol: str, snapshot: bool) -> None:
     options = {"q1": 4, "q2": 2} if protocol == "fpaxos" else {}
     cluster = clusters.up(5, protocol=protocol, options=options)
     write(cluster, "before")
@@ -217,8 +215,8 @@ def test_survivors_of_a_lost_majority_go_on_as_a_cluster_of_their_own(
     assert cluster.layout.cluster != old
     assert read(cluster) == "value"
     write(cluster, "after")
-    assert cluster.add() == 6  # it is sent what the survivors have
-    # Who was thought lost may be a majority: of another cluster, as it is told.
+    assert cluster.add() == 6  # it receives the survivors' state
+    # The replicas presumed lost may form a majority, but are rejected as another cluster.
     for replica in (1, 2, 3):
         lost._supervisor.start(lost.layout.replica(replica))
     cluster._directory.save()

@@ -1,4 +1,4 @@
-"""``synod member``, ``leader`` and ``drain`` on a cluster that nobody but its operator made: replicas and addresses."""
+"""Tests of ``synod member``, ``leader`` and ``drain`` with ``--endpoints``, on a manually started cluster."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def done(*arguments: str) -> str:
     return result.output
 
 
-class ByHand:
+class ManualCluster:
     """Replicas as processes, started as an operator does."""
 
     def __init__(self, folder: Path) -> None:
@@ -62,14 +62,14 @@ class ByHand:
             )
 
     def audited(self, action: str) -> list[dict[str, str]]:
-        """What all replicas wrote of actions of that kind."""
+        """Return all replicas' audit log entries for ``action``."""
         lines = [json.loads(line) for path in self.folder.glob("log-*") for line in path.read_text().splitlines()]
         return [line for line in lines if line["event"] == "audit" and line["action"] == action]
 
 
 @pytest.fixture
-def by_hand(tmp_path: Path) -> Iterator[ByHand]:
-    found = ByHand(tmp_path)
+def manual(tmp_path: Path) -> Iterator[ManualCluster]:
+    found = ManualCluster(tmp_path)
     addresses = iter(free_addresses(6))
     found.at = {replica: (next(addresses), next(addresses)) for replica in (1, 2, 3)}
     try:
@@ -83,10 +83,10 @@ def by_hand(tmp_path: Path) -> Iterator[ByHand]:
 
 
 @pytest.mark.timeout(300)
-def test_members_are_changed_by_the_addresses_of_the_replicas(by_hand: ByHand) -> None:
-    with connect(by_hand.endpoints, timeout_s=PATIENCE_S) as store:
+def test_members_are_changed_by_the_addresses_of_the_replicas(manual: ManualCluster) -> None:
+    with connect(manual.endpoints, timeout_s=PATIENCE_S) as store:
         store.put("key", "value")
-    first = by_hand.endpoints.split(",")[0]
+    first = manual.endpoints.split(",")[0]
     members = json.loads(done("member", "list", "--endpoints", first, "--json"))
     assert [each["replica"] for each in members["members"]] == [1, 2, 3]
 
@@ -96,15 +96,15 @@ def test_members_are_changed_by_the_addresses_of_the_replicas(by_hand: ByHand) -
     assert early.exit_code == 1
     assert "start it first" in early.output
     assert "serve --join --cluster by-hand --replica 4" in early.output
-    by_hand.at[4] = peer, client
-    by_hand.start(4, "--join")
+    manual.at[4] = peer, client
+    manual.start(4, "--join")
     deadline = time.monotonic() + PATIENCE_S
     while (added := synod("member", "replace", "2", "--endpoints", first, *newcomer)).exit_code:
         assert "does not answer" in added.output
         assert time.monotonic() < deadline
-    assert "replica 4 stands in the place of replica 2" in added.output
+    assert "replica 4 has replaced replica 2" in added.output
     assert client in added.output.splitlines()[-1]
-    assert by_hand.processes[2].wait(PATIENCE_S) == 4, "it stops by itself, with the status that says why"
+    assert manual.processes[2].wait(PATIENCE_S) == 4, "it stops by itself, with the status that says why"
     assert "not a member" in synod("member", "remove", "2", "--endpoints", first).output
     assert "there are 2" in done("member", "remove", "3", "--endpoints", first)
     with connect(f"{first},{client}", timeout_s=PATIENCE_S) as store:
@@ -114,23 +114,23 @@ def test_members_are_changed_by_the_addresses_of_the_replicas(by_hand: ByHand) -
     leader = Members([first]).leader()[1]
     with pytest.raises(admin.AdminError, match="replica 99 is not a member"):
         admin.replace_member(leader, admin_pb2.ReplaceMemberRequest(remove=99))
-    changes = by_hand.audited("ReplaceMember")
+    changes = manual.audited("ReplaceMember")
     assert {"done", "refused"} == {line["outcome"].split(":")[0] for line in changes}
     assert all(line["by"].startswith("host ") for line in changes)
 
 
 @pytest.mark.timeout(300)
-def test_leadership_moves_and_a_drained_replica_sends_everybody_away(by_hand: ByHand) -> None:
-    here = ("--endpoints", by_hand.endpoints)
-    with connect(by_hand.endpoints, timeout_s=PATIENCE_S) as store:
+def test_leadership_moves_and_a_drained_replica_redirects_its_clients(manual: ManualCluster) -> None:
+    here = ("--endpoints", manual.endpoints)
+    with connect(manual.endpoints, timeout_s=PATIENCE_S) as store:
         store.put("key", "value")
         for replica in (1, 2, 3):
             assert f"replica {replica} leads" in done("leader", "move", str(replica), *here)
         drained = done("drain", "leader", *here).splitlines()
         assert drained[0] == "replica 3 is drained"
         assert drained[1] in {"replica 1 leads", "replica 2 leads"}
-        assert not serving(by_hand.at[3][1])
-        assert admin.status(by_hand.at[3][1]).drained
+        assert not serving(manual.at[3][1])
+        assert admin.status(manual.at[3][1]).drained
         store.put("key", "again")  # through a stream to another
         assert synod("leader", "move", "3", *here).exit_code == 1
         done("drain", "3", "--undo", *here)

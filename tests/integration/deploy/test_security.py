@@ -1,4 +1,4 @@
-"""``synod certs``, ``synod token`` and ``synod cluster up --tls`` as a person types them."""
+"""End-to-end tests of ``synod certs``, ``synod token`` and ``synod cluster up --tls``."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
 
 
-def test_certificates_are_made_for_replicas_and_clients_and_keys_are_their_owners_alone(tmp_path: Path) -> None:
+def test_certificates_are_issued_and_keys_are_readable_only_by_their_owner(tmp_path: Path) -> None:
     certs = tmp_path / "certs"
     made = done("certs", str(certs), "--replicas", "3", "--replica", "7", "--client", "alice")
     assert lines_of(made) == ["authority", "replica-1", "replica-2", "replica-3", "replica-7", "alice"]
@@ -33,7 +33,7 @@ def test_certificates_are_made_for_replicas_and_clients_and_keys_are_their_owner
         assert mode(certs / f"{name}.key") == 0o600
 
 
-def test_what_is_there_is_kept_and_renewed_only_when_asked(tmp_path: Path) -> None:
+def test_existing_certificates_are_kept_unless_renewed(tmp_path: Path) -> None:
     certs = tmp_path / "certs"
     done("certs", str(certs), "--replicas", "1")
     before = {path.name: path.read_bytes() for path in certs.iterdir()}
@@ -45,20 +45,20 @@ def test_what_is_there_is_kept_and_renewed_only_when_asked(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("name", ["authority", "replica-1", "../elsewhere", ".hidden", ""])
-def test_a_client_cannot_be_given_the_name_of_something_else(tmp_path: Path, name: str) -> None:
+def test_a_client_cannot_use_a_reserved_or_invalid_name(tmp_path: Path, name: str) -> None:
     refused = synod("certs", str(tmp_path / "certs"), "--client", name)
     assert refused.exit_code == 1
     assert refused.output.startswith("Error: ")
     assert not (tmp_path / "elsewhere.pem").exists()
 
 
-def test_an_authority_that_cannot_be_read_is_an_error_and_is_not_replaced(tmp_path: Path) -> None:
+def test_an_unreadable_ca_is_an_error_and_is_not_replaced(tmp_path: Path) -> None:
     certs = tmp_path / "certs"
     certs.mkdir()
     (certs / "authority.key").write_text("no key")
     refused = synod("certs", str(certs), "--replicas", "1")
     assert refused.exit_code == 1
-    assert "the authority cannot be used" in refused.output
+    assert "the certificate authority cannot be used" in refused.output
     assert (certs / "authority.key").read_text() == "no key"
 
 
@@ -92,7 +92,7 @@ def test_a_cluster_with_tls_serves_those_with_a_certificate_and_refuses_others(f
     for lacking in ((), shown):
         refused = synod("get", "--endpoints", endpoints, "--timeout", "2", *lacking, "greeting")
         assert refused.exit_code != 0, "no certificate was shown"
-    # Of another authority, by the same name.
+    # Same name, different CA.
     done("certs", str(tmp_path / "others"), "--client", "client")
     foreign = (
         "--tls-certificate",
@@ -101,7 +101,7 @@ def test_a_cluster_with_tls_serves_those_with_a_certificate_and_refuses_others(f
         str(tmp_path / "others/client.key"),
     )
     assert synod("get", "--endpoints", endpoints, "--timeout", "2", *shown, *foreign, "greeting").exit_code != 0
-    # Who comes later is given a certificate as well.
+    # A replica added later gets a certificate too.
     assert "replica 4 is a member" in done("member", "add", "--folder", folder, "--timeout", "120")
     assert all(row["ready"] for row in json.loads(done("cluster", "status", "--folder", folder, "--json")))
 

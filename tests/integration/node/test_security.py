@@ -68,7 +68,7 @@ async def test_with_mutual_tls_only_those_with_a_certificate_of_the_authority_ar
             await store.put("k", "v")
             assert await value_of(store, "k") == b"v"
         refused: list[tuple[dict[str, str], str]] = [
-            ({"tls_authority": str(mine.authority)}, "demands a certificate"),
+            ({"tls_authority": str(mine.authority)}, "requires a client certificate"),
             ({**shown_by(foreign), "tls_authority": str(mine.authority)}, "does not accept this client's certificate"),
             (shown_by(foreign), "certificate is not accepted here"),
             ({}, "speaks TLS"),

@@ -1,1 +1,1 @@
-"""The client, without a network and over one."""
+"""Unit tests of the client, against fake replicas in process or over gRPC."""

@@ -1,4 +1,4 @@
-"""Clusters of doubles, and stores connected to them."""
+"""Fixtures: clusters of fake replicas, and stores connected to them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def cluster():
 
 @asynccontextmanager
 async def connected(cluster: ClusterDouble, **options: Any) -> AsyncIterator[Any]:
-    """A store on doubles in this process; its port is ``store.port``."""
+    """Yield a store on in-process fakes; its port is ``store.port``."""
     port = DoublePort(cluster)
     store: Any = AsyncStore("double:", make_options(cast("OptionFields", options)), opener=lambda _url, _options: port)
     store.port = port
@@ -34,7 +34,7 @@ async def connected(cluster: ClusterDouble, **options: Any) -> AsyncIterator[Any
 
 @pytest.fixture
 def served():
-    """A cluster of doubles, served by a loop in a thread of its own."""
+    """A fake cluster served over gRPC from a background thread."""
     cluster = ClusterDouble(3)
     ready, stop = threading.Event(), asyncio.Event()
 

@@ -1,4 +1,4 @@
-"""Drives a session engine by hand: what the client submits, what it sends, what the replica answers."""
+"""Test harness that drives a session engine without a network."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from replica.wire.typed import (
 
 
 class Driver:
-    """An engine, its time, and what became of its operations. Tokens are names: ``w1``, ``w2``, ``r1``."""
+    """An engine with a fake clock and the outcomes of its operations. Tokens are names: ``w1``, ``w2``, ``r1``."""
 
     def __init__(self, **options) -> None:
         nonces = itertools.count(1)
@@ -65,7 +65,7 @@ class Driver:
     # --- the stream
 
     def attach(self, *, session: int = 7, **welcome) -> bytes:
-        """Make an attachment and welcome it; returns the nonce of the greeting."""
+        """Open a stream and complete the handshake; return the hello's nonce."""
         hello = self.engine.begin_attach(self.now)
         granted = hello.session or (session if hello.nonce else 0)
         facts = {"exactly_once": True, "replica": 1} | welcome
@@ -82,25 +82,25 @@ class Driver:
         return frame
 
     def frame(self) -> ClientFrame:
-        """What is sent now; there must be something."""
+        """Return the next frame, which must exist."""
         frame = self.sent()
         assert frame is not None
         return frame
 
-    def send_though_unanswered(self) -> ClientFrame:
-        """What is sent when nothing gathers any longer."""
+    def send_after_linger(self) -> ClientFrame:
+        """Return the frame that is sent once the linger time has passed."""
         assert self.sent() is None
         self.now += LINGER_S
         return self.frame()
 
     def reconnect(self) -> Reconnect:
-        """What the engine wishes for; it must be something."""
+        """Return the pending reconnect request, which must exist."""
         reconnect = self.engine.take_reconnect()
         assert reconnect is not None
         return reconnect
 
-    def sent_runs(self) -> list[tuple[int, int]]:
-        """(first sequence, count) of each run in everything that is sent now."""
+    def sent_batches(self) -> list[tuple[int, int]]:
+        """Return (first sequence, count) of every write batch that is sent now."""
         runs: list[tuple[int, int]] = []
         while (frame := self.sent()) is not None:
             runs += [(run.first_sequence, run.count) for run in frame.runs]
@@ -136,7 +136,7 @@ class Driver:
 
     def pass_time(self, seconds: float) -> None:
         self.now += seconds
-        self.engine.expire(self.now, "nobody answers")
+        self.engine.expire(self.now, "no replica answers")
         self._collect()
 
     def _collect(self) -> None:
@@ -153,13 +153,13 @@ def found(value: bytes = b"v") -> Got:
     return Got(1, KeyValue(b"key", value, 1, 1, 1))
 
 
-def no_room() -> Failed:
-    """What a replica says of reads whose answers found no room beside others'."""
+def result_too_large() -> Failed:
+    """Return the failure of a read whose result did not fit its batch's response."""
     return Failed(1, Failure.INVALID, "ask for less at once")
 
 
 def operations_of(frame: ClientFrame) -> list[list]:
-    """The operations of the frame's runs and reads, as plain lists."""
+    """Return the frame's writes and reads as plain lists."""
     encoded = [run.operations for run in frame.runs] + [read.operations for read in frame.reads]
     return [msgspec.msgpack.decode(operations) for operations in encoded]
 

@@ -1,4 +1,4 @@
-"""Endpoints that a client is given, and may go back to."""
+"""Tests of seed endpoints and endpoint files."""
 
 import os
 import random
@@ -22,9 +22,7 @@ def test_a_file_of_endpoints_is_read_again_when_it_changes(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("content", [None, b"", b"# nobody\n", b"\xff\xfe", b"a:1 b:x", b"a:1\n" * FILE_BYTES_MAX])
-def test_a_file_that_makes_no_sense_is_refused_at_first_and_passed_over_later(
-    tmp_path: Path, content: bytes | None
-) -> None:
+def test_an_invalid_file_is_rejected_at_first_and_ignored_later(tmp_path: Path, content: bytes | None) -> None:
     file = tmp_path / "endpoints"
     file.write_text("a:1")
     addresses = Addresses(f"@{file}", parse_endpoints)
@@ -36,7 +34,7 @@ def test_a_file_that_makes_no_sense_is_refused_at_first_and_passed_over_later(
         Addresses(f"@{file}", parse_endpoints)
 
 
-def test_what_was_learned_outlives_a_change_of_what_was_given() -> None:
+def test_learned_endpoints_survive_a_change_of_seeds() -> None:
     found = Discovery(["a", "b"], random.Random(1))
     found.learn(["b", "c"])
     found.update_seeds(["b", "a"])
@@ -46,7 +44,7 @@ def test_what_was_learned_outlives_a_change_of_what_was_given() -> None:
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything")
-def test_a_file_that_may_not_be_read_is_named(tmp_path: Path) -> None:
+def test_an_unreadable_file_is_named_in_the_error(tmp_path: Path) -> None:
     file = tmp_path / "endpoints"
     file.write_text("a:1")
     file.chmod(0)
@@ -54,7 +52,7 @@ def test_a_file_that_may_not_be_read_is_named(tmp_path: Path) -> None:
         Addresses(f"@{file}", parse_endpoints)
 
 
-def test_connections_of_one_client_share_who_the_replicas_are() -> None:
+def test_connections_of_one_client_share_the_member_list() -> None:
     view = ClusterView()
     one, other = (Discovery(["a"], random.Random(1), view) for _ in range(2))
     one.learn(["b"])

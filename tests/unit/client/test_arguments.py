@@ -1,4 +1,4 @@
-"""Whatever a program hands to the client: it has its effect, or is refused by name, and concerns nobody else."""
+"""Tests of argument conversion: every argument works or is rejected by name, without affecting other operations."""
 
 import asyncio
 import enum
@@ -45,11 +45,11 @@ def memory():
         yield store
 
 
-# ---------------------------------------------------------------------------------------------- what it is converted to
+# ----------------------------------------------------------------------------------------------------------- conversion
 
 
 @pytest.mark.parametrize("three", [3, np.int64(3), np.uint8(3), np.array(3)], ids=lambda value: type(value).__name__)
-def test_whole_numbers_of_any_type_are_numbers(memory, three):
+def test_integers_of_any_type_are_accepted(memory, three):
     memory.delete("n")
     assert memory.add("n", three).value == 3
     assert memory.add("n", Many.TWO).value == 5
@@ -63,7 +63,7 @@ def test_whole_numbers_of_any_type_are_numbers(memory, three):
     assert memory.get("n").value == b"4"
 
 
-def test_operations_that_a_program_builds_by_itself_are_converted_as_well(memory):
+def test_operations_built_by_the_caller_are_converted_too(memory):
     memory.delete("m")
     operations = [Add(b"m", np.int64(4)), Put(np.bytes_(b"o"), np.bytes_(b"1")), Range(b"m", b"n", np.int64(1))]
     assert memory.transaction([Compare(b"m", "mod", "=", np.int64(0))], operations).succeeded
@@ -71,26 +71,26 @@ def test_operations_that_a_program_builds_by_itself_are_converted_as_well(memory
     assert memory.execute(Add(b"m", np.int64(4))).value == 4
 
 
-def test_text_of_any_type_is_text(memory):
+def test_strings_of_any_type_are_accepted(memory):
     memory.put(np.str_("text"), Colour.RED)
     assert memory.get(bytearray(b"text")).value == b"red"
     memory.put("text", memoryview(b"a-b-c")[::2])
     assert memory.get("text").value == b"abc"
 
 
-def test_a_limit_beyond_all_numbers_is_none(memory):
+def test_a_huge_limit_means_no_limit(memory):
     memory.put("limit", "")
     assert [item.key for item in memory.range("limit", limit=2**80)] == [b"limit"]
 
 
-def test_times_of_any_type_are_seconds(memory):
+def test_timeouts_of_any_numeric_type_are_accepted(memory):
     for time_s in (np.float64(5), Decimal(5), Fraction(10, 2), math.inf):
         memory.put("k", "v", timeout_s=time_s)
     with connect("memory:", timeout_s=np.float32(5), drain_s=Decimal(1)) as store:
         store.put("k", "v")
 
 
-# ------------------------------------------------------------------------------------------------------ what is refused
+# ------------------------------------------------------------------------------------------------------------ rejection
 
 
 @pytest.mark.parametrize(
@@ -118,13 +118,13 @@ def test_times_of_any_type_are_seconds(memory):
         (lambda store: store.execute(Add(b"n", 2**70)), r"Add\.delta"),
         (lambda store: store.read(Get(b"n", 2**70)), r"Get\.revision"),
         (lambda store: store.execute(object()), "object"),
-        (lambda store: store.put("n", "half \ud83d"), "half a character"),
+        (lambda store: store.put("n", "half \ud83d"), "lone surrogate"),
         (lambda store: store.get("n", consistency=["stale"]), "consistency"),
         (lambda store: store.get("n", consistency=10**5000), "consistency"),
         (lambda store: store.retry(None), "work"),
     ],
 )
-def test_what_cannot_be_sent_is_refused_by_the_arguments_name(memory, call, name):
+def test_an_invalid_argument_is_rejected_by_name(memory, call, name):
     with pytest.raises(InvalidArgument, match=name):
         call(memory)
 
@@ -140,7 +140,7 @@ def test_a_transaction_that_is_too_large_is_refused_however_it_is_made(memory):
             txn.commit()
 
 
-def test_a_sum_within_a_transaction_that_no_store_could_hold_is_refused(memory):
+def test_a_sum_that_overflows_in_a_transaction_is_rejected(memory):
     with memory.txn() as txn:
         txn.add("sum", REVISION_MAX)
         with pytest.raises(NotANumber, match="sum"):
@@ -154,20 +154,20 @@ def test_a_sum_within_a_transaction_that_no_store_could_hold_is_refused(memory):
 @pytest.mark.parametrize(
     "options", [{"region": "\ud800"}, {"token": "secret\n"}, {"cluster": "a\0"}, {"timeout_s": "5"}, {"stall_s": None}]
 )
-def test_options_that_could_not_be_told_to_a_replica_are_refused(options):
+def test_options_with_invalid_characters_are_rejected(options):
     with pytest.raises(InvalidArgument, match=next(iter(options))):
         connect("memory:", **options)
 
 
-def test_a_url_that_is_no_text_is_refused():
+def test_a_url_that_is_not_a_string_is_rejected():
     with pytest.raises(InvalidArgument, match="URL"):
         connect(["127.0.0.1:7001", "127.0.0.1:7002"])
 
 
-# --------------------------------------------------------------------------------------------------- and nobody suffers
+# ------------------------------------------------------------------------------------------------------------ isolation
 
 
-async def test_operations_of_the_same_moment_are_done_whatever_stands_among_them():
+async def test_an_invalid_operation_does_not_affect_its_batch():
     async with connect_async("memory:", timeout_s=5) as store:
         bad = [Add(b"n", 2**70), object(), {"k": {1, 2}}, Put(b"k", b"v", "lease"), Put("text", 5)]
         loops: list = []
@@ -181,8 +181,8 @@ async def test_operations_of_the_same_moment_are_done_whatever_stands_among_them
         assert await store.count("good/") == len(bad) + 1
 
 
-class Hostile:
-    """Fails at whatever it is asked for."""
+class Unconvertible:
+    """Raises on every conversion."""
 
     def __index__(self) -> int:
         raise ValueError
@@ -208,7 +208,7 @@ ODD = st.one_of(
     st.lists(st.integers(), max_size=2),
     st.sampled_from(
         [np.int64(2), np.float64("nan"), np.bool_(True), np.arange(3), np.datetime64("now"), 10**5000, Decimal("nan"),
-         Hostile(), object, {}, "locks/x", "x" * 300, memoryview(b"ab"), (Put("a", 1),), [Unchanged(b"", b"", -1)]]
+         Unconvertible(), object, {}, "locks/x", "x" * 300, memoryview(b"ab"), (Put("a", 1),), [Unchanged(b"", b"", -1)]]
     ),
 )  # fmt: skip
 
@@ -219,7 +219,7 @@ USUAL = {
     "key": "odd/key", "value": "1", "delta": 1, "revision": 0, "operation": Get(b"odd/key"), "conditions": (),
     "then": (), "lease": 0, "name": "odd",
 }  # fmt: skip
-"""What an argument is that is not tried out, and must be given."""
+"""Values for the required arguments that are not under test."""
 
 METHODS = sorted(
     name
@@ -231,7 +231,7 @@ METHODS = sorted(
 
 
 async def perform(store, method, arguments):
-    """Call it and use what it returns as it is meant to be used."""
+    """Call the method and consume its result in the intended way."""
     returned = asyncio.get_running_loop().create_future()
     if arguments.get("waiter") is A_FUTURE:
         arguments = {**arguments, "waiter": returned}
@@ -277,7 +277,7 @@ def calls(draw):
 @settings(max_examples=300, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(call=calls())
 @example(call=("put", {"key": "k", "value": "v", "timeout_s": -1.0}))
-def test_any_argument_has_its_effect_or_is_refused_and_concerns_nobody_else(memory, call):
+def test_any_argument_works_or_is_rejected_without_affecting_other_operations(memory, call):
     method, arguments = call
 
     async def run(store):
@@ -293,23 +293,23 @@ def test_any_argument_has_its_effect_or_is_refused_and_concerns_nobody_else(memo
     memory.call(run)
 
 
-# ---------------------------------------------------------------------------------------------------- many puts at once
+# ------------------------------------------------------------------------------------------------------------- put_many
 
 
-def test_many_puts_take_a_dict_by_its_keys_and_values(memory):
+def test_put_many_accepts_a_dict(memory):
     memory.put_many({"de": "Germany"})
     assert memory.get("d") is None
     assert memory.get("de").value == b"Germany"
 
 
-def test_many_puts_may_come_from_a_generator_that_reads_the_store(memory):
+def test_put_many_accepts_a_generator_that_reads_the_store(memory):
     memory.put("original", "v")
     memory.put_many((key, memory.get("original").value) for key in ["copy"])
     assert memory.get("copy").value == b"v"
 
 
 @pytest.mark.parametrize("wrong", [("k", None), ("", "v"), ("k", "v", "w"), "kv", {"key": "k", "value": "v"}, None])
-def test_many_puts_of_which_one_is_refused_write_nothing(memory, wrong):
+def test_put_many_writes_nothing_if_one_item_is_invalid(memory, wrong):
     before = memory.put("mark", "").revision
     with pytest.raises(InvalidArgument):
         memory.put_many([("good", "v"), wrong])

@@ -1,4 +1,4 @@
-"""The data commands of the program: output, exit statuses, bytes of every kind."""
+"""Tests of the CLI's data commands: output, exit statuses and binary data."""
 
 import base64
 import json
@@ -14,7 +14,7 @@ from replica.wire.typed import StatusReply
 
 @pytest.fixture
 def synod(served):
-    """Runs the program against the cluster."""
+    """Return a function that runs the CLI against the cluster."""
     runner = CliRunner()
 
     def run(*arguments: str, stdin: Any = None) -> Result:
@@ -45,7 +45,7 @@ def test_a_value_comes_from_a_file(synod, tmp_path):
     assert synod("put", "key", "value", "--file", str(tmp_path / "value")).exit_code == 2
 
 
-def test_a_key_that_is_not_there_exits_with_three(synod):
+def test_a_missing_key_exits_with_three(synod):
     result = synod("get", "nothing")
     assert (result.exit_code, result.stdout) == (3, "")
     assert "nothing" in result.stderr
@@ -67,7 +67,7 @@ def test_unreachable_replicas_exit_with_five(synod):
     assert "it had no effect" in result.stderr
 
 
-def test_an_open_outcome_exits_with_six(synod, served):
+def test_an_unknown_outcome_exits_with_six(synod, served):
     synod("put", "key", "1")
     served.replicas[0].scripts.append(lambda _stream, _frame: True)
     result = synod("put", "key", "2", "--timeout", "0.2", "--json")
@@ -88,7 +88,7 @@ def test_wrong_usage_exits_with_two(synod, arguments):
     assert synod(*arguments).exit_code == 2
 
 
-def test_range_prints_a_line_a_key_with_nothing_lost(synod):
+def test_range_prints_one_lossless_line_per_key(synod):
     synod("put", "a\tb", stdin=b"line\nline\\ \xff")
     synod("put", "é", "ü")
     assert synod("range").stdout == "a\\tb\tline\\nline\\\\ \\xff\né\tü\n"
@@ -168,7 +168,7 @@ def test_a_transaction_from_a_file_may_demand_that_a_range_is_unchanged(synod, t
         '{"if": [{"check": "compare", "key": "a", "target": "value", "operand": 1}], "then": []}',
     ],
 )
-def test_a_document_that_makes_no_sense_is_wrong_usage(synod, document):
+def test_an_invalid_document_is_a_usage_error(synod, document):
     result = synod("txn", stdin=document)
     assert result.exit_code == 2
     assert "document" in result.stderr
@@ -215,7 +215,7 @@ def test_bytes_in_json_are_text_where_they_can_be():
     assert jsonable(b"\xff") == {"base64": "/w=="}
 
 
-# ----------------------------------------------------------------------------------------- what no store would accept
+# --------------------------------------------------------------------------------------------------------------- limits
 
 
 @pytest.mark.parametrize(
@@ -228,7 +228,7 @@ def test_bytes_in_json_are_text_where_they_can_be():
         (("put", "key", "v", "--timeout", "nan"), "--timeout"),
     ],
 )
-def test_numbers_that_no_store_has_are_refused_at_once(synod, arguments, named):
+def test_out_of_range_numbers_are_rejected_at_once(synod, arguments, named):
     result = synod(*arguments)
     assert result.exit_code == 2, result.output
     assert named in result.stderr
@@ -244,7 +244,7 @@ def test_numbers_that_no_store_has_are_refused_at_once(synod, arguments, named):
     ],
     ids=["delta", "lease", "since", "parts"],
 )
-def test_a_document_beyond_a_limit_is_refused_by_what_is_beyond_it(synod, document, named):
+def test_the_error_for_an_oversized_document_names_the_limit(synod, document, named):
     result = synod("txn", stdin=json.dumps(document))
     assert result.exit_code == 2, result.output
     assert named in result.stderr
@@ -257,7 +257,7 @@ def test_a_huge_document_is_refused_before_it_is_parsed(synod, monkeypatch):
     assert "more than 100 bytes" in result.stderr
 
 
-def test_a_document_is_read_however_it_was_saved(synod, tmp_path):
+def test_a_document_is_read_in_any_common_encoding(synod, tmp_path):
     document = json.dumps({"then": [{"do": "put", "key": "k", "value": "Zürich"}]}, ensure_ascii=False)
     for encoding in ("utf-8-sig", "utf-16"):
         file = tmp_path / "document.json"

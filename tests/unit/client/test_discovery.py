@@ -1,4 +1,4 @@
-"""Which replica is tried next, and when."""
+"""Tests of endpoint selection, leader hints and backoff."""
 
 import random
 
@@ -22,12 +22,12 @@ def test_later_rounds_wait_longer_and_longer_up_to_a_bound():
     assert min(waits[20:]) >= BACKOFF_MAX_S / 2
 
 
-def test_two_clients_do_not_wait_alike():
+def test_the_backoff_has_jitter():
     one, other = Discovery(["a"], random.Random(1)), Discovery(["a"], random.Random(2))
     assert [one.next()[1] for _ in range(9)] != [other.next()[1] for _ in range(9)]
 
 
-def test_a_hint_is_followed_at_once_even_to_an_unknown_place():
+def test_a_hint_is_followed_at_once_even_to_an_unknown_endpoint():
     found = discovery("a", "b")
     found.next()
     found.hint("z")
@@ -43,7 +43,7 @@ def test_a_hint_is_followed_however_long_the_endpoints_were_down_before():
     assert found.next() == ("b", 0.0)
 
 
-def test_replicas_that_have_pointed_at_each_other_are_believed_again_after_a_pause():
+def test_hints_are_followed_again_after_a_backoff():
     found = discovery("a")
     for _ in range(HINTS_IN_A_ROW_MAX + 1):
         found.hint("b")
@@ -62,7 +62,7 @@ def test_replicas_that_point_at_each_other_are_not_followed_forever():
     assert sum(waits) > 0
 
 
-def test_an_answer_makes_good_what_went_wrong_before():
+def test_a_response_resets_the_backoff():
     found = discovery("a", "b")
     for _ in range(10):
         found.failed(found.next()[0], "it is down")
@@ -79,7 +79,7 @@ def test_staying_tries_the_same_endpoint_once_more():
     assert found.next()[0] == "b"
 
 
-def test_what_the_cluster_says_of_its_endpoints_is_added_to_what_was_given():
+def test_announced_endpoints_are_added_to_the_seeds():
     found = discovery("name-in-front")
     found.learn(["a", "b", ""])
     assert list(found.known) == ["name-in-front", "a", "b"]
@@ -88,7 +88,7 @@ def test_what_the_cluster_says_of_its_endpoints_is_added_to_what_was_given():
     assert found.next()[0] == "name-in-front"
 
 
-def test_the_account_names_each_endpoint_s_last_trouble():
+def test_the_diagnosis_names_the_last_failure_of_each_endpoint():
     found = discovery("a", "b")
     found.failed("a", "a: refused")
     found.failed("b", "b: silent")

@@ -1,4 +1,4 @@
-"""Stories of the session engine, told without a network: who is sent what, and what becomes of each operation."""
+"""Tests of the session engine without a network: the frames sent and the outcome of each operation."""
 
 import pytest
 
@@ -20,12 +20,12 @@ from replica.kv.batches import encode_results
 from replica.kv.operations import AnyResult, Failed, Failure, Get, Written
 from replica.wire.typed import Code, Consistency, Endpoint, RunResult
 
-from .engine_driver import Driver, found, limits, no_room, operations_of
+from .engine_driver import Driver, found, limits, operations_of, result_too_large
 
-# ------------------------------------------------------------------------------------------------ the ordinary course
+# ----------------------------------------------------------------------------------------------------- normal operation
 
 
-def test_what_accumulated_travels_as_one_run_with_consecutive_sequences():
+def test_queued_writes_are_sent_as_one_batch_with_consecutive_sequences():
     client = Driver()
     client.put(3)
     client.attach()
@@ -36,7 +36,7 @@ def test_what_accumulated_travels_as_one_run_with_consecutive_sequences():
     assert client.sent() is None
 
 
-def test_results_settle_their_operations_and_raise_the_watermark():
+def test_results_complete_their_operations_and_raise_the_watermark():
     client = Driver()
     client.put(2)
     client.attach()
@@ -48,7 +48,7 @@ def test_results_settle_their_operations_and_raise_the_watermark():
     assert (run.first_sequence, run.acknowledged) == (3, 2)
 
 
-def test_a_run_may_be_answered_in_parts_and_out_of_order():
+def test_a_batch_may_be_answered_in_parts_and_out_of_order():
     client = Driver()
     client.put(3)
     client.attach()
@@ -62,13 +62,13 @@ def test_a_run_may_be_answered_in_parts_and_out_of_order():
     assert client.outcomes == {"w1": Written(1), "w2": Written(2), "w3": Written(3)}
 
 
-def test_one_result_may_span_several_runs():
+def test_one_result_may_span_several_batches():
     client = Driver()
     client.put(2)
     client.attach()
     client.sent()
     client.put(2)
-    assert [(run.first_sequence, run.count) for run in client.send_though_unanswered().runs] == [(3, 2)]
+    assert [(run.first_sequence, run.count) for run in client.send_after_linger().runs] == [(3, 2)]
     client.answer(2, 2)
     assert set(client.outcomes) == {"w2", "w3"}
     client.answer(1, 4, [Written(9)] * 4)
@@ -76,7 +76,7 @@ def test_one_result_may_span_several_runs():
     assert client.outcomes["w2"] == Written(2)
 
 
-def test_results_that_nobody_waits_for_are_passed_over():
+def test_unexpected_results_are_ignored():
     client = Driver()
     client.put()
     client.attach()
@@ -87,7 +87,7 @@ def test_results_that_nobody_waits_for_are_passed_over():
     assert client.outcomes == {"w1": Written(1)}
 
 
-def test_results_that_make_no_sense_are_an_error_not_a_guess():
+def test_invalid_results_are_an_error():
     client = Driver()
     client.put(2)
     client.attach()
@@ -103,7 +103,7 @@ def test_nothing_is_sent_before_the_welcome():
     assert client.sent() is None
 
 
-def test_reads_travel_by_consistency_and_are_settled_by_id():
+def test_reads_are_batched_by_consistency_and_completed_by_id():
     client = Driver()
     client.get(2)
     client.get(1, consistency=1)
@@ -127,7 +127,7 @@ def test_a_client_that_only_reads_opens_no_session():
     assert client.engine.session == 0
 
 
-def test_the_first_write_asks_for_an_attachment_with_a_session():
+def test_the_first_write_reconnects_to_open_a_session():
     client = Driver()
     client.get()
     client.attach()
@@ -142,7 +142,7 @@ def test_the_first_write_asks_for_an_attachment_with_a_session():
     assert frame.reads[0].id == 1
 
 
-def test_a_session_is_asked_for_by_one_nonce_until_it_is_there():
+def test_the_nonce_is_reused_until_the_session_is_open():
     client = Driver()
     client.put()
     first = client.engine.begin_attach(client.now).nonce
@@ -154,7 +154,7 @@ def test_a_session_is_asked_for_by_one_nonce_until_it_is_there():
     assert client.engine.begin_attach(client.now).nonce == b"nonce-2"
 
 
-def test_the_session_is_kept_across_attachments():
+def test_the_session_is_kept_across_streams():
     client = Driver()
     client.put()
     client.attach(session=7)
@@ -169,16 +169,16 @@ def test_a_stream_lost_after_sending_is_followed_by_the_same_sequences():
     client.attach()
     client.sent()
     client.put()
-    client.send_though_unanswered()
+    client.send_after_linger()
     client.lose_stream()
     client.put()
     client.attach()
-    assert client.sent_runs() == [(1, 2), (3, 1), (4, 1)]
+    assert client.sent_batches() == [(1, 2), (3, 1), (4, 1)]
     client.answer(1, 4)
     assert client.outcomes["w4"] == Written(4)
 
 
-def test_after_a_reconnection_settled_operations_are_not_sent_again():
+def test_completed_operations_are_not_resent_after_a_reconnect():
     client = Driver()
     client.put(4)
     client.attach()
@@ -194,7 +194,7 @@ def test_after_a_reconnection_settled_operations_are_not_sent_again():
     assert len(client.outcomes) == 4
 
 
-def test_a_lost_session_leaves_what_was_sent_open_and_what_was_not_takes_a_new_one():
+def test_session_loss_makes_sent_writes_indefinite_and_moves_unsent_ones_to_a_new_session():
     client = Driver()
     sent = client.put(2)
     client.attach(session=7, limits=limits(session_window=2))
@@ -205,7 +205,7 @@ def test_a_lost_session_leaves_what_was_sent_open_and_what_was_not_takes_a_new_o
     assert client.reconnect().stay
     client.lose_stream()
     assert client.attach(session=8) == b"nonce-2"
-    assert client.sent_runs() == [(1, 1)]
+    assert client.sent_batches() == [(1, 1)]
     client.answer(1)
     assert client.outcomes[waiting[0]] == Written(1)
 
@@ -214,7 +214,7 @@ def unknown(count: int = 1) -> list[AnyResult]:
     return [Failed(1, Failure.SESSION_UNKNOWN, "the session is not known")] * count
 
 
-def test_what_a_lost_session_refused_at_its_only_attempt_is_done_under_the_next():
+def test_a_write_rejected_for_an_unknown_session_on_its_only_attempt_is_resent():
     client = Driver()
     client.put(3, timeout_s=5.0)
     client.attach(session=7)
@@ -231,7 +231,7 @@ def test_what_a_lost_session_refused_at_its_only_attempt_is_done_under_the_next(
     assert client.outcomes == {"w1": Written(1), "w2": Written(1)}
 
 
-def test_all_that_one_frame_refuses_is_done_under_the_next_session_in_order():
+def test_writes_rejected_in_one_frame_are_resent_in_order_under_the_next_session():
     client = Driver()
     client.put(4)
     client.attach(session=7)
@@ -244,7 +244,7 @@ def test_all_that_one_frame_refuses_is_done_under_the_next_session_in_order():
     assert [operation[1] for run in operations_of(client.frame()) for operation in run] == [b"w1", b"w2", b"w3", b"w4"]
 
 
-def test_what_may_have_happened_before_the_session_was_lost_is_not_done_again():
+def test_a_write_in_doubt_is_not_resent_after_session_loss():
     client = Driver()
     client.put()
     client.attach(session=7)
@@ -256,7 +256,7 @@ def test_what_may_have_happened_before_the_session_was_lost_is_not_done_again():
     assert isinstance(client.outcomes["w1"], SessionLost)
 
 
-def test_operations_taken_back_keep_their_deadlines():
+def test_requeued_operations_keep_their_deadlines():
     client = Driver()
     client.put(timeout_s=1.0)
     client.put(timeout_s=5.0)
@@ -268,7 +268,7 @@ def test_operations_taken_back_keep_their_deadlines():
     assert set(client.outcomes) == {"w1"}
 
 
-def test_a_session_that_is_unknown_at_the_greeting_is_lost_too():
+def test_a_session_that_is_unknown_at_the_handshake_is_lost_too():
     client = Driver()
     client.put()
     client.attach()
@@ -283,7 +283,7 @@ def test_a_session_that_is_unknown_at_the_greeting_is_lost_too():
 # ------------------------------------------------------------------------------------------------------------- leaders
 
 
-def test_a_replica_that_does_not_lead_is_left_for_the_one_it_names():
+def test_the_client_follows_the_leader_hint_of_a_rejection():
     client = Driver()
     client.put()
     client.attach()
@@ -293,7 +293,7 @@ def test_a_replica_that_does_not_lead_is_left_for_the_one_it_names():
     assert client.outcomes == {}
     client.lose_stream()
     client.attach()
-    assert client.sent_runs() == [(1, 1)]
+    assert client.sent_batches() == [(1, 1)]
 
 
 def test_a_welcome_that_names_another_leader_is_a_hint():
@@ -305,7 +305,7 @@ def test_a_welcome_that_names_another_leader_is_a_hint():
     assert client.sent() is None
 
 
-def test_a_stale_reader_does_not_care_who_leads():
+def test_a_stale_reader_ignores_the_leader():
     client = Driver(follow_leader=False)
     client.get(consistency=1)
     client.attach(leader=2, leader_address="there:1")
@@ -319,7 +319,7 @@ PLACES = [
 ]
 
 
-def test_where_any_replica_will_do_a_client_without_a_region_looks_for_the_nearest():
+def test_without_a_leader_or_region_the_client_seeks_the_nearest_replica():
     client = Driver()
     client.put()
     client.attach(routing="nearest", endpoints=PLACES)
@@ -342,7 +342,7 @@ def test_a_client_that_knows_its_region_or_follows_a_leader_measures_nothing():
     assert not led.engine.seeks_nearest
 
 
-def test_nobody_moves_while_writes_that_could_not_be_repeated_are_on_their_way():
+def test_the_client_does_not_switch_replicas_while_non_idempotent_writes_are_in_flight():
     client = Driver()
     client.put()
     client.attach(routing="nearest", exactly_once=False, endpoints=PLACES)
@@ -366,21 +366,21 @@ def test_a_stale_reader_prefers_its_own_zone_then_its_region():
     assert client.frame().reads
 
 
-def test_a_client_that_does_not_say_where_it_is_stays_where_it_is():
+def test_a_client_without_a_region_keeps_its_replica():
     client = Driver(follow_leader=False)
     client.get(consistency=1)
     client.attach(replica=1, endpoints=PLACES)
     assert client.engine.take_reconnect() is None
 
 
-def test_where_nobody_leads_writes_prefer_the_own_zone_as_well():
+def test_without_a_leader_writes_prefer_the_local_zone_too():
     client = Driver(region="eu", zone="b")
     client.put()
     client.attach(replica=1, endpoints=PLACES)
     assert client.reconnect().hint == "near"
 
 
-def test_a_rejection_of_the_greeting_keeps_its_hint_when_the_stream_is_closed_after_it():
+def test_a_handshake_rejection_keeps_its_hint_when_the_stream_then_closes():
     client = Driver()
     client.put()
     client.engine.begin_attach(client.now)
@@ -389,7 +389,7 @@ def test_a_rejection_of_the_greeting_keeps_its_hint_when_the_stream_is_closed_af
     assert client.reconnect().hint == "there:1"
 
 
-def test_a_rejected_read_is_asked_again():
+def test_a_rejected_read_is_retried():
     client = Driver()
     client.get()
     client.attach()
@@ -419,7 +419,7 @@ def test_an_indefinite_rejection_is_tried_again_under_the_same_sequence():
     client.reject(1, 1, Code.UNAVAILABLE, definite=False)
     client.lose_stream()
     client.attach()
-    assert client.sent_runs() == [(1, 1)]
+    assert client.sent_batches() == [(1, 1)]
     client.answer(1)
     assert client.outcomes == {"w1": Written(1)}
 
@@ -429,7 +429,7 @@ def test_a_deadline_before_anything_was_sent_is_definite():
     client.put(timeout_s=1.0)
     client.pass_time(1.5)
     assert isinstance(client.outcomes["w1"], Unavailable)
-    assert "nobody answers" in str(client.outcomes["w1"])
+    assert "no replica answers" in str(client.outcomes["w1"])
     client.attach()
     assert client.sent() is None
 
@@ -461,7 +461,7 @@ def test_a_deadline_after_definite_refusals_alone_is_definite():
     assert isinstance(client.outcomes["w1"], Unavailable)
 
 
-def test_a_definite_refusal_does_not_speak_for_an_earlier_attempt():
+def test_a_definite_rejection_does_not_cover_an_earlier_attempt():
     client = Driver()
     client.put(timeout_s=1.0)
     client.attach()
@@ -475,7 +475,7 @@ def test_a_definite_refusal_does_not_speak_for_an_earlier_attempt():
 
 
 @pytest.mark.parametrize(("code", "error"), [(Code.UNSUPPORTED, Unsupported), (Code.STORAGE_FULL, MaybeCommitted)])
-def test_only_what_the_protocol_does_not_offer_was_refused_to_an_earlier_attempt_too(code, error):
+def test_only_an_unsupported_rejection_covers_earlier_attempts(code, error):
     client = Driver()
     client.put()
     client.attach()
@@ -487,17 +487,17 @@ def test_only_what_the_protocol_does_not_offer_was_refused_to_an_earlier_attempt
     assert isinstance(client.outcomes["w1"], error)
 
 
-def test_a_part_refused_definitely_says_nothing_of_the_part_that_is_still_on_its_way():
+def test_a_partial_rejection_does_not_cover_the_part_in_flight():
     client = Driver()
     client.put(3, timeout_s=2)
     client.attach()
     client.sent()
-    client.reject(3, 1, Code.OVERLOADED)  # the replica had room for the first two alone
+    client.reject(3, 1, Code.OVERLOADED)  # the replica had capacity for the first two only
     client.pass_time(2)
     assert [type(client.outcomes[token]) for token in ("w1", "w2")] == [MaybeCommitted] * 2
 
 
-def test_parts_that_were_refused_definitely_one_after_the_other_make_a_definite_whole():
+def test_definite_rejections_of_all_parts_make_the_failure_definite():
     client = Driver()
     client.put(3, timeout_s=2)
     client.attach()
@@ -508,7 +508,7 @@ def test_parts_that_were_refused_definitely_one_after_the_other_make_a_definite_
     assert {type(outcome) for outcome in client.outcomes.values()} == {Unavailable}
 
 
-def test_a_part_that_was_on_its_way_when_the_session_was_lost_is_not_done_again():
+def test_a_part_in_flight_at_session_loss_is_not_resent():
     client = Driver()
     client.put(2)
     client.attach()
@@ -516,26 +516,26 @@ def test_a_part_that_was_on_its_way_when_the_session_was_lost_is_not_done_again(
     client.reject(2, 1, Code.NOT_LEADER)  # the first may have been executed, and its answer lost with the stream
     client.lose_stream()
     client.attach()
-    assert client.sent_runs() == [(1, 2)]
+    assert client.sent_batches() == [(1, 2)]
     client.answer(1, 2, [Failed(1, Failure.SESSION_UNKNOWN, "evicted")] * 2)
     assert isinstance(client.outcomes["w1"], SessionLost)
 
 
 @pytest.mark.parametrize("code", [Failure.CROWDED, Failure.WINDOW])
-def test_a_refusal_that_is_not_remembered_is_open_while_another_attempt_is_on_its_way(code):
+def test_an_unrecorded_failure_is_indefinite_while_another_attempt_is_in_flight(code):
     client = Driver()
     client.put(2)
     client.attach()
     client.sent()
     client.lose_stream()
     client.attach()
-    assert client.sent_runs() == [(1, 2)]
+    assert client.sent_batches() == [(1, 2)]
     client.answer(1, 2, [Written(1), Failed(1, code, "not now")])  # of the first attempt: the second is still to come
     assert client.outcomes["w1"] == Written(1)
     assert isinstance(client.outcomes["w2"], MaybeCommitted)
 
 
-def test_a_refusal_that_is_not_remembered_is_definite_at_the_only_attempt():
+def test_an_unrecorded_failure_is_definite_on_the_only_attempt():
     client = Driver()
     client.put()
     client.attach()
@@ -544,7 +544,7 @@ def test_a_refusal_that_is_not_remembered_is_definite_at_the_only_attempt():
     assert client.outcomes["w1"] == Failed(1, Failure.CROWDED, "not now")
 
 
-def test_a_final_refusal_after_a_lost_stream_is_indefinite():
+def test_a_permanent_rejection_after_a_lost_stream_is_indefinite():
     client = Driver()
     client.put()
     client.attach()
@@ -565,7 +565,7 @@ def test_a_final_refusal_after_a_lost_stream_is_indefinite():
         (Code.TOO_LARGE, TooLarge),
     ],
 )
-def test_a_final_refusal_is_definite(code, error):
+def test_a_permanent_rejection_is_definite(code, error):
     client = Driver()
     client.put()
     client.attach()
@@ -575,7 +575,7 @@ def test_a_final_refusal_is_definite(code, error):
     assert isinstance(client.outcomes["w1"], NotCommitted)
 
 
-def test_deadlines_are_kept_each_for_itself():
+def test_each_operation_has_its_own_deadline():
     client = Driver()
     client.put(timeout_s=5.0)
     client.put(timeout_s=1.0)
@@ -611,7 +611,7 @@ def test_without_exactly_once_a_lost_stream_is_never_followed_by_a_repetition():
     client.lose_stream()
     assert all(isinstance(client.outcomes[token], MaybeCommitted) for token in ("w1", "w2"))
     client.attach(exactly_once=False)
-    assert client.sent_runs() == [(3, 1)]
+    assert client.sent_batches() == [(3, 1)]
 
 
 def test_without_exactly_once_an_indefinite_rejection_ends_the_operation():
@@ -623,7 +623,7 @@ def test_without_exactly_once_an_indefinite_rejection_ends_the_operation():
     assert isinstance(client.outcomes["w1"], MaybeCommitted)
 
 
-def test_without_exactly_once_a_definite_rejection_of_a_whole_run_is_tried_again():
+def test_without_exactly_once_a_definitely_rejected_batch_is_retried():
     client = Driver()
     client.put(2)
     client.attach(exactly_once=False)
@@ -631,10 +631,10 @@ def test_without_exactly_once_a_definite_rejection_of_a_whole_run_is_tried_again
     client.reject(1, 2, Code.NOT_LEADER)
     client.lose_stream()
     client.attach(exactly_once=False)
-    assert client.sent_runs() == [(1, 2)]
+    assert client.sent_batches() == [(1, 2)]
 
 
-def test_without_exactly_once_a_run_refused_in_part_is_not_sent_again():
+def test_without_exactly_once_a_partly_rejected_batch_is_not_resent():
     client = Driver()
     client.put(2)
     client.attach(exactly_once=False)
@@ -645,7 +645,7 @@ def test_without_exactly_once_a_run_refused_in_part_is_not_sent_again():
     assert isinstance(client.outcomes["w2"], Unavailable)
 
 
-def test_everything_can_be_failed_each_with_what_is_true_of_it():
+def test_fail_all_distinguishes_definite_from_indefinite():
     client = Driver()
     sent = client.put(timeout_s=9.0)
     read = client.get()
@@ -667,18 +667,18 @@ def test_no_sequence_goes_beyond_the_window():
     client = Driver()
     client.put(5)
     client.attach(limits=limits(session_window=3))
-    assert client.sent_runs() == [(1, 3)]
+    assert client.sent_batches() == [(1, 3)]
     client.answer(2)
     assert client.sent() is None
     client.answer(1)
-    assert client.sent_runs() == [(4, 2)]
+    assert client.sent_batches() == [(4, 2)]
 
 
-def test_a_run_has_no_more_operations_than_the_replica_takes():
+def test_a_batch_respects_the_replicas_operation_limit():
     client = Driver()
     client.put(5)
     client.attach(limits=limits(run_operations_max=2))
-    assert client.sent_runs() == [(1, 2), (3, 2), (5, 1)]
+    assert client.sent_batches() == [(1, 2), (3, 2), (5, 1)]
 
 
 def test_large_values_are_spread_over_frames():
@@ -700,17 +700,17 @@ def test_an_operation_too_large_for_any_frame_fails_and_takes_no_sequence():
     client.put(1, value=bytes(200_000))
     client.put(1)
     client.attach(limits=limits(frame_bytes_max=150_000))
-    assert client.sent_runs() == [(1, 1)]
+    assert client.sent_batches() == [(1, 1)]
     assert isinstance(client.outcomes["w1"], TooLarge)
     client.answer(1)
     assert client.outcomes["w2"] == Written(1)
 
 
-def test_what_is_sent_again_is_spread_over_frames_as_well():
+def test_retransmissions_are_spread_over_frames_too():
     client = Driver()
     client.put(4, value=bytes(60_000))
     client.attach(limits=limits(frame_bytes_max=150_000))
-    assert sum(count for _, count in client.sent_runs()) == 4
+    assert sum(count for _, count in client.sent_batches()) == 4
     client.lose_stream()
     client.attach(limits=limits(frame_bytes_max=150_000))
     again = []
@@ -730,13 +730,13 @@ def test_a_full_queue_refuses_definitely():
         client.engine.writes.add((1, b"k", b"v"), "token", 1.0)
 
 
-def test_an_overloaded_replica_is_given_a_pause_that_grows():
+def test_overload_causes_exponential_backoff():
     client = Driver()
     client.put()
     client.attach()
     pauses = []
     for _ in range(3):
-        assert client.sent_runs() == [(1, 1)]
+        assert client.sent_batches() == [(1, 1)]
         client.reject(1, 1, Code.OVERLOADED)
         assert client.sent() is None
         pauses.append(client.engine.pause(client.now))
@@ -748,7 +748,7 @@ def test_an_overloaded_replica_is_given_a_pause_that_grows():
     assert client.outcomes == {"w1": Written(1)}
 
 
-def test_what_its_caller_gave_up_before_it_was_sent_is_never_sent():
+def test_an_abandoned_operation_is_never_sent():
     client = Driver()
     client.put(3)
     client.abandoned.add("w2")
@@ -759,7 +759,7 @@ def test_what_its_caller_gave_up_before_it_was_sent_is_never_sent():
     assert set(client.outcomes) == {"w1", "w3"}
 
 
-def test_the_frame_leaves_room_for_its_own_overhead():
+def test_a_frame_reserves_space_for_its_overhead():
     client = Driver()
     client.put(200, value=bytes(1000))
     client.attach(limits=limits(frame_bytes_max=4 * FRAME_OVERHEAD_BYTES))
@@ -767,16 +767,16 @@ def test_the_frame_leaves_room_for_its_own_overhead():
         assert frame.ByteSize() <= 4 * FRAME_OVERHEAD_BYTES
 
 
-# ------------------------------------------------------------------------------------------------- one among many
+# ---------------------------------------------------------------------------------------------------- failure isolation
 
 
-def test_one_bad_operation_does_not_fail_its_company():
+def test_one_invalid_operation_does_not_fail_its_batch():
     client = Driver()
     client.put(3)
     client.attach()
     client.sent()
     client.reject(1, 3, Code.INVALID)
-    assert client.sent_runs() == [(1, 1), (2, 1), (3, 1)]
+    assert client.sent_batches() == [(1, 1), (2, 1), (3, 1)]
     client.answer(1)
     client.reject(2, 1, Code.INVALID)
     client.answer(3)
@@ -785,19 +785,19 @@ def test_one_bad_operation_does_not_fail_its_company():
     assert client.outcomes["w3"] == Written(3)
 
 
-def test_reads_that_found_no_room_beside_others_are_asked_for_alone():
+def test_reads_whose_results_did_not_fit_are_retried_individually():
     client = Driver()
     client.get(3)
     client.attach()
     client.sent()
-    client.answer_read(1, [found(b"large"), no_room(), no_room()])
+    client.answer_read(1, [found(b"large"), result_too_large(), result_too_large()])
     assert set(client.outcomes) == {"r1"}
     frame = client.frame()
     assert [(read.id, read.count) for read in frame.reads] == [(2, 1), (3, 1)]
     client.answer_read(3, [found(b"c")])
-    client.answer_read(2, [no_room()])
+    client.answer_read(2, [result_too_large()])
     assert client.outcomes["r3"].item.value == b"c"
-    assert client.outcomes["r2"] == no_room()
+    assert client.outcomes["r2"] == result_too_large()
 
 
 def test_reads_are_separated_when_their_stream_broke():
@@ -810,10 +810,10 @@ def test_reads_are_separated_when_their_stream_broke():
     assert [read.count for read in client.frame().reads] == [1, 1, 1]
 
 
-# ------------------------------------------------------------------------------------------------------------ silence
+# ------------------------------------------------------------------------------------------------------ stall detection
 
 
-def test_a_replica_that_leaves_operations_unanswered_is_left():
+def test_a_stalled_replica_causes_a_reconnect():
     client = Driver(stall_s=3.0)
     client.put()
     client.attach()
@@ -824,7 +824,7 @@ def test_a_replica_that_leaves_operations_unanswered_is_left():
     assert "no answer" in client.reconnect().reason
 
 
-def test_an_idle_replica_is_not_left():
+def test_an_idle_stream_causes_no_reconnect():
     client = Driver(stall_s=3.0)
     client.put()
     client.attach()
@@ -837,7 +837,7 @@ def test_an_idle_replica_is_not_left():
     assert client.engine.take_reconnect() is None
 
 
-def test_a_welcome_that_does_not_come_is_not_waited_for_forever():
+def test_the_handshake_times_out():
     client = Driver(stall_s=3.0)
     client.put()
     client.engine.begin_attach(client.now)
@@ -845,7 +845,7 @@ def test_a_welcome_that_does_not_come_is_not_waited_for_forever():
     assert client.engine.take_reconnect() is not None
 
 
-def test_without_exactly_once_a_silent_replica_is_left_only_when_a_deadline_has_passed():
+def test_without_exactly_once_a_stall_causes_a_reconnect_only_after_a_deadline():
     client = Driver(stall_s=3.0)
     client.put(timeout_s=10.0)
     client.attach(exactly_once=False)
@@ -872,10 +872,10 @@ def test_goodbye_is_said_once_nothing_is_outstanding():
     assert client.sent() is None
 
 
-# ---------------------------------------------------------------------------------------------------------- gathering
+# ------------------------------------------------------------------------------------------------------------- batching
 
 
-def test_what_is_asked_for_meanwhile_gathers_until_the_answer_and_travels_together():
+def test_operations_linger_until_the_response_and_are_batched():
     client = Driver()
     client.put(4)
     client.attach()
@@ -884,10 +884,10 @@ def test_what_is_asked_for_meanwhile_gathers_until_the_answer_and_travels_togeth
         client.put()
         assert client.sent() is None
     client.answer(1, 4)
-    assert client.sent_runs() == [(5, 3)]
+    assert client.sent_batches() == [(5, 3)]
 
 
-def test_an_ample_frame_leaves_beside_one_that_is_unanswered_but_not_beside_two():
+def test_a_large_batch_is_sent_with_one_frame_in_flight_but_not_with_two():
     client = Driver()
     client.put()
     client.attach()
@@ -895,17 +895,17 @@ def test_an_ample_frame_leaves_beside_one_that_is_unanswered_but_not_beside_two(
     client.put(LARGE_BATCH - 1)
     assert client.sent() is None
     client.put()
-    assert client.sent_runs() == [(2, LARGE_BATCH)]
+    assert client.sent_batches() == [(2, LARGE_BATCH)]
     client.put(LARGE_BATCH)
     assert client.sent() is None
 
 
-def test_a_request_by_itself_waits_for_nobody():
+def test_a_lone_request_never_lingers():
     client = Driver()
     client.put()
     client.attach()
     for first in (1, 2, 3):
-        assert client.sent_runs() == [(first, 1)]
+        assert client.sent_batches() == [(first, 1)]
         client.answer(first)
         client.put()
 
@@ -923,10 +923,10 @@ def test_reads_and_writes_do_not_wait_for_each_other():
     assert not frame.runs
     assert [read.count for read in frame.reads] == [2]
     client.answer(1, 4)
-    assert client.sent_runs() == [(5, 1)]
+    assert client.sent_batches() == [(5, 1)]
 
 
-def test_stale_reads_and_large_ones_never_gather():
+def test_stale_and_large_reads_never_linger():
     client = Driver()
     client.attach()
     for number in (1, 2):
@@ -937,7 +937,7 @@ def test_stale_reads_and_large_ones_never_gather():
         assert [read.id for read in client.frame().reads] == [number]
 
 
-def test_what_gathers_is_sent_in_time_when_the_answer_stays_away():
+def test_lingering_ends_without_a_response():
     client = Driver()
     client.put(4)
     client.attach()
@@ -950,11 +950,11 @@ def test_what_gathers_is_sent_in_time_when_the_answer_stays_away():
     assert client.sent() is None
     assert client.engine.pause(client.now) == pytest.approx(LINGER_S / 2)
     client.now += LINGER_S / 2
-    assert client.sent_runs() == [(5, 2)]
+    assert client.sent_batches() == [(5, 2)]
     assert not client.engine.pause(client.now)
 
 
-def test_on_a_long_way_more_frames_are_under_way():
+def test_high_latency_allows_more_frames_in_flight():
     client = Driver()
     client.put(4)
     client.attach()
@@ -969,7 +969,7 @@ def test_on_a_long_way_more_frames_are_under_way():
     assert frames == 4
 
 
-def test_a_frame_counts_until_all_of_it_is_answered_or_given_up():
+def test_a_frame_is_in_flight_until_all_its_operations_complete():
     client = Driver()
     client.put(2)
     client.put(2, timeout_s=0.005)
@@ -980,10 +980,10 @@ def test_a_frame_counts_until_all_of_it_is_answered_or_given_up():
     assert client.sent() is None
     client.pass_time(0.01)
     assert isinstance(client.outcomes["w4"], MaybeCommitted)
-    assert client.sent_runs() == [(5, 1)]
+    assert client.sent_batches() == [(5, 1)]
 
 
-def test_a_refused_frame_and_a_lost_stream_hold_nothing_up():
+def test_a_rejected_frame_or_lost_stream_causes_no_lingering():
     client = Driver()
     client.put(4)
     client.attach()
@@ -991,8 +991,8 @@ def test_a_refused_frame_and_a_lost_stream_hold_nothing_up():
     client.put()
     client.reject(1, 4, Code.OVERLOADED)
     client.now += 1.0
-    assert client.sent_runs() == [(1, 4), (5, 1)]
+    assert client.sent_batches() == [(1, 4), (5, 1)]
     client.lose_stream()
     client.put()
     client.attach()
-    assert client.sent_runs() == [(1, 4), (5, 1), (6, 1)]
+    assert client.sent_batches() == [(1, 4), (5, 1), (6, 1)]

@@ -1,4 +1,4 @@
-"""The client over a real gRPC server on loopback."""
+"""Tests of the client against a real gRPC server on loopback."""
 
 import asyncio
 import ssl
@@ -52,7 +52,7 @@ async def test_one_endpoint_is_enough_to_find_the_others(cluster):
         assert cluster.replicas[2].hellos
 
 
-async def test_streams_that_break_under_load_lose_and_double_nothing(store, cluster):
+async def test_broken_streams_under_load_lose_and_duplicate_nothing(store, cluster):
     async def disturb() -> None:
         for leader in (2, 3, 1, 2, 3, 1):
             await asyncio.sleep(0.02)
@@ -73,46 +73,46 @@ async def test_large_frames_pass(store):
     assert [item.value async for item in store.range("k", limit=2)] == [values[0], values[1]]
 
 
-async def test_a_port_that_nobody_listens_on_is_unavailable():
+async def test_a_port_without_a_listener_is_unavailable():
     async with connect_async("127.0.0.1:1", timeout_s=0.3) as store:
         with pytest.raises(Unavailable, match="Connection refused"):
             await store.put("key", "value")
 
 
-async def test_a_closed_attachment_wakes_whoever_waits_on_it(cluster):
+async def test_closing_a_stream_wakes_its_receiver(cluster):
     port = GrpcPort(cluster.endpoints[0], PortOptions())
-    attachment = await port.attach(cluster.endpoints[0], Hello(wire_version=WIRE_VERSION))
-    assert (await attachment.receive()).HasField("welcome")
-    waiting = asyncio.create_task(attachment.receive())
+    stream = await port.attach(cluster.endpoints[0], Hello(wire_version=WIRE_VERSION))
+    assert (await stream.receive()).HasField("welcome")
+    waiting = asyncio.create_task(stream.receive())
     await asyncio.sleep(0)
-    await attachment.close()
-    await attachment.close()
+    await stream.close()
+    await stream.close()
     with pytest.raises(StreamLost):
         await waiting
     with pytest.raises(StreamLost):
-        await attachment.send(ClientFrame())
+        await stream.send(ClientFrame())
 
 
 async def test_a_cancelled_receiver_stays_cancelled(cluster):
     port = GrpcPort(cluster.endpoints[0], PortOptions())
-    attachment = await port.attach(cluster.endpoints[0], Hello(wire_version=WIRE_VERSION))
-    await attachment.receive()
-    waiting = asyncio.create_task(attachment.receive())
+    stream = await port.attach(cluster.endpoints[0], Hello(wire_version=WIRE_VERSION))
+    await stream.receive()
+    waiting = asyncio.create_task(stream.receive())
     await asyncio.sleep(0)
     waiting.cancel()
     with pytest.raises(asyncio.CancelledError):
         await waiting
-    await attachment.close()
+    await stream.close()
 
 
 async def test_a_stream_that_the_replica_ends_is_lost(cluster):
     port = GrpcPort(cluster.endpoints[0], PortOptions())
-    attachment = await port.attach(cluster.endpoints[0], Hello(wire_version=WIRE_VERSION))
-    await attachment.receive()
+    stream = await port.attach(cluster.endpoints[0], Hello(wire_version=WIRE_VERSION))
+    await stream.receive()
     cluster.replicas[0].break_streams()
     with pytest.raises(StreamLost, match=cluster.endpoints[0]):
-        await attachment.receive()
-    await attachment.close()
+        await stream.receive()
+    await stream.close()
 
 
 @pytest.mark.parametrize(
@@ -125,12 +125,12 @@ async def test_a_stream_that_the_replica_ends_is_lost(cluster):
         ("[::1]:5,[::1]", ("[::1]:5", "[::1]:7001")),
     ],
 )
-def test_endpoints_are_read(url, endpoints):
+def test_endpoints_are_parsed(url, endpoints):
     assert parse_endpoints(url) == endpoints
 
 
 @pytest.mark.parametrize("url", ["", ",", "a:b", "a:0", "a:70000", ":1", "a/b:1"])
-def test_what_is_no_endpoint_is_refused(url):
+def test_an_invalid_endpoint_is_rejected(url):
     with pytest.raises(InvalidArgument):
         parse_endpoints(url)
 
@@ -150,7 +150,7 @@ def test_what_is_no_endpoint_is_refused(url):
         ("", ""),
     ],
 )
-def test_schemes_are_told_from_host_names(url, scheme):
+def test_schemes_are_distinguished_from_host_names(url, scheme):
     assert scheme_of(url) == scheme
 
 
@@ -174,14 +174,14 @@ async def test_tls_with_certificates_on_both_sides(tmp_path):
         connect_async("127.0.0.1:1", tls_authority=str(tmp_path / "missing.pem"))
 
 
-def _certificates(folder: Path) -> None:
+def _certificates(directory: Path) -> None:
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=localhost"
-    files = ["-keyout", str(folder / "key.pem"), "-out", str(folder / "certificate.pem")]
+    files = ["-keyout", str(directory / "key.pem"), "-out", str(directory / "certificate.pem")]
     name = ["-addext", "subjectAltName=IP:127.0.0.1"]
     subprocess.run([*request.split(), *name, *files], check=True, capture_output=True)
 
 
-def test_other_schemes_are_served_by_whoever_named_them(monkeypatch):
+def test_other_schemes_use_their_entry_points(monkeypatch):
     cluster = ClusterDouble(1)
     opened = []
 
@@ -214,7 +214,7 @@ def test_a_key_that_others_may_read_is_warned_of(tmp_path, caplog, mode, warned)
     assert ("others on this machine may read" in caplog.text) == warned
 
 
-async def test_a_stream_that_was_refused_in_silence_ends_though_the_certificates_are_gone(tmp_path):
+async def test_a_silently_rejected_stream_ends_even_if_the_certificates_are_gone(tmp_path):
     made = CertificateAuthority(tmp_path).replica(0, ["localhost"])
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(made.certificate, made.key)
@@ -226,14 +226,14 @@ async def test_a_stream_that_was_refused_in_silence_ends_though_the_certificates
     async with await asyncio.start_server(dismiss, "127.0.0.1", 0, ssl=context) as server:
         endpoint = f"localhost:{server.sockets[0].getsockname()[1]}"
         port = GrpcPort(endpoint, PortOptions(tls_authority=str(made.authority)))
-        attachment = await port.attach(endpoint, Hello())
+        stream = await port.attach(endpoint, Hello())
         with pytest.raises(StreamLost, match="closed the connection"):
-            await attachment.receive()
-        await attachment.close()
+            await stream.receive()
+        await stream.close()
 
 
-class HeldCall:
-    """A call on which frames have come; it hands them over unless it is paused."""
+class PausableCall:
+    """A fake call that delivers its buffered frames unless paused."""
 
     def __init__(self, receiver, frames):
         self.receiver, self.frames, self.paused = receiver, frames, False
@@ -248,15 +248,15 @@ class HeldCall:
             self.receiver.message(ServerFrame().SerializeToString())
 
 
-async def test_a_reader_that_is_slow_holds_the_replica_back_for_good():
+async def test_a_slow_reader_keeps_applying_backpressure():
     calls = []
 
     def begin(_path, receiver, **_options):
-        calls.append(HeldCall(receiver, frames=3 * FRAMES_UNREAD_MAX))
+        calls.append(PausableCall(receiver, frames=3 * FRAMES_UNREAD_MAX))
         return calls[0]
 
-    attachment = GrpcStream(Mock(open=begin), "localhost:1", (), None)
+    stream = GrpcStream(Mock(open=begin), "localhost:1", (), None)
     calls[0].resume()
     for taken in range(1, FRAMES_UNREAD_MAX):
-        await attachment.receive()
+        await stream.receive()
         assert calls[0].frames == 2 * FRAMES_UNREAD_MAX - taken

@@ -1,4 +1,4 @@
-"""The queue keeps order and deadlines through every way of taking from it."""
+"""Tests that the operation queue preserves order and deadlines."""
 
 from hypothesis import given
 from hypothesis import strategies as st

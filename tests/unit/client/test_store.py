@@ -1,4 +1,4 @@
-"""The asynchronous face on doubles of replicas: what operations do, and what faults do to them."""
+"""Tests of `AsyncStore` against fake replicas: operations, and their behaviour under faults."""
 
 import asyncio
 import gc
@@ -37,23 +37,23 @@ from .conftest import connected
 # --------------------------------------------------------------------------------------------------------- operations
 
 
-async def test_a_value_that_was_put_is_got(store):
+async def test_get_returns_the_value_that_was_put(store):
     written = await store.put("key", "value")
     item = await store.get(b"key")
     assert (item.value, item.mod_revision, item.version) == (b"value", written.revision, 1)
 
 
-async def test_a_key_that_is_not_there_is_none(store):
+async def test_a_missing_key_is_none(store):
     assert await store.get("nothing") is None
 
 
-async def test_an_older_value_is_got_at_its_revision(store):
+async def test_get_reads_an_older_revision(store):
     first = await store.put("key", "old")
     await store.put("key", "new")
     assert (await store.get("key", revision=first.revision)).value == b"old"
 
 
-async def test_a_compacted_revision_says_so(store):
+async def test_a_compacted_revision_raises_compacted(store):
     first = await store.put("key", "old")
     second = await store.put("key", "new")
     await store.compact(second.revision)
@@ -88,7 +88,7 @@ async def test_a_range_is_deleted_at_once(store):
     assert [item.key async for item in store.range("")] == [b"b"]
 
 
-async def test_a_range_may_be_of_what_has_changed_since_a_revision(store):
+async def test_a_range_can_filter_by_changed_since(store):
     for key in "abc":
         before = (await store.put(key, "1")).revision
     assert await store.range("", changed_since=before).all() == []
@@ -99,7 +99,7 @@ async def test_a_range_may_be_of_what_has_changed_since_a_revision(store):
     assert [item.key async for item in store.range("", changed_since=before, revision=before + 2)] == [b"b"]
 
 
-async def test_deleting_everything_must_be_said(store):
+async def test_deleting_everything_must_be_explicit(store):
     with pytest.raises(InvalidArgument):
         store.delete_range()
 
@@ -171,7 +171,7 @@ async def test_a_long_range_is_fetched_page_by_page(thousands, cluster):
     assert len(cluster.replicas[0].frames) - before == 2  # a thousand, and then up to twice as many
 
 
-async def test_short_ranges_travel_together_and_others_by_themselves(thousands, cluster):
+async def test_short_ranges_are_batched_and_long_ones_sent_alone(thousands, cluster):
     before = len(cluster.replicas[0].frames)
     ranges = [Range(b"k/", b"k0", limit) for limit in (10, 0, FEW_KEYS, 1, FEW_KEYS + 1)]
     found = await asyncio.gather(*map(thousands.read, ranges))
@@ -240,7 +240,7 @@ async def test_without_hints_the_endpoints_are_tried_in_turn(store, cluster):
     assert store.port.attempts == ["replica-1", "replica-2", "replica-3"]
 
 
-async def test_a_leader_that_moves_is_followed_with_everything_done_once(store, cluster):
+async def test_writes_are_exactly_once_across_leader_changes(store, cluster):
     async def move() -> None:
         for leader in (2, 3, 1, 2):
             await asyncio.sleep(0)
@@ -251,14 +251,14 @@ async def test_a_leader_that_moves_is_followed_with_everything_done_once(store, 
     assert (await store.get("counter")).value == b"200"
 
 
-async def test_unreachable_replicas_are_passed_over(store, cluster):
+async def test_unreachable_replicas_are_skipped(store, cluster):
     cluster.replicas[0].reachable = False
     cluster.leader = 2
     await store.put("key", "value")
     assert store.port.attempts == ["replica-1", "replica-2"]
 
 
-async def test_nothing_reachable_is_definitely_not_done(cluster):
+async def test_an_unreachable_cluster_is_a_definite_failure(cluster):
     for replica in cluster.replicas:
         replica.reachable = False
     async with connected(cluster, timeout_s=0.2) as store:
@@ -293,7 +293,7 @@ async def test_stale_reads_go_to_any_replica_without_a_session(cluster):
 
 
 def swallow(stream, frame):
-    """Execute and lose the answer with the stream."""
+    """Execute the frame, then break the stream before responding."""
     stream.replica.answers = False
     stream.serve(frame)
     stream.replica.answers = True
@@ -302,7 +302,7 @@ def swallow(stream, frame):
 
 
 def serve(stream, frame):
-    """All is well."""
+    """Serve the frame normally."""
     stream.serve(frame)
     return True
 
@@ -321,7 +321,7 @@ def forget_session(stream, frame):
 
 
 @pytest.mark.parametrize("fault", [swallow, lose])
-async def test_a_write_takes_effect_once_whatever_is_lost(store, cluster, fault):
+async def test_a_write_is_exactly_once_whatever_is_lost(store, cluster, fault):
     await store.add("counter", 1)
     for _ in range(5):
         cluster.replicas[0].scripts.append(fault)
@@ -331,7 +331,7 @@ async def test_a_write_takes_effect_once_whatever_is_lost(store, cluster, fault)
     assert len({hello.session for hello in cluster.replicas[0].hellos[1:]}) == 1
 
 
-async def test_hundreds_of_writes_take_effect_once_while_streams_break(store, cluster):
+async def test_hundreds_of_writes_are_exactly_once_while_streams_break(store, cluster):
     cluster.replicas[0].scripts.extend([swallow, lose, serve] * 4)
     await asyncio.gather(*(add_some(store, 20) for _ in range(20)))
     assert (await store.get("counter")).value == b"400"
@@ -361,7 +361,7 @@ async def test_an_idle_client_does_not_notice_that_its_session_was_evicted(store
     assert len({hello.nonce for hello in cluster.replicas[0].hellos if hello.nonce}) == 2
 
 
-async def test_what_may_have_happened_before_the_session_was_lost_is_indefinite(store, cluster):
+async def test_a_write_in_doubt_at_session_loss_is_indefinite(store, cluster):
     await store.add("counter", 1)
     cluster.replicas[0].scripts.extend([swallow, forget_session])
     with pytest.raises(SessionLost):
@@ -387,7 +387,7 @@ async def test_a_deadline_while_the_replica_is_silent_is_indefinite(store, clust
         await store.put("key", "2", timeout_s=0.1)
 
 
-async def test_a_silent_replica_is_left_for_another(cluster):
+async def test_the_client_switches_away_from_a_silent_replica(cluster):
     async with connected(cluster, stall_s=0.2) as store:
         await store.put("key", "1")
 
@@ -414,7 +414,7 @@ async def test_a_cancelled_operation_that_was_not_sent_never_happens(store, clus
     assert await store.get("key") is None
 
 
-async def test_a_result_for_a_cancelled_operation_harms_nobody(store, cluster):
+async def test_a_result_for_a_cancelled_operation_is_ignored(store, cluster):
     await store.put("key", "1")
     futures = [store.put("key", str(n)) for n in range(5)]
     await asyncio.sleep(0)
@@ -423,10 +423,10 @@ async def test_a_result_for_a_cancelled_operation_harms_nobody(store, cluster):
     assert [isinstance(outcome, asyncio.CancelledError) for outcome in outcomes] == [False, False, True, False, False]
 
 
-# -------------------------------------------------------------------------------------------------------- back-pressure
+# --------------------------------------------------------------------------------------------------------- backpressure
 
 
-async def test_more_operations_than_the_window_wait_their_turn(cluster, monkeypatch):
+async def test_operations_beyond_the_window_are_queued(cluster, monkeypatch):
     cluster.limits.session_window = 8
     seen = []
     original = SessionEngine.next_frame
@@ -442,10 +442,10 @@ async def test_more_operations_than_the_window_wait_their_turn(cluster, monkeypa
     assert max(seen) == 8
 
 
-# ----------------------------------------------------------------------------------------------------- life and death
+# ------------------------------------------------------------------------------------------------------------ lifecycle
 
 
-async def test_close_waits_for_what_is_on_its_way_and_says_goodbye(cluster):
+async def test_close_drains_pending_operations_and_ends_the_session(cluster):
     async with connected(cluster) as store:
         await store.put("key", "1")
         futures = [store.put(f"k{n}", "v") for n in range(10)]
@@ -516,12 +516,12 @@ def test_a_store_is_pickled_without_its_session():
         ("127.0.0.1:1", {"consistency": "eventual"}),
     ],
 )
-def test_urls_and_options_that_make_no_sense_are_refused_where_they_are_given(url, options):
+def test_invalid_urls_and_options_are_rejected_by_connect(url, options):
     with pytest.raises(InvalidArgument):
         connect_async(url, **options)
 
 
-async def test_status_tells_of_every_replica_and_names_the_silent(store, cluster):
+async def test_status_lists_every_replica_including_unreachable_ones(store, cluster):
     for replica in cluster.replicas:
         replica.status = StatusReply(replica=replica.number, role="follower", leader=1, ready=True)
     cluster.replicas[1].reachable = False
@@ -544,10 +544,10 @@ def test_every_error_says_whether_it_may_have_taken_effect_and_what_to_do():
         assert error.advice or kind.__subclasses__(), kind
 
 
-# ------------------------------------------------------------------------------------------------------ the nearest
+# ------------------------------------------------------------------------------------------------------ nearest replica
 
 
-async def test_where_any_replica_will_do_the_nearest_is_measured_and_used(cluster, monkeypatch):
+async def test_without_a_leader_the_nearest_replica_is_measured_and_used(cluster, monkeypatch):
     monkeypatch.setattr("replica.client.session.connection.MEASURE_TIMEOUT_S", 0.05)
     cluster.routing = "nearest"
     async with connected(cluster) as store:

@@ -1,4 +1,4 @@
-"""The synchronous face: its thread, other people's loops, forks and pickles. On real gRPC, from a thread apart."""
+"""Tests of the synchronous `Store` over gRPC: its thread, foreign event loops, forks and pickling."""
 
 # ruff: noqa: PT012 - a transaction is a block, and its errors come from the end of it
 
@@ -38,7 +38,7 @@ def cluster(served):
 
 @pytest.fixture
 def server():
-    """The same in a process of its own, for tests that fork: gRPC servers do not survive that either."""
+    """A fake cluster in a separate process, for tests that fork: gRPC servers do not survive a fork."""
     program = textwrap.dedent(
         """
         import asyncio, sys
@@ -90,7 +90,7 @@ def test_operations_wait_for_their_results(store):
     assert store.compact(2).compacted == 2
 
 
-def test_many_are_put_in_one_go(store):
+def test_put_many_writes_all_items(store):
     written = store.put_many([(f"k{n}", "v") for n in range(2000)])
     assert [result.revision for result in written] == list(range(1, 2001))
     assert len(list(store.range("k"))) == 2000
@@ -168,7 +168,7 @@ def test_its_thread_ends_with_it(cluster):
     store.close()
 
 
-def test_a_forgotten_store_is_closed(cluster):
+def test_a_garbage_collected_store_is_closed(cluster):
     store = connect(",".join(cluster.endpoints))
     store.put("a", "1")
     thread = store._runner.start().thread
@@ -201,10 +201,15 @@ def test_a_call_from_its_own_thread_is_refused_rather_than_waiting_for_itself(st
 
 @pytest.mark.parametrize(
     "name",
-    [("replica.client.sync", "_rebuild"), ("replica.client.sync", "Store"), ("replica.client.port", "open_port")],
+    [
+        ("replica.client.sync", "_rebuild"),
+        ("replica.client.sync.thread", "_rebuild"),
+        ("replica.client.sync", "Store"),
+        ("replica.client.port", "open_port"),
+    ],
     ids="/".join,
 )
-def test_what_an_earlier_release_has_pickled_is_found_where_it_was(name):
+def test_names_in_pickles_of_earlier_releases_resolve(name):
     module, attribute = name
     assert callable(pickle.loads(f"c{module}\n{attribute}\n.".encode()))
 
@@ -226,7 +231,7 @@ def test_other_schemes_are_found_by_their_entry_points():
 # ------------------------------------------------------------------------------------------------------------ forks
 
 
-# Each in a process of its own: whatever else uses gRPC in this one would not survive a fork.
+# Each runs in a subprocess: other users of gRPC in this process would not survive a fork.
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
@@ -318,7 +323,7 @@ def test_a_replica_in_memory_stays_with_the_parent():
     assert (result.returncode, result.stdout) == (0, "7 b'1'\n"), result.stderr
 
 
-def test_a_child_begins_anew_even_without_a_network(monkeypatch):
+def test_a_reset_after_fork_opens_a_new_session(monkeypatch):
     cluster = ClusterDouble(1)
     store = AsyncStore("double:", make_options({}), opener=lambda _url, _options: DoublePort(cluster))
 
@@ -332,7 +337,7 @@ def test_a_child_begins_anew_even_without_a_network(monkeypatch):
     assert len({hello.nonce for hello in cluster.replicas[0].hellos}) == 2
 
 
-def test_unreachable_endpoints_are_told_of():
+def test_unreachable_endpoints_are_reported():
     with connect("127.0.0.1:1", timeout_s=0.3) as store, pytest.raises(Unavailable, match=r"127\.0\.0\.1:1"):
         store.put("a", "1")
 
@@ -341,10 +346,10 @@ def test_the_store_is_what_connect_returns():
     assert isinstance(connect("127.0.0.1:1"), Store)
 
 
-def test_a_store_that_was_left_open_in_a_closed_loop_is_forgotten_in_silence(server, caplog, capfd):
+def test_a_store_left_open_in_a_closed_loop_is_collected_silently(server, caplog, capfd):
     async def use(store):
         await store.put("key", "value")
-        with pytest.raises(Unsupported):  # by this double; what watches stays
+        with pytest.raises(Unsupported):  # from the fake; the watch connection remains
             await anext(store.watch("key"))
 
     loop, store = asyncio.new_event_loop(), connect_async(server)

@@ -1,4 +1,4 @@
-"""Optimistic transactions: what they see, what they commit, and when they conflict."""
+"""Tests of optimistic transactions: reads, commits and conflicts."""
 
 # ruff: noqa: PT012 - a transaction is a block, and its errors come from the end of it
 
@@ -65,7 +65,7 @@ async def test_changes_elsewhere_do_not_conflict(store):
     assert t.result.succeeded
 
 
-async def test_behind_the_limit_of_a_range_changes_do_not_matter(store):
+async def test_changes_beyond_the_limit_of_a_range_do_not_conflict(store):
     for n in range(5):
         await store.put(f"job/{n}", "x")
     async with store.txn() as t:
@@ -124,7 +124,7 @@ async def test_a_transaction_sees_its_own_writes(store):
     assert [item.key async for item in store.range("")] == [b"a/9", b"count"]
 
 
-async def test_several_writes_of_one_key_come_to_the_last(store):
+async def test_the_last_write_of_a_key_wins(store):
     await store.put("n", "5")
     async with store.txn() as t:
         t.put("a", "1")
@@ -138,7 +138,7 @@ async def test_several_writes_of_one_key_come_to_the_last(store):
     assert (await store.get("a")).version == 1
 
 
-async def test_adding_behind_a_deletion_counts_from_zero(store):
+async def test_adding_after_a_deletion_starts_from_zero(store):
     await store.put("n", "5")
     await store.put("m/n", "5")
     async with store.txn() as t:
@@ -151,14 +151,14 @@ async def test_adding_behind_a_deletion_counts_from_zero(store):
     assert ((await store.get("n")).value, (await store.get("m/n")).value) == (b"1", b"2")
 
 
-async def test_adding_to_text_of_its_own_is_refused(store):
+async def test_adding_to_a_buffered_non_number_is_rejected(store):
     with pytest.raises(NotANumber):
         async with store.txn() as t:
             t.put("a", "text")
             t.add("a", 1)
 
 
-async def test_blind_additions_conflict_with_nobody(store):
+async def test_blind_additions_do_not_conflict(store):
     async def add() -> None:
         async with store.txn() as t:
             t.add("n", 1)
@@ -222,7 +222,7 @@ async def test_a_transaction_whose_revision_is_compacted_conflicts(store):
             await t.get("b")
 
 
-async def test_retry_runs_until_nobody_interfered(store):
+async def test_retry_runs_until_there_is_no_conflict(store):
     await store.put("n", "0")
     attempts = 0
 
@@ -238,7 +238,7 @@ async def test_retry_runs_until_nobody_interfered(store):
     assert attempts >= 10
 
 
-async def test_retry_gives_up_in_the_end(store):
+async def test_retry_gives_up_after_its_attempts(store):
     await store.put("n", "0")
 
     async def lose(t):

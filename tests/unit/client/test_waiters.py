@@ -1,4 +1,4 @@
-"""Operations without futures: a waiter is told, once, and may go on from there."""
+"""Tests of `AsyncStore.submit`, which notifies a waiter instead of returning a future."""
 
 import asyncio
 
@@ -10,8 +10,8 @@ from replica.client.session.batching import LARGE_BATCH
 from .conftest import connected
 
 
-class Told:
-    """Notes what it is told, and then does what it was given."""
+class RecordingWaiter:
+    """Records its outcomes, then calls ``then``."""
 
     def __init__(self, then=lambda _waiter: None):
         self.outcomes = []
@@ -30,7 +30,7 @@ class Told:
 
 
 async def outcome_of(store, operation, **options):
-    waiter = Told()
+    waiter = RecordingWaiter()
     store.submit(operation, waiter, **options)
     assert not waiter.outcomes
     await waiter.once.wait()
@@ -38,7 +38,7 @@ async def outcome_of(store, operation, **options):
     return outcome
 
 
-async def test_a_waiter_is_told_results_and_failures_of_writes_and_reads(store):
+async def test_a_waiter_receives_results_and_failures_of_writes_and_reads(store):
     assert (await outcome_of(store, Put(b"key", b"one"))).revision == 1
     assert (await outcome_of(store, Put(b"key", b"two", previous=True))).previous.value == b"one"
     assert isinstance(await outcome_of(store, Put(b"key", b"three", if_revision=0)), ConditionFailed)
@@ -46,7 +46,7 @@ async def test_a_waiter_is_told_results_and_failures_of_writes_and_reads(store):
     assert (await outcome_of(store, Get(b"key"))).item.value == b"two"
 
 
-async def test_waiters_that_submit_when_they_are_told_have_each_put_take_effect_once(store):
+async def test_puts_submitted_from_a_waiter_are_exactly_once(store):
     finished = asyncio.Semaphore(0)
 
     def again(waiter):
@@ -55,7 +55,7 @@ async def test_waiters_that_submit_when_they_are_told_have_each_put_take_effect_
         else:
             finished.release()
 
-    waiters = [Told(again) for _ in range(2 * LARGE_BATCH + 3)]
+    waiters = [RecordingWaiter(again) for _ in range(2 * LARGE_BATCH + 3)]
     for waiter in waiters:
         again(waiter)
     for _ in waiters:
@@ -64,12 +64,12 @@ async def test_waiters_that_submit_when_they_are_told_have_each_put_take_effect_
     assert revisions == list(range(1, 5 * len(waiters) + 1))
 
 
-async def test_no_waiter_is_told_within_the_call_though_a_frame_leaves_there(store):
+async def test_no_waiter_is_notified_during_submit_even_if_a_frame_is_sent(store):
     await store.put("key", "the stream stands")
-    unfit = Told()
+    unfit = RecordingWaiter()
     store.submit(Put(b"key", object()), unfit)
     for _ in range(LARGE_BATCH):
-        store.submit(Put(b"key", b""), Told())
+        store.submit(Put(b"key", b""), RecordingWaiter())
     assert not unfit.outcomes
     await unfit.once.wait()
     assert isinstance(unfit.outcomes[0], InvalidArgument)
@@ -77,14 +77,14 @@ async def test_no_waiter_is_told_within_the_call_though_a_frame_leaves_there(sto
 
 @pytest.mark.parametrize("fault", [ZeroDivisionError, asyncio.CancelledError])
 @pytest.mark.parametrize("method", ["done", "set_result"])
-async def test_a_waiter_that_raises_is_reported_and_concerns_nobody_else(store, method, fault):
+async def test_a_waiter_that_raises_is_reported_and_affects_no_other(store, method, fault):
     reported = []
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: reported.append(context["exception"]))
 
     def fail(*_):
         raise fault
 
-    faulty = Told()
+    faulty = RecordingWaiter()
     setattr(faulty, method, fail)
     before = store.put("a", "")
     store.put("given up", "").cancel()
@@ -95,21 +95,21 @@ async def test_a_waiter_that_raises_is_reported_and_concerns_nobody_else(store, 
 
 
 @pytest.mark.parametrize("waiter", [None, print, "me"])
-async def test_what_is_no_waiter_is_refused_and_nothing_is_sent(store, waiter):
-    with pytest.raises(InvalidArgument, match=r"waiter\.done is a function"):
+async def test_an_invalid_waiter_is_rejected_and_nothing_is_sent(store, waiter):
+    with pytest.raises(InvalidArgument, match=r"waiter\.done must be a function"):
         store.submit(Put(b"key", b""), waiter)
     assert (await store.put("other", "")).revision == 1
 
 
 async def test_a_waiter_that_has_given_up_has_nothing_sent(store):
-    gone = Told()
+    gone = RecordingWaiter()
     gone.done = lambda: True
     store.submit(Put(b"key", b""), gone)
     assert (await store.put("other", "")).revision == 1
     assert not gone.outcomes
 
 
-async def test_a_waiter_hears_when_its_time_is_up(store, monkeypatch):
+async def test_a_waiter_is_notified_of_a_timeout(store, monkeypatch):
     monkeypatch.setattr(store.port, "attach", lambda *_: asyncio.Event().wait())
     assert isinstance(await outcome_of(store, Put(b"key", b""), timeout_s=0.01), Unavailable)
 
@@ -118,4 +118,4 @@ async def test_a_closed_store_refuses_at_once(cluster):
     async with connected(cluster) as store:
         await store.put("key", "")
     with pytest.raises(Closed):
-        store.submit(Put(b"key", b""), Told())
+        store.submit(Put(b"key", b""), RecordingWaiter())

@@ -31,18 +31,18 @@ tests:
           - exp_labels: { severity: warning, job: synod, instance: "3" }
             exp_annotations:
               summary: 3 does not answer.
-              description: Start it again. If its disk is lost, `synod member replace` puts a new replica in its place.
+              description: Restart it. If its disk is lost, use `synod member replace`.
       - eval_time: 20m
         alertname: SynodNoFailureLeft
         exp_alerts:
           - exp_labels: { severity: critical, job: synod }
             exp_annotations:
-              summary: Just a majority of the replicas serves, and the next failure stops the cluster.
+              summary: Only a bare majority of the replicas is serving; one more failure stops the cluster.
               description: Bring the others back, or replace them.
       - eval_time: 32m
         alertname: SynodNoRoom
         exp_alerts:
           - exp_labels: { severity: critical, job: synod, instance: "2" }
             exp_annotations:
-              summary: 2 takes part in nothing for want of room on its disk.
-              description: Free space, or delete and compact. It goes on by itself.
+              summary: 2 is paused because its disk is nearly full.
+              description: Free space, or delete and compact. It resumes automatically.

@@ -1,4 +1,4 @@
-"""Where drivers put replicas, the Compose file that they write, partitions, and what shaping is chosen."""
+"""Tests of the drivers: addresses, Compose files, partitions and the choice of shaping method."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_replicas_in_containers_have_fixed_addresses_and_published_ports() -> No
     assert [each.metrics for each in layout.replicas] == [f"127.0.0.1:{port}" for port in (7201, 7202, 7203)]
 
 
-def test_the_compose_file_says_what_the_layout_says() -> None:
+def test_the_compose_file_matches_the_layout() -> None:
     layout = in_containers()
     layout.replicas[1].formatted = True
     found: dict[str, Any] = yaml.safe_load(compose(layout))
@@ -66,7 +66,7 @@ def test_the_compose_file_says_what_the_layout_says() -> None:
         assert made["labels"] == {LABEL: layout.cluster}, "what has no label is not found again"
 
 
-def test_the_files_of_containers_are_read_as_they_are_meant(tmp_path: Path) -> None:
+def test_container_configurations_load_correctly(tmp_path: Path) -> None:
     layout = in_containers()
     DockerDriver().write(tmp_path, layout)
     assert compose_file(tmp_path).exists()
@@ -91,14 +91,14 @@ def test_the_plain_compose_file_configures_three_replicas_of_one_cluster() -> No
     assert all(service["profiles"] == ["observe"] for service in optional)
 
 
-def test_a_subnet_that_is_taken_is_passed_over() -> None:
+def test_a_subnet_in_use_is_skipped() -> None:
     first = free_subnet("5eed" * 8, ())
     second = free_subnet("5eed" * 8, {first})
     assert first != second
     assert first.startswith("10.")
 
 
-def test_an_address_that_others_know_may_differ_from_where_a_replica_listens() -> None:
+def test_the_advertised_address_may_differ_from_the_listen_address() -> None:
     layout = in_containers()
     listen = {"peer": "0.0.0.0:1", "client": "0.0.0.0:2", "metrics": ""}
     found = tomllib.loads(render(layout, layout.replicas[0], data=Path("/d"), listen=listen))
@@ -118,7 +118,7 @@ def test_a_partition_cuts_between_groups_and_leaves_unnamed_replicas_alone() -> 
     assert layout.cut_off(1) == []
 
 
-def test_groups_that_overlap_or_name_nobody_are_refused_before_anything_is_cut(tmp_path: Path) -> None:
+def test_overlapping_groups_and_unknown_replicas_are_rejected_before_partitioning(tmp_path: Path) -> None:
     cluster = Cluster.create(tmp_path / "c", base_port=7001)
     with pytest.raises(ClusterError, match="in common"):
         cluster.partition([[1, 2], [2, 3]])
@@ -130,8 +130,8 @@ def test_groups_that_overlap_or_name_nobody_are_refused_before_anything_is_cut(t
 # ---------------------------------------------------------------------------------------------------------- shaping
 
 
-class Networked(ProcessDriver):
-    """Has networks of which a test says what the kernel answers."""
+class FakeNetworkDriver(ProcessDriver):
+    """A driver with separate networks, whose scripts fail with ``answer`` if it is set."""
 
     device = "eth0"
 
@@ -158,40 +158,40 @@ def chosen(driver: Driver, asked: str) -> tuple[str, str]:
 NO = "Error: Specified qdisc kind is unknown."
 
 
-def test_netem_is_chosen_where_the_kernel_has_it_and_the_transport_aloud_where_not() -> None:
-    assert chosen(Networked(""), "auto") == ("netem", "")
-    assert chosen(Networked(NO), "auto") == (
+def test_netem_is_preferred_and_the_fallback_to_transport_warns() -> None:
+    assert chosen(FakeNetworkDriver(""), "auto") == ("netem", "")
+    assert chosen(FakeNetworkDriver(NO), "auto") == (
         "transport", "this kernel has no netem: the transport shapes the links instead"
     )  # fmt: skip
     assert chosen(ProcessDriver(), "auto") == ("transport", "")
-    assert chosen(Networked(""), "none") == ("none", "")
+    assert chosen(FakeNetworkDriver(""), "none") == ("none", "")
 
 
-def test_netem_that_was_asked_for_and_is_not_there_is_refused() -> None:
+def test_requesting_netem_fails_where_it_is_missing() -> None:
     with pytest.raises(ShapingError, match="no netem"):
-        chosen(Networked(NO), "netem")
+        chosen(FakeNetworkDriver(NO), "netem")
 
 
-def test_another_trouble_is_not_taken_for_a_missing_netem() -> None:
+def test_another_error_is_not_mistaken_for_missing_netem() -> None:
     with pytest.raises(ShapingError, match="not permitted"):
-        chosen(Networked("RTNETLINK answers: Operation not permitted"), "auto")
+        chosen(FakeNetworkDriver("RTNETLINK answers: Operation not permitted"), "auto")
 
 
-def test_the_kernel_shapes_both_halves_of_the_links_of_clients_in_places(monkeypatch: pytest.MonkeyPatch) -> None:
-    layout, topology, driver = in_containers(), load_topology("wan3"), Networked("")
+def test_netem_shapes_both_directions_of_client_host_links(monkeypatch: pytest.MonkeyPatch) -> None:
+    layout, topology, driver = in_containers(), load_topology("wan3"), FakeNetworkDriver("")
     for number, replica in enumerate(layout.replicas):
         replica.region = topology.region_of(number)
     place = PlaceLayout(region="california", address=place_address(layout, 0), unit="clients")
     layout.places, layout.shaped_by = [place], "netem"
 
-    class Obeyed(dict[str, netem.LinkShape]):
+    class AnyShape(dict[str, netem.LinkShape]):
         def __contains__(self, address: object) -> bool:
             return True
 
         def __missing__(self, address: str) -> netem.LinkShape:
             return netem.LinkShape()
 
-    monkeypatch.setattr(netem, "read_back", lambda _: Obeyed())
+    monkeypatch.setattr(netem, "read_back", lambda _: AnyShape())
     monkeypatch.setattr(netem.LinkShape, "differs", lambda *_: "")
     shape(driver, Path(), layout, topology, layout.replicas)
     shape_places(driver, Path(), layout, topology)
@@ -207,8 +207,8 @@ def test_the_kernel_shapes_both_halves_of_the_links_of_clients_in_places(monkeyp
     assert delay(ohio.unit, place.address) == delay("clients", ohio.address) == f"{round(1000 * half_ms)}us"
 
 
-class Kernel(Networked):
-    """Does what it is told to a replica's network, and shows it."""
+class FakeKernelDriver(FakeNetworkDriver):
+    """Applies shaping scripts to a model of the kernel, and reports the result."""
 
     def __init__(self) -> None:
         super().__init__("")
@@ -226,9 +226,9 @@ class Kernel(Networked):
         return unit.unit
 
 
-def test_links_that_are_as_declared_are_not_made_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_correctly_shaped_links_are_not_rebuilt(monkeypatch: pytest.MonkeyPatch) -> None:
     topology = load_topology("wan3")
-    layout, driver = in_containers(), Kernel()
+    layout, driver = in_containers(), FakeKernelDriver()
     layout.shaped_by = "netem"
     monkeypatch.setattr(netem, "read_back", lambda unit: dict(driver.shown[unit]))
     for number, replica in enumerate(layout.replicas):
@@ -245,13 +245,13 @@ def test_links_that_are_as_declared_are_not_made_anew(monkeypatch: pytest.Monkey
     assert driver.made == 4, "and what is not as declared is made anew"
 
 
-def test_where_there_is_no_place_for_clients_that_is_said(tmp_path: Path) -> None:
+def test_a_driver_without_client_hosts_gives_the_reason(tmp_path: Path) -> None:
     cluster = Cluster.create(tmp_path / "c", base_port=7001)
     assert "share the network of this machine" in cluster.place_clients([""])
     assert cluster.layout.places == []
 
 
-def test_addresses_of_clients_never_meet_those_of_replicas() -> None:
+def test_client_and_replica_addresses_never_overlap() -> None:
     layout = in_containers()
     assert {place_address(layout, number) for number in range(54)}.isdisjoint(
         address_of(layout, ReplicaLayout(replica=number, client="", peer="")) for number in range(1, 191)
@@ -262,7 +262,7 @@ def test_addresses_of_clients_never_meet_those_of_replicas() -> None:
         address_of(layout, ReplicaLayout(replica=191, client="", peer=""))
 
 
-def test_who_is_started_in_a_container_for_clients_keeps_our_streams_and_gets_our_variables() -> None:
+def test_a_client_host_command_inherits_streams_and_variables() -> None:
     place = PlaceLayout(region="ohio", address="10.201.0.254", unit="synod-5eed5eed-clients-1")
     command = DockerDriver().python_in(place, ["-m", "bench.load.generator"], {"GRPC_EXPERIMENTS": "some"})
     assert command == [
@@ -280,7 +280,7 @@ def test_a_network_that_replicas_share_is_not_shaped_by_the_kernel(tmp_path: Pat
 
 
 @pytest.mark.parametrize(("boot", "said"), [("5eed\n", ""), ("another\n", "containers run on another kernel")])
-def test_clients_stay_out_of_containers_whose_clock_is_another(
+def test_clients_do_not_run_in_containers_with_a_different_clock(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, boot: str, said: str
 ) -> None:
     (tmp_path / "boot_id").write_text("5eed\n")
@@ -305,7 +305,7 @@ def test_clients_stay_out_of_containers_whose_clock_is_another(
     assert f"--volume {layout.topology}:{layout.topology}:ro" in made, "the file means the same to a client there"
 
 
-def test_a_replica_that_goes_just_when_it_is_to_be_killed_counts_as_stopped(tmp_path, monkeypatch):
+def test_a_replica_that_exits_just_before_the_kill_counts_as_stopped(tmp_path, monkeypatch):
     replica = ReplicaLayout(replica=1, client="", peer="")
     home = tmp_path.resolve() / "replica-1"
     home.mkdir()
@@ -314,11 +314,11 @@ def test_a_replica_that_goes_just_when_it_is_to_be_killed_counts_as_stopped(tmp_
     process = subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()", str(config)])
     driver = ProcessDriver()
     replica.process = process.pid
-    patient = driver._wait_gone
+    wait_gone = driver._wait_gone
 
     def too_late(folder: Path, replica: ReplicaLayout, timeout_s: float) -> bool:
-        """It goes after the last look."""
-        monkeypatch.setattr(driver, "_wait_gone", patient)
+        """Let the process exit after the last poll."""
+        monkeypatch.setattr(driver, "_wait_gone", wait_gone)
         process.wait()
         return False
 
@@ -336,12 +336,12 @@ def test_a_python_that_cannot_start_a_session_starts_replicas_in_a_group_of_thei
             raise NotImplementedError("posix_spawn: setsid unavailable on this platform")
         return spawn(*arguments, **others)
 
-    class Idle(ProcessDriver):
+    class IdleDriver(ProcessDriver):
         def command(self, replica, command):
             return [sys.executable, "-c", "import signal; signal.pause()", *command]
 
     monkeypatch.setattr(os, "posix_spawn", of_conda)
-    driver, layout = Idle(), in_containers()
+    driver, layout = IdleDriver(), in_containers()
     replica = layout.replicas[0]
     driver.start(tmp_path, layout, replica)
     try:

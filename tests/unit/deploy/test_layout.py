@@ -1,4 +1,4 @@
-"""What a cluster folder says, and what is refused before anything starts."""
+"""Tests of the cluster layout, its validation, port allocation and topologies."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from deploy.topology import TopologyError, available, load_topology
 OUTGOING = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
 
-def test_a_cluster_is_found_again_as_it_was_described(tmp_path: Path) -> None:
+def test_a_layout_survives_saving_and_loading(tmp_path: Path) -> None:
     made = Cluster.create(tmp_path / "c", replicas=5, base_port=7001, protocol="fpaxos", options={"q1": 4, "q2": 2})
     found = Cluster.open(tmp_path / "c")
     assert found.layout == made.layout
@@ -28,14 +28,14 @@ def test_a_cluster_is_found_again_as_it_was_described(tmp_path: Path) -> None:
     assert len({replica.peer for replica in found.layout.replicas}) == 5
 
 
-def test_a_description_that_cannot_be_written_stays_as_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_save_leaves_the_layout_unchanged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(_descriptor: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     cluster = Cluster.create(tmp_path / "c", replicas=3, base_port=0)
     before = (tmp_path / "c" / FILE_NAME).read_bytes()
     monkeypatch.setattr("deploy.layout.flush", full)
-    with pytest.raises(ClusterError, match="is as it was \\(No space left on device\\)"):
+    with pytest.raises(ClusterError, match="is unchanged \\(No space left on device\\)"):
         cluster.down()
     assert (tmp_path / "c" / FILE_NAME).read_bytes() == before
 
@@ -47,7 +47,7 @@ def test_free_ports_are_all_different(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not OUTGOING.exists(), reason="this system does not say which ports it gives to connections")
-def test_no_free_port_is_one_that_an_outgoing_connection_may_take() -> None:
+def test_free_ports_avoid_the_ephemeral_range() -> None:
     first, last = map(int, OUTGOING.read_text().split())
     if first <= FIRST_FREE_PORT + 1:
         pytest.skip("nearly all ports may be given to connections here")
@@ -62,7 +62,7 @@ def test_a_free_port_is_not_given_out_again_before_its_server_has_begun_to_liste
     socket.create_server(("127.0.0.1", first)).close()
 
 
-def test_the_configuration_of_a_replica_says_what_the_layout_says(tmp_path: Path) -> None:
+def test_a_replica_configuration_matches_the_layout(tmp_path: Path) -> None:
     cluster = Cluster.create(
         tmp_path / "c",
         base_port=7001,
@@ -92,7 +92,7 @@ def test_the_configuration_of_a_replica_says_what_the_layout_says(tmp_path: Path
         ({"replicas": 0}, "replicas"),
     ],
 )
-def test_what_cannot_work_is_refused_in_one_line_and_leaves_no_cluster(
+def test_invalid_settings_are_rejected_in_one_line_and_leave_no_cluster(
     tmp_path: Path, wrong: dict[str, object], named: str
 ) -> None:
     with pytest.raises(ClusterError, match=named) as refusal:
@@ -101,13 +101,13 @@ def test_what_cannot_work_is_refused_in_one_line_and_leaves_no_cluster(
     assert not Cluster.exists(tmp_path / "c")
 
 
-def test_a_folder_that_holds_a_cluster_is_not_described_anew(tmp_path: Path) -> None:
+def test_an_existing_cluster_is_not_overwritten(tmp_path: Path) -> None:
     Cluster.create(tmp_path / "c", base_port=7001)
     with pytest.raises(ClusterError, match="holds a cluster already"):
         Cluster.create(tmp_path / "c", base_port=7001)
 
 
-def test_a_folder_without_a_cluster_says_how_to_make_one(tmp_path: Path) -> None:
+def test_the_error_for_a_missing_cluster_says_how_to_create_one(tmp_path: Path) -> None:
     with pytest.raises(ClusterError, match="synod cluster up"):
         Cluster.open(tmp_path)
 
@@ -124,7 +124,7 @@ def test_a_damaged_or_newer_description_is_refused(tmp_path: Path) -> None:
         Cluster.open(tmp_path / "c")
 
 
-def test_a_replica_that_is_not_there_is_named_with_those_that_are(tmp_path: Path) -> None:
+def test_the_error_for_an_unknown_replica_lists_the_known_ones(tmp_path: Path) -> None:
     cluster = Cluster.create(tmp_path / "c", base_port=7001)
     with pytest.raises(ClusterError, match=r"no replica 9 .*1, 2, 3"):
         cluster.kill(9)
@@ -136,7 +136,7 @@ def test_a_replica_that_does_not_run_cannot_be_killed(tmp_path: Path) -> None:
         cluster.kill(1)
 
 
-def test_a_process_id_that_the_system_gave_to_somebody_else_is_left_alone(tmp_path: Path) -> None:
+def test_a_reused_process_id_is_not_signalled(tmp_path: Path) -> None:
     cluster = Cluster.create(tmp_path / "c", base_port=7001)
     cluster.layout.replica(1).process = os.getpid()
     with pytest.raises(ClusterError, match="not running"):
@@ -153,7 +153,7 @@ def test_every_topology_that_is_shipped_states_all_round_trips(name: str) -> Non
             assert one == other or topology.round_trip(one, other) > 0
 
 
-def test_a_link_of_its_own_stands_for_the_shared_one() -> None:
+def test_a_per_pair_link_overrides_the_default() -> None:
     topology = load_topology("edge")
     there, back = topology.link_between("cloud", "mobile"), topology.link_between("mobile", "cloud")
     assert there == back
@@ -164,7 +164,7 @@ def test_a_link_of_its_own_stands_for_the_shared_one() -> None:
     assert topology.shaped
 
 
-def test_one_room_without_delays_is_not_shaped() -> None:
+def test_a_topology_without_delays_is_not_shaped() -> None:
     assert not load_topology("lan").shaped
     assert load_topology("lan").link_between("local", "local").harmless
 
@@ -178,7 +178,7 @@ def test_round_trips_of_five_regions_are_those_that_were_published() -> None:
 @pytest.mark.parametrize(
     ("text", "named"),
     [
-        ('[regions]\nnames = ["a", "b"]\n', "nothing is said of a.b"),
+        ('[regions]\nnames = ["a", "b"]\n', "a.b is missing"),
         ('[regions]\nnames = ["a", "a"]\n', "distinct"),
         ('[regions]\nnames = ["a", "b"]\n[round_trip_ms]\n"a.b" = -1\n', "not a duration"),
         ('[regions]\nnames = ["a", "b"]\n[round_trip_ms]\n"a.c" = 1\n', "a.c"),

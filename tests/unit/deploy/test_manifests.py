@@ -1,4 +1,4 @@
-"""The manifests for Kubernetes: valid by its schemas, and a cluster that the replicas' own reader accepts."""
+"""Tests of the Kubernetes manifests: schema validity, and the replica configuration they produce."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_a_disruption_leaves_a_majority() -> None:
     assert 2 * (replicas - away) > replicas
 
 
-def test_the_budget_is_that_of_the_replicas() -> None:
+def test_the_disruption_budget_selects_the_replicas() -> None:
     """It would protect nothing without a selector, which kustomize does not make for it."""
     pods = resources()["StatefulSet/synod"]["spec"]["template"]["metadata"]["labels"]
     chosen = resources()["PodDisruptionBudget/synod"]["spec"]["selector"]["matchLabels"]
@@ -107,7 +107,7 @@ def test_the_budget_is_that_of_the_replicas() -> None:
     assert chosen.items() <= pods.items()
 
 
-def test_kustomize_makes_of_the_manifests_what_these_tests_take_it_to() -> None:
+def test_kustomize_output_matches_the_model_in_these_tests() -> None:
     program = shutil.which("kubectl")
     if program is None:
         pytest.skip("no kubectl, whose kustomize would say what is applied")
@@ -119,7 +119,7 @@ def test_kustomize_makes_of_the_manifests_what_these_tests_take_it_to() -> None:
         assert resource["spec"]["selector"] == expected[name]["spec"]["selector"]
 
 
-def test_clients_in_other_namespaces_can_resolve_what_replicas_say_of_themselves() -> None:
+def test_advertised_addresses_resolve_from_other_namespaces() -> None:
     (command,) = resources()["StatefulSet/synod"]["spec"]["template"]["spec"]["containers"][0]["args"]
     assert "advertise.client=${HOSTNAME}.synod-replicas.${NAMESPACE}.svc:7001" in command
 
@@ -140,7 +140,7 @@ def test_a_pod_whose_volume_was_lost_can_be_given_a_new_id(tmp_path: Path, pod: 
     assert said.stdout == f"{arguments} --set advertise.client={pod}.synod-replicas.n.svc:7001\n"
 
 
-def test_a_process_that_stands_still_is_noticed() -> None:
+def test_a_hung_process_fails_the_liveness_probe() -> None:
     container = resources()["StatefulSet/synod"]["spec"]["template"]["spec"]["containers"][0]
     for probe in ("startupProbe", "livenessProbe"):
         assert container[probe]["grpc"] == {"port": 7001, "service": ALIVE}

@@ -1,4 +1,4 @@
-"""Commands of ``tc`` from a topology, and what ``tc`` shows, read back."""
+"""Tests of ``tc`` script generation and output parsing."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ def test_each_peer_has_a_class_a_netem_and_a_filter_of_its_own() -> None:
     assert "tc filter add dev eth0 parent 1: protocol ip prio 1 u32 match ip dst 10.201.1.13/32 flowid 1:11" in script
 
 
-def test_peers_that_come_later_get_classes_of_their_own_and_what_is_there_stays() -> None:
+def test_added_peers_get_new_classes_and_existing_ones_stay() -> None:
     script = netem.extend_script("eth0", {"10.0.0.9": NEAR}, before=2).splitlines()
     assert not any(" root" in line for line in script)
     assert script[-1].endswith("match ip dst 10.0.0.9/32 flowid 1:12")
 
 
-def test_a_link_without_a_limit_states_a_rate_all_the_same_so_that_packets_keep_their_order() -> None:
+def test_an_unlimited_link_sets_a_rate_to_keep_packets_in_order() -> None:
     near = next(line for line in netem.shape_script("eth0", {"10.0.0.2": NEAR}).splitlines() if "netem" in line)
     assert near.endswith(f"delay 130us rate {netem.OPEN_BYTES_S}bps")
 
@@ -57,7 +57,7 @@ def test_uniform_jitter_names_no_distribution() -> None:
     assert "delay 5000us 1000us rate" in script
 
 
-def test_many_peers_have_classes_in_the_numbers_that_tc_reads() -> None:
+def test_class_ids_are_hexadecimal() -> None:
     topology = load_topology("wan13")
     peers = {
         f"10.0.0.{index + 2}": topology.link_between(topology.regions.names[0], name)
@@ -69,12 +69,12 @@ def test_many_peers_have_classes_in_the_numbers_that_tc_reads() -> None:
     assert "1c:" in handles, "tc reads classes as hexadecimal numbers"
 
 
-def test_what_is_no_address_never_gets_into_a_shell() -> None:
+def test_an_invalid_address_never_reaches_the_shell() -> None:
     with pytest.raises(ValueError, match="reboot"):
         netem.shape_script("eth0", {"10.0.0.2; reboot": NEAR})
 
 
-def test_what_the_kernel_shows_is_read_back_by_destination() -> None:
+def test_kernel_settings_are_parsed_by_destination() -> None:
     found = netem.read_back(SHOWN)
     assert found == {
         "10.201.1.12": LinkShape(delay_ms=25.3, jitter_ms=0.5, loss=0.01, rate_bytes_s=2_500_000),
@@ -93,16 +93,16 @@ def test_what_the_kernel_shows_is_read_back_by_destination() -> None:
         (LinkShape(delay_ms=25.3, jitter_ms=0.5, loss=0.01, rate_bytes_s=5_000_000), "rate 5e"),
     ],
 )
-def test_a_link_that_the_kernel_made_otherwise_is_named(shown: LinkShape, said: str) -> None:
+def test_a_deviation_from_the_requested_link_is_reported(shown: LinkShape, said: str) -> None:
     assert said in shown.differs(FAR)
 
 
-def test_text_that_tc_does_not_print_is_refused() -> None:
+def test_unexpected_tc_output_is_rejected() -> None:
     with pytest.raises(ValueError, match="no filters"):
         netem.read_back("[]")
 
 
-def test_a_kernel_without_netem_is_told_from_other_troubles() -> None:
+def test_missing_netem_is_distinguished_from_other_errors() -> None:
     assert netem.is_missing("Error: Specified qdisc kind is unknown.")
     assert not netem.is_missing("RTNETLINK answers: Operation not permitted")
 

@@ -1,4 +1,4 @@
-"""`synod token` and the file that replicas read, whatever people call their tokens and save the file with."""
+"""Tests of `synod token` and the tokens file, with unusual names and encodings."""
 
 import datetime as dt
 import logging
@@ -45,7 +45,7 @@ def test_files_of_earlier_releases_are_read_with_their_emoji(tmp_path):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_token_is_added_to_a_file_however_it_was_saved(tmp_path, encoding):
+def test_a_token_is_added_to_a_file_in_any_common_encoding(tmp_path, encoding):
     file = tmp_path / "tokens.toml"
     make(file, "Zürich")
     file.write_text(file.read_text(), encoding=encoding)
@@ -55,7 +55,7 @@ def test_a_token_is_added_to_a_file_however_it_was_saved(tmp_path, encoding):
 
 
 @pytest.mark.parametrize("content", [b'[[tokens]]\nname = "Z\xfcrich"\n', b"tokens = [\n", b"tokens = []\n"])
-def test_a_file_that_replicas_would_not_take_stays_as_it_was(tmp_path, content):
+def test_an_invalid_file_is_left_unchanged(tmp_path, content):
     file = tmp_path / "tokens.toml"
     file.write_bytes(content)
     result = CliRunner().invoke(token, [str(file), "--name", "new", "--role", "read"])
@@ -80,7 +80,7 @@ def test_a_time_without_a_zone_is_utc_and_says_so(tmp_path, caplog):
 
 
 @pytest.mark.parametrize(("expires", "cause"), [("999999999d", "beyond the year"), ("soon", "90d"), ("1e9d", "90d")])
-def test_a_time_that_never_comes_is_refused(tmp_path, expires, cause):
+def test_an_impossible_expiry_is_rejected(tmp_path, expires, cause):
     file = tmp_path / "tokens.toml"
     result = CliRunner().invoke(token, [str(file), "--name", "a", "--role", "read", "--expires", expires])
     assert result.exit_code == 2
@@ -88,7 +88,7 @@ def test_a_time_that_never_comes_is_refused(tmp_path, expires, cause):
     assert not file.exists()
 
 
-def test_what_is_no_file_of_tokens_is_named(tmp_path):
+def test_the_error_for_an_invalid_tokens_file_names_it(tmp_path):
     file = tmp_path / "tokens.toml"
     file.write_bytes('name = "Zürich"'.encode("cp1252"))
     with pytest.raises(TokenFileError, match=r"tokens\.toml.*save it as UTF-8"):

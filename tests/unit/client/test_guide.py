@@ -1,4 +1,4 @@
-"""The guide's examples do what it says."""
+"""Runs the examples of the client guide as doctests."""
 
 import doctest
 

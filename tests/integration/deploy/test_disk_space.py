@@ -1,4 +1,4 @@
-"""A disk that was full has room again once everything was deleted and compacted, while the replicas run."""
+"""Tests that deleting and compacting frees a full disk while the replicas keep running."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def free_mib(disk: Path) -> int:
 
 
 def fill(store: Store, disk: Path) -> int:
-    """Write until there is no room; returns how many keys were tried. A snapshot under way may give some back."""
+    """Write until the disk is full and return the number of keys tried. A running snapshot may free some space."""
     for number in count():
         try:
             store.put(f"k{number:05d}", VALUE)
@@ -61,7 +61,7 @@ def writes_again(store: Store) -> bool:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
-def test_a_replica_takes_writes_again_once_what_filled_its_disk_is_gone(small_disk: Path, protocol: str) -> None:
+def test_a_replica_accepts_writes_again_after_its_disk_is_freed(small_disk: Path, protocol: str) -> None:
     node = {"limits": {"storage_reserve_bytes": 12 * MIB}, "snapshot": {"every_bytes": 4 * MIB}}
     cluster = Cluster.create(small_disk / "cluster", replicas=1, protocol=protocol, base_port=0, node=node)
     try:
@@ -83,7 +83,7 @@ def test_a_replica_takes_writes_again_once_what_filled_its_disk_is_gone(small_di
 
 
 @pytest.mark.timeout(300)
-def test_an_operator_has_room_given_back_at_once(tmp_path: Path) -> None:
+def test_defrag_frees_disk_space_at_once(tmp_path: Path) -> None:
     cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0)
     try:
         cluster.up()
@@ -98,12 +98,12 @@ def test_an_operator_has_room_given_back_at_once(tmp_path: Path) -> None:
             done = CliRunner().invoke(main, ["defrag", "--endpoints", endpoints])
             assert done.exit_code == 0, done.output
             assert [line.split(":")[0] for line in done.output.splitlines()] == ["replica 1", "replica 2", "replica 3"]
-            assert done.output.count("MiB given back") == 3
+            assert done.output.count("MiB freed") == 3
             assert store.get("left") is not None
             cluster.stop(3)
             others = CliRunner().invoke(main, ["defrag", "--endpoints", endpoints])
             assert others.exit_code == 1
-            assert others.output.count("MiB given back") == 2
+            assert others.output.count("MiB freed") == 2
             assert "Error: replica 3: " in others.output
         refused = CliRunner().invoke(main, ["defrag", "7", "--endpoints", endpoints])
         assert refused.exit_code == 1

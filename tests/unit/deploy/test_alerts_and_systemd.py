@@ -1,4 +1,4 @@
-"""What operators are given to run replicas under supervision: alert rules, a systemd unit and its configuration."""
+"""Tests of the Prometheus alert rules, the systemd unit and its example configuration."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ def rules() -> list[dict[str, Any]]:
     return found
 
 
-def test_every_alert_says_how_bad_it_is_what_it_is_and_what_to_do() -> None:
+def test_every_alert_has_a_severity_a_summary_and_a_description() -> None:
     assert len({rule["alert"] for rule in rules()}) == len(rules())
     for rule in rules():
         assert rule["labels"]["severity"] in {"critical", "warning"}
         assert rule["annotations"].keys() == {"summary", "description"}
 
 
-def test_alerts_ask_for_metrics_that_there_are_and_for_counters_where_they_look_at_growth() -> None:
+def test_alerts_use_existing_metrics_and_take_rates_of_counters_only() -> None:
     known = {name: kind for name, (kind, _) in documented().items()}
     for rule in rules():
         names = set(re.findall(r"synod_\w+", rule["expr"]))
@@ -57,7 +57,7 @@ def test_alerts_are_raised_when_they_should_be_and_not_before(tmp_path: Path) ->
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_systemd_takes_the_unit_as_it_is() -> None:
+def test_systemd_accepts_the_unit() -> None:
     analyze = shutil.which("systemd-analyze")
     if analyze is None:
         pytest.skip("no systemd here")
@@ -72,7 +72,7 @@ def service() -> configparser.SectionProxy:
     return unit["Service"]
 
 
-def test_the_unit_restarts_a_replica_unless_that_is_in_vain() -> None:
+def test_the_unit_restarts_a_replica_unless_a_restart_cannot_help() -> None:
     in_vain = {
         errors.EXIT_BAD_CONFIGURATION,
         errors.EXIT_NOT_A_MEMBER,
@@ -83,7 +83,7 @@ def test_the_unit_restarts_a_replica_unless_that_is_in_vain() -> None:
 
 
 def test_a_reload_while_the_replica_starts_does_not_stop_it_for_good() -> None:
-    """The signal ends a process that has no handler yet, and systemd takes that for a clean end."""
+    """SIGHUP kills a process that has no handler yet, and systemd treats that as a clean exit."""
     assert "SIGHUP" in service().get("RestartForceExitStatus", "").split()
 
 
