@@ -40,8 +40,6 @@ class Cluster:
     """A cluster kept in a directory. Methods save the layout after each change and raise `ClusterError`."""
 
     def __init__(self, folder: Path, layout: ClusterLayout) -> None:
-        self.folder = folder
-        self.layout = layout
         self.notes: list[str] = []
         """Warnings for the user, such as a fallback to another shaping method."""
         with cluster_errors():
@@ -114,6 +112,24 @@ class Cluster:
         cluster.configurations()
         cluster._directory.save()
         return cluster
+
+    @property
+    def folder(self) -> Path:
+        """The cluster's directory."""
+        return self._directory.path
+
+    @folder.setter
+    def folder(self, path: Path) -> None:
+        self._directory.path = path
+
+    @property
+    def layout(self) -> ClusterLayout:
+        """The cluster's description."""
+        return self._directory.layout
+
+    @layout.setter
+    def layout(self, layout: ClusterLayout) -> None:
+        self._directory.layout = layout
 
     @property
     def access(self) -> admin.Access:

@@ -21,8 +21,6 @@ from replica.node.config import spell
 from replica.output import json_text, printable
 from replica.wire.v1 import admin_pb2
 
-__all__ = ["defrag", "drain", "leader", "member"]
-
 POLL_S: Final = 0.05
 
 

@@ -21,13 +21,12 @@ class ClusterNetwork:
 
     def __init__(self, directory: ClusterDirectory, driver: Driver, supervisor: Supervisor, notes: list[str]) -> None:
         self._directory = directory
-        self._layout = directory.layout
         self._driver = driver
         self._supervisor = supervisor
         self._notes = notes
 
     def apply_topology(self, replicas: Sequence[int] | None = None) -> None:
-        directory, layout = self._directory, self._layout
+        directory, layout = self._directory, self._directory.layout
         if not layout.topology:
             return
         with cluster_errors():
@@ -46,22 +45,22 @@ class ClusterNetwork:
 
     def place_clients(self, regions: Sequence[str]) -> str:
         if not self._driver.device:
-            return f"replicas under driver {self._layout.driver!r} share the network of this machine"
-        known = {place.region: place for place in self._layout.places}
+            return f"replicas under driver {self._directory.layout.driver!r} share the network of this machine"
+        known = {place.region: place for place in self._directory.layout.places}
         with cluster_errors():
             for region in regions:
                 if region not in known:
                     number = len(known)
                     known[region] = PlaceLayout(
                         region=region,
-                        address=place_address(self._layout, number),
-                        unit=f"synod-{self._layout.cluster[:8]}-clients-{number + 1}",
+                        address=place_address(self._directory.layout, number),
+                        unit=f"synod-{self._directory.layout.cluster[:8]}-clients-{number + 1}",
                     )
-            added = len(known) > len(self._layout.places)
+            added = len(known) > len(self._directory.layout.places)
             for place in known.values():
-                if reason := self._driver.make_place(self._layout, place):
+                if reason := self._driver.make_place(self._directory.layout, place):
                     return reason
-        self._layout.places = list(known.values())
+        self._directory.layout.places = list(known.values())
         self._directory.save()
         if added:
             self.apply_topology()
@@ -69,8 +68,8 @@ class ClusterNetwork:
 
     def round_trips(self) -> list[shaping.LinkRoundTrip]:
         with cluster_errors():
-            topology = load_topology(self._layout.topology) if self._layout.topology else None
-            return shaping.measure(self._layout, topology, access=self._directory.access)
+            topology = load_topology(self._directory.layout.topology) if self._directory.layout.topology else None
+            return shaping.measure(self._directory.layout, topology, access=self._directory.access)
 
     def partition(self, groups: Sequence[Sequence[int]]) -> None:
         named = [replica for group in groups for replica in group]
@@ -78,7 +77,7 @@ class ClusterNetwork:
             raise ClusterError("a partition's groups must have no replica in common")
         for replica in named:
             self._directory.replica(replica)
-        self._layout.groups = [sorted(group) for group in groups]
+        self._directory.layout.groups = [sorted(group) for group in groups]
         self._directory.save(groups=True)  # first, so that a replica that starts meanwhile applies it
         failures = []
         for entry in self._supervisor.running():
@@ -97,15 +96,16 @@ class ClusterNetwork:
         """Apply the saved partition to ``replicas``, repeating if another command changes it meanwhile."""
         applied: list[list[int]] = []
         while (groups := self._directory.saved_partition()) != applied:
-            self._layout.groups = applied = groups
+            self._directory.layout.groups = applied = groups
             self._block(self._select(replicas))
 
     def _block(self, replicas: Sequence[ReplicaLayout]) -> None:
+        directory = self._directory
         with cluster_errors():
-            shaping.partition(self._driver, self._directory.path, self._layout, replicas, access=self._directory.access)
+            shaping.partition(self._driver, directory.path, directory.layout, replicas, access=directory.access)
 
     def _select(self, replicas: Sequence[int] | None) -> list[ReplicaLayout]:
         """Return the given replicas, or all running ones. A stopped replica is configured when it starts."""
         if replicas is None:
             return self._supervisor.running()
-        return [each for each in self._layout.replicas if each.replica in replicas]
+        return [each for each in self._directory.layout.replicas if each.replica in replicas]

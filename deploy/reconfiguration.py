@@ -29,7 +29,6 @@ class Reconfigurer:
         self, directory: ClusterDirectory, driver: Driver, supervisor: Supervisor, network: ClusterNetwork
     ) -> None:
         self._directory = directory
-        self._layout = directory.layout
         self._driver = driver
         self._supervisor = supervisor
         self._network = network
@@ -51,8 +50,8 @@ class Reconfigurer:
             self._discard(entry)
             raise ClusterError(f"{rejection}: nothing was changed, replica {old} is still a member") from None
         self._supervisor.stop(leaving)
-        self._layout.replicas.remove(entry)
-        self._layout.replicas[self._layout.replicas.index(leaving)] = entry
+        self._directory.layout.replicas.remove(entry)
+        self._directory.layout.replicas[self._directory.layout.replicas.index(leaving)] = entry
         entry.replaces = 0
         self._finish()
         return entry.replica
@@ -70,14 +69,14 @@ class Reconfigurer:
 
     def remove(self, replica: int, timeout_s: float) -> None:
         leaving = self._directory.replica(replica)
-        if pending := next((e for e in self._layout.replicas if e.replaces or e.arriving), None):
+        if pending := next((e for e in self._directory.layout.replicas if e.replaces or e.arriving), None):
             raise ClusterError(f"replica {pending.replica} is still being added: finish that first")
         try:
             self._change(admin_pb2.ReplaceMemberRequest(remove=replica), timeout_s, f"synod member remove {replica}")
         except ChangeRejected as rejection:
             raise ClusterError(f"{rejection} (replica {replica} is still a member)") from None
         self._supervisor.stop(leaving)
-        self._layout.replicas.remove(leaving)
+        self._directory.layout.replicas.remove(leaving)
         self._finish()
 
     def recover(self, survivors: Sequence[int]) -> None:
@@ -86,30 +85,32 @@ class Reconfigurer:
         from replica.storage.errors import StorageError
         from replica.storage.quorum_loss import force_new_cluster
 
-        if self._layout.driver == "docker":
+        if self._directory.layout.driver == "docker":
             raise ClusterError("the data is in the containers' volumes: run `synod recover` on each survivor's")
         left = [self._directory.replica(replica) for replica in sorted(set(survivors))]
         if not left:
             raise ClusterError("no survivor was named")
         self._supervisor.stop_all()
-        self._layout.successor = self._layout.successor or uuid.uuid4().hex
+        self._directory.layout.successor = self._directory.layout.successor or uuid.uuid4().hex
         self._directory.save()
         try:
             for entry in left:
                 data = self._directory.path / f"replica-{entry.replica}" / "data"
-                if read_identity(data).cluster != self._layout.successor:
-                    spec = find_protocol(self._layout.protocol)
-                    made = force_new_cluster(data, self._layout.successor, spec, [each.replica for each in left])
-                    self._layout.options = dict(made.options)
+                if read_identity(data).cluster != self._directory.layout.successor:
+                    spec = find_protocol(self._directory.layout.protocol)
+                    made = force_new_cluster(
+                        data, self._directory.layout.successor, spec, [each.replica for each in left]
+                    )
+                    self._directory.layout.options = dict(made.options)
         except (StorageError, ConfigurationError) as error:
             raise ClusterError(str(error)) from None
-        self._layout.cluster, self._layout.successor = self._layout.successor, ""
-        self._layout.replicas = left
+        self._directory.layout.cluster, self._directory.layout.successor = self._directory.layout.successor, ""
+        self._directory.layout.replicas = left
         self._directory.save()
 
     def _pending(self, old: int, new: int | None) -> ReplicaLayout | None:
         """Return the new replica of an interrupted change that replaces ``old`` (0: an addition), if any."""
-        for entry in self._layout.replicas:
+        for entry in self._directory.layout.replicas:
             same = entry.replaces == old if old else entry.arriving
             if same and new in {None, entry.replica}:
                 return entry
@@ -126,10 +127,10 @@ class Reconfigurer:
 
     def _create(self, new: int | None, like: ReplicaLayout) -> ReplicaLayout:
         """Add a new replica to the layout, in the region of ``like``. It replaces ``like`` unless that has id 0."""
-        new = self._layout.last_replica + 1 if new is None else new
-        if new <= self._layout.last_replica:
+        new = self._directory.layout.last_replica + 1 if new is None else new
+        if new <= self._directory.layout.last_replica:
             raise ClusterError(
-                f"replica id {new} was used before (the next free one is {self._layout.last_replica + 1})"
+                f"replica id {new} was used before (the next free one is {self._directory.layout.last_replica + 1})"
             )
         try:
             self._members().coordinator()
@@ -146,9 +147,9 @@ class Reconfigurer:
             arriving=not like.replica,
         )
         with cluster_errors():
-            self._driver.place(self._layout, entry, base_port=0, metrics=bool(like.metrics))
-        self._layout.last_replica = new
-        self._layout.replicas.append(entry)
+            self._driver.place(self._directory.layout, entry, base_port=0, metrics=bool(like.metrics))
+        self._directory.layout.last_replica = new
+        self._directory.layout.replicas.append(entry)
         self._directory.issue_certificates()
         self._directory.save()
         return entry
@@ -173,7 +174,7 @@ class Reconfigurer:
 
     def _discard(self, entry: ReplicaLayout) -> None:
         self._supervisor.stop(entry)
-        self._layout.replicas.remove(entry)
+        self._directory.layout.replicas.remove(entry)
         self._directory.save()
 
     def _members(self) -> Members:
@@ -185,7 +186,7 @@ class Reconfigurer:
 
         with suppress(admin.AdminError):  # no replica responds
             options = self._members().current().options
-            self._layout.options = {name: parse_scalar(text) for name, text in options.items()}
+            self._directory.layout.options = {name: parse_scalar(text) for name, text in options.items()}
         self._directory.save()
 
 

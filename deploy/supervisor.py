@@ -46,18 +46,17 @@ class Supervisor:
 
     def __init__(self, directory: ClusterDirectory, driver: Driver) -> None:
         self._directory = directory
-        self._layout = directory.layout
         self._driver = driver
 
     def alive(self, replica: ReplicaLayout) -> bool:
         return self._driver.alive(self._directory.path, replica)
 
     def running(self) -> list[ReplicaLayout]:
-        return [each for each in self._layout.replicas if self.alive(each)]
+        return [each for each in self._directory.layout.replicas if self.alive(each)]
 
     def start(self, replica: ReplicaLayout) -> None:
         with cluster_errors():
-            self._driver.start(self._directory.path, self._layout, replica)
+            self._driver.start(self._directory.path, self._directory.layout, replica)
         self._directory.save()
 
     def ensure_running(self, replica: ReplicaLayout) -> None:
@@ -71,21 +70,21 @@ class Supervisor:
 
     def stop_all(self, timeout_s: float = STOP_TIMEOUT_S) -> list[int]:
         """Stop all replicas and release their resources. Return the ids of those that had to be killed."""
-        killed = [replica.replica for replica in self._layout.replicas if not self.stop(replica, timeout_s)]
+        killed = [replica.replica for replica in self._directory.layout.replicas if not self.stop(replica, timeout_s)]
         self.release(wipe=False)
         return killed
 
     def release(self, *, wipe: bool) -> None:
         """Remove the cluster's containers and networks; with ``wipe``, its volumes too."""
         with cluster_errors():
-            self._driver.release(self._directory.path, self._layout, wipe=wipe)
-        self._layout.groups = []
-        self._layout.places = []
+            self._driver.release(self._directory.path, self._directory.layout, wipe=wipe)
+        self._directory.layout.groups = []
+        self._directory.layout.places = []
         self._directory.save(groups=True)
 
     def status(self) -> list[ReplicaStatus]:
         alarms: dict[int, str] = {}
-        found = [self._status(replica, alarms) for replica in self._layout.replicas]
+        found = [self._status(replica, alarms) for replica in self._directory.layout.replicas]
         for status in found:
             if not status.ready and status.replica in alarms:
                 status.problem = alarms[status.replica]
@@ -93,10 +92,10 @@ class Supervisor:
 
     def log_tail(self, replica: int, lines: int) -> list[str]:
         with cluster_errors():
-            return self._driver.log_tail(self._directory.path, self._layout.replica(replica), lines)
+            return self._driver.log_tail(self._directory.path, self._directory.layout.replica(replica), lines)
 
     def wait_ready(self, replicas: Sequence[int] | None, timeout_s: float) -> list[ReplicaStatus]:
-        wanted = set(replicas) if replicas is not None else {r.replica for r in self._layout.replicas}
+        wanted = set(replicas) if replicas is not None else {r.replica for r in self._directory.layout.replicas}
         deadline = time.monotonic() + timeout_s
         while True:
             found = [s for s in self.status() if s.replica in wanted]
@@ -140,7 +139,7 @@ class Supervisor:
         except admin.AdminError as error:
             found.problem = str(error)
             return found
-        if (reply.cluster, reply.replica) != (self._layout.cluster, replica.replica):
+        if (reply.cluster, reply.replica) != (self._directory.layout.cluster, replica.replica):
             found.problem = f"{replica.client} is answered by replica {reply.replica} of cluster {reply.cluster}"
             return found
         alarms.update({member.replica: member.alarm for member in reply.members if member.alarm})

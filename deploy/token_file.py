@@ -9,8 +9,6 @@ from typing import Any, Final
 
 import tomli_w
 
-__all__ = ["edit_entries"]
-
 _ENTRY_START: Final = re.compile(r"^(?=[ \t]*\[\[\s*tokens\s*\]\])", re.MULTILINE)
 
 

@@ -14,8 +14,6 @@ from deploy.members import LEADER_TIMEOUT_S
 from replica.output import json_text, printable
 from replica.wire.v1 import admin_pb2
 
-__all__ = ["verify"]
-
 DIFFER: Final = 4
 INCOMPLETE: Final = 5
 

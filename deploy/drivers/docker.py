@@ -29,8 +29,6 @@ from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.node_config import render
 from replica.textfiles import is_toml_name
 
-__all__ = ["DEFAULT_IMAGE", "LABEL", "DockerDriver", "build_image", "compose_file"]
-
 DEFAULT_IMAGE: Final = "synod:local"
 LABEL: Final = "synod.cluster"
 

@@ -29,9 +29,6 @@ from deploy.drivers.docker import CLIENT_PORT, METRICS_PORT, PEER_PORT, address_
 from deploy.drivers.process import ProcessDriver
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 
-__all__ = ["NamespaceDriver"]
-
-
 COMMAND_TIMEOUT_S: Final = 120.0
 GONE_TIMEOUT_S: Final = 10.0
 POLL_S: Final = 0.02

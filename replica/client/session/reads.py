@@ -165,8 +165,8 @@ class ReadTracker(Generic[T]):
         if count > 1 and isinstance(decoded[-1], Failed):
             # A batch's results share one size limit; retry those that exceeded it individually.
             answered = next(index for index, result in enumerate(decoded) if isinstance(result, Failed))
-            refused = [None] * answered + batch.tokens[answered:]
-            single = ReadBatch(batch.consistency, refused, batch.marks, batch.payload)
+            failed = [None] * answered + batch.tokens[answered:]
+            single = ReadBatch(batch.consistency, failed, batch.marks, batch.payload)
             self._outstanding += count
             self._add_singles(single)
             batch.tokens, decoded = batch.tokens[:answered], decoded[:answered]

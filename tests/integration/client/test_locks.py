@@ -68,11 +68,11 @@ async def test_a_contender_that_times_out_leaves_the_queue(store):
         with pytest.raises(NotAcquired):
             await waiting.acquire(timeout_s=0.1)
         assert [item.key async for item in store.range("locks/x/")] == [held.key]
-        impatient = asyncio.create_task(store.lock("x").acquire())
+        cancelled = asyncio.create_task(store.lock("x").acquire())
         await wait_for_contenders(store, "x", 2)
-        impatient.cancel()
+        cancelled.cancel()
         with pytest.raises(asyncio.CancelledError):
-            await impatient
+            await cancelled
         await wait_for_contenders(store, "x", 1)
         held.check()
 

@@ -39,13 +39,13 @@ def folder(tmp_path: Path) -> Iterator[str]:
 def test_a_cluster_survives_all_lifecycle_commands(folder: str) -> None:
     done("cluster", "up", "--folder", folder, "--base-port", "0")
     endpoints = ",".join(Cluster.open(folder).endpoints)
-    done("put", "--endpoints", endpoints, "greeting", "hello")
+    done("put", "--endpoints", endpoints, "message", "hello")
 
     assert "is killed" in done("cluster", "kill", "--folder", folder, "leader")
     status = synod("cluster", "status", "--folder", folder, "--json")
     assert status.exit_code == 3
     assert [row["running"] for row in json.loads(status.output)].count(False) == 1
-    assert done("get", "--endpoints", endpoints, "greeting").strip() == "hello"
+    assert done("get", "--endpoints", endpoints, "message").strip() == "hello"
 
     done("cluster", "up", "--folder", folder)
     assert all(row["ready"] for row in json.loads(done("cluster", "status", "--folder", folder, "--json")))
@@ -62,7 +62,7 @@ def test_a_cluster_survives_all_lifecycle_commands(folder: str) -> None:
     done("cluster", "down", "--folder", folder)
     done("cluster", "up", "--folder", folder)
     with connect(",".join(Cluster.open(folder).endpoints)) as store:
-        item = store.get("greeting")
+        item = store.get("message")
         assert item is not None
         assert item.value == b"hello"
     done("cluster", "down", "--folder", folder, "--wipe")

@@ -24,7 +24,7 @@ from replica.client import connect
 from tests.support.nodes import free_addresses
 
 OBSERVABILITY = Path(__file__).parents[3] / "deploy" / "observability"
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 RATE_INTERVAL = "15s"
 """Substitute for Grafana's ``$__rate_interval``: several scrape intervals."""
 
@@ -125,7 +125,7 @@ def test_every_query_of_the_dashboard_returns_data(tmp_path: Path) -> None:
         worker.start()
         targets = [replica.metrics for replica in cluster.layout.replicas]
         with prometheus(tmp_path, targets) as address:
-            deadline = time.monotonic() + PATIENCE_S
+            deadline = time.monotonic() + TIMEOUT_S
             silent = queries()
             moved = False
             while silent or ask(address, 'sum(up{job="synod"})') != [3.0]:

@@ -18,7 +18,7 @@ from replica.client import StorageFull, Store, SynodError, connect
 
 MIB = 1 << 20
 DISK_MIB = 128
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 VALUE = bytes(60_000)
 
 
@@ -71,7 +71,7 @@ def test_a_replica_accepts_writes_again_after_its_disk_is_freed(small_disk: Path
             for number in range(keys):
                 store.delete(f"k{number:05d}")
             store.compact(store.status()[0].revision)
-            deadline = time.monotonic() + PATIENCE_S
+            deadline = time.monotonic() + TIMEOUT_S
             while not writes_again(store) or free_mib(small_disk) < 0.8 * DISK_MIB:
                 assert time.monotonic() < deadline, f"{free_mib(small_disk)} MiB are free"
                 time.sleep(0.1)

@@ -19,8 +19,8 @@ from replica.cli import main
 from replica.client import connect
 from tests.support.containers import BASE, PROJECT, engine, without_engine, without_image, without_namespaces
 
-PATIENT: dict[str, int | float | str | bool] = {"election_timeout_min_s": 1.0, "election_timeout_max_s": 2.0}
-SETTLE_S = 60.0
+SLOW_ELECTIONS: dict[str, int | float | str | bool] = {"election_timeout_min_s": 1.0, "election_timeout_max_s": 2.0}
+CONVERGE_S = 60.0
 
 
 def synod(*arguments: str) -> Result:
@@ -29,13 +29,13 @@ def synod(*arguments: str) -> Result:
 
 def digests(cluster: Cluster) -> set[str]:
     """Return the state digests of all replicas once they have applied the same position."""
-    deadline = time.monotonic() + SETTLE_S
+    deadline = time.monotonic() + CONVERGE_S
     while True:
         frontier = max(status.applied for status in cluster.status())
         found = [admin.digest(replica.client, frontier) for replica in cluster.layout.replicas]
         if len({reply.applied for reply in found}) == 1:
             return {reply.digest for reply in found}
-        assert time.monotonic() < deadline, "the replicas do not come to one frontier"
+        assert time.monotonic() < deadline, "the replicas did not converge"
 
 
 def survives(cluster: Cluster) -> None:
@@ -85,10 +85,10 @@ class TestNamespaces:
 
     @pytest.mark.timeout(300)
     def test_a_cluster_in_namespaces_survives_kills_and_partitions_and_leaves_nothing(self, folder: Path) -> None:
-        cluster = Cluster.create(folder, driver="namespace", topology="wan3", options=PATIENT)
+        cluster = Cluster.create(folder, driver="namespace", topology="wan3", options=SLOW_ELECTIONS)
         cluster.up()
         assert cluster.layout.shaped_by in {"netem", "transport"}
-        assert cluster.notes or cluster.layout.shaped_by == "netem", "what is done instead is said"
+        assert cluster.notes or cluster.layout.shaped_by == "netem", "a fallback is reported"
         for link in cluster.round_trips():
             assert link.achieved_ms is not None
             assert link.achieved_ms >= 0.9 * link.declared_ms
@@ -149,7 +149,7 @@ class TestContainers:
         self, image: str, folder: Path
     ) -> None:
         cluster = Cluster.create(
-            folder, driver="docker", image=image, topology="wan3", options=PATIENT, base_port=0, metrics=True
+            folder, driver="docker", image=image, topology="wan3", options=SLOW_ELECTIONS, base_port=0, metrics=True
         )
         cluster.up(timeout_s=180.0)
         assert cluster.layout.shaped_by in {"netem", "transport"}
@@ -168,7 +168,7 @@ class TestContainers:
         assert self.volumes(forgotten) == []
 
     def test_a_lost_container_is_replaced_by_a_member_of_its_own_address(self, image: str, folder: Path) -> None:
-        cluster = Cluster.create(folder, driver="docker", image=image, options=PATIENT, base_port=0)
+        cluster = Cluster.create(folder, driver="docker", image=image, options=SLOW_ELECTIONS, base_port=0)
         cluster.up(timeout_s=180.0)
         with connect(",".join(cluster.endpoints), timeout_s=60.0) as store:
             store.put("kept", "yes")
@@ -207,8 +207,8 @@ class TestContainers:
         try:
             subprocess.run([*compose, "up", "-d", "--no-build"], env=environment, check=True, capture_output=True)
             with connect(",".join(f"127.0.0.1:{port}" for port in ports), timeout_s=120.0) as store:
-                store.put("greeting", "hello")
-                item = store.get("greeting")
+                store.put("message", "hello")
+                item = store.get("message")
             assert item is not None
             assert item.value == b"hello"
             for service in ("replica-1", "replica-2"):  # at least one of them does not lead

@@ -93,11 +93,11 @@ def test_clients_of_the_original_cluster_are_rejected_after_a_restore(tmp_path: 
                 with pytest.raises(Compacted, match="before this store was restored"):
                     store.get("kept", revision=1)
                 for _ in range(2):
-                    refused, news = resume(program)
+                    refused, event = resume(program)
                     assert refused.startswith("WrongCluster"), refused
                     assert "restored from a backup" in refused
-                    assert news.startswith("Compacted" if sources else "WrongCluster"), news
-                    assert "restored from a backup" in news
+                    assert event.startswith("Compacted" if sources else "WrongCluster"), event
+                    assert "restored from a backup" in event
                 assert value(store, "witness") == b"another history"
     finally:
         cluster.down(timeout_s=5.0)
@@ -127,7 +127,7 @@ def test_clients_of_the_original_cluster_are_rejected_after_recovery_from_quorum
             survivor = cluster.endpoints[0]
             with connect(survivor, timeout_s=60.0) as store:
                 assert value(store, "kept") == b"value"
-                assert store.get("witness") is None, "what the survivor never had is lost"
+                assert store.get("witness") is None, "writes that the survivor never had are lost"
                 assert store.put("witness", "another history").revision > REVISION_GAP
                 store.compact(store.put("kept", "later").revision)
             cluster.add()

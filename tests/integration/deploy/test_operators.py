@@ -21,7 +21,7 @@ from replica.client import connect
 from replica.wire.v1 import admin_pb2
 from tests.support.nodes import free_addresses
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 def synod(*arguments: str) -> Result:
@@ -84,7 +84,7 @@ def manual(tmp_path: Path) -> Iterator[ManualCluster]:
 
 @pytest.mark.timeout(300)
 def test_members_are_changed_by_the_addresses_of_the_replicas(manual: ManualCluster) -> None:
-    with connect(manual.endpoints, timeout_s=PATIENCE_S) as store:
+    with connect(manual.endpoints, timeout_s=TIMEOUT_S) as store:
         store.put("key", "value")
     first = manual.endpoints.split(",")[0]
     members = json.loads(done("member", "list", "--endpoints", first, "--json"))
@@ -98,16 +98,16 @@ def test_members_are_changed_by_the_addresses_of_the_replicas(manual: ManualClus
     assert "serve --join --cluster by-hand --replica 4" in early.output
     manual.at[4] = peer, client
     manual.start(4, "--join")
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while (added := synod("member", "replace", "2", "--endpoints", first, *newcomer)).exit_code:
         assert "does not answer" in added.output
         assert time.monotonic() < deadline
     assert "replica 4 has replaced replica 2" in added.output
     assert client in added.output.splitlines()[-1]
-    assert manual.processes[2].wait(PATIENCE_S) == 4, "it stops by itself, with the status that says why"
+    assert manual.processes[2].wait(TIMEOUT_S) == 4, "it stops by itself, with the status that says why"
     assert "not a member" in synod("member", "remove", "2", "--endpoints", first).output
     assert "there are 2" in done("member", "remove", "3", "--endpoints", first)
-    with connect(f"{first},{client}", timeout_s=PATIENCE_S) as store:
+    with connect(f"{first},{client}", timeout_s=TIMEOUT_S) as store:
         item = store.get("key")
         assert item is not None
         assert item.value == b"value"
@@ -122,7 +122,7 @@ def test_members_are_changed_by_the_addresses_of_the_replicas(manual: ManualClus
 @pytest.mark.timeout(300)
 def test_leadership_moves_and_a_drained_replica_redirects_its_clients(manual: ManualCluster) -> None:
     here = ("--endpoints", manual.endpoints)
-    with connect(manual.endpoints, timeout_s=PATIENCE_S) as store:
+    with connect(manual.endpoints, timeout_s=TIMEOUT_S) as store:
         store.put("key", "value")
         for replica in (1, 2, 3):
             assert f"replica {replica} leads" in done("leader", "move", str(replica), *here)

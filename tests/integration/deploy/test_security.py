@@ -87,10 +87,10 @@ def test_a_cluster_with_tls_serves_those_with_a_certificate_and_refuses_others(f
     endpoints = ",".join(found.endpoints)
     shown = ("--tls-authority", access.authority)
     own = (*shown, "--tls-certificate", access.certificate, "--tls-key", access.key)
-    done("put", "--endpoints", endpoints, *own, "greeting", "hello")
-    assert done("get", "--endpoints", endpoints, *own, "greeting").strip() == "hello"
+    done("put", "--endpoints", endpoints, *own, "message", "hello")
+    assert done("get", "--endpoints", endpoints, *own, "message").strip() == "hello"
     for lacking in ((), shown):
-        refused = synod("get", "--endpoints", endpoints, "--timeout", "2", *lacking, "greeting")
+        refused = synod("get", "--endpoints", endpoints, "--timeout", "2", *lacking, "message")
         assert refused.exit_code != 0, "no certificate was shown"
     # Same name, different CA.
     done("certs", str(tmp_path / "others"), "--client", "client")
@@ -100,7 +100,7 @@ def test_a_cluster_with_tls_serves_those_with_a_certificate_and_refuses_others(f
         "--tls-key",
         str(tmp_path / "others/client.key"),
     )
-    assert synod("get", "--endpoints", endpoints, "--timeout", "2", *shown, *foreign, "greeting").exit_code != 0
+    assert synod("get", "--endpoints", endpoints, "--timeout", "2", *shown, *foreign, "message").exit_code != 0
     # A replica added later gets a certificate too.
     assert "replica 4 is a member" in done("member", "add", "--folder", folder, "--timeout", "120")
     assert all(row["ready"] for row in json.loads(done("cluster", "status", "--folder", folder, "--json")))

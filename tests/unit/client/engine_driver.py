@@ -145,7 +145,7 @@ class Driver:
             for token, result in zip(tokens, each, strict=True):
                 if token is None:
                     continue
-                assert token not in self.outcomes, f"{token} was settled twice"
+                assert token not in self.outcomes, f"{token} was completed twice"
                 self.outcomes[token] = result
 
 

@@ -21,7 +21,7 @@ def test_a_file_of_endpoints_is_read_again_when_it_changes(tmp_path: Path) -> No
     assert addresses.now() == ("d:4",)
 
 
-@pytest.mark.parametrize("content", [None, b"", b"# nobody\n", b"\xff\xfe", b"a:1 b:x", b"a:1\n" * FILE_BYTES_MAX])
+@pytest.mark.parametrize("content", [None, b"", b"# empty\n", b"\xff\xfe", b"a:1 b:x", b"a:1\n" * FILE_BYTES_MAX])
 def test_an_invalid_file_is_rejected_at_first_and_ignored_later(tmp_path: Path, content: bytes | None) -> None:
     file = tmp_path / "endpoints"
     file.write_text("a:1")

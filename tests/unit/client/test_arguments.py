@@ -181,7 +181,7 @@ async def test_an_invalid_operation_does_not_affect_its_batch():
         assert await store.count("good/") == len(bad) + 1
 
 
-class Unconvertible:
+class BadValue:
     """Raises on every conversion."""
 
     def __index__(self) -> int:
@@ -208,7 +208,7 @@ ODD = st.one_of(
     st.lists(st.integers(), max_size=2),
     st.sampled_from(
         [np.int64(2), np.float64("nan"), np.bool_(True), np.arange(3), np.datetime64("now"), 10**5000, Decimal("nan"),
-         Unconvertible(), object, {}, "locks/x", "x" * 300, memoryview(b"ab"), (Put("a", 1),), [Unchanged(b"", b"", -1)]]
+         BadValue(), object, {}, "locks/x", "x" * 300, memoryview(b"ab"), (Put("a", 1),), [Unchanged(b"", b"", -1)]]
     ),
 )  # fmt: skip
 
@@ -277,7 +277,7 @@ def calls(draw):
 @settings(max_examples=300, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(call=calls())
 @example(call=("put", {"key": "k", "value": "v", "timeout_s": -1.0}))
-def test_any_argument_works_or_is_rejected_without_affecting_other_operations(memory, call):
+def test_any_argument_works_or_is_rejected_in_isolation(memory, call):
     method, arguments = call
 
     async def run(store):

@@ -104,7 +104,7 @@ def test_duplicates_are_ignored(driver):
     driver.attach()
     driver.deliver(1, batches=[batch(1, b"a"), batch(2, b"b")])
     driver.deliver(1, batches=[batch(2, b"b"), batch(3, b"c")])
-    driver.deliver(77, batches=[batch(4, b"nobody's")])
+    driver.deliver(77, batches=[batch(4, b"unknown")])
     assert taken(watch) == [1, 2, 3]
 
 
@@ -251,5 +251,5 @@ def test_watches_are_limited_per_store_and_per_replica(driver, monkeypatch):
 def test_undecodable_events_are_an_error(driver):
     driver.open(1)
     driver.attach()
-    with pytest.raises(ValueError, match="cannot be read"):
+    with pytest.raises(ValueError, match="cannot decode"):
         driver.engine.received(ServerFrame(watch_news=[WatchNews(ids=[1], batches=b"\xc1")]), 0.0)

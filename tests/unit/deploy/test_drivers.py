@@ -63,7 +63,7 @@ def test_the_compose_file_matches_the_layout() -> None:
     assert first["networks"]["replicas"]["ipv4_address"] == f"{layout.subnet}.11"
     assert first["cap_drop"] == ["ALL"]
     for made in (*found["services"].values(), *found["networks"].values(), *found["volumes"].values()):
-        assert made["labels"] == {LABEL: layout.cluster}, "what has no label is not found again"
+        assert made["labels"] == {LABEL: layout.cluster}, "unlabelled resources cannot be found later"
 
 
 def test_container_configurations_load_correctly(tmp_path: Path) -> None:
@@ -238,11 +238,11 @@ def test_correctly_shaped_links_are_not_rebuilt(monkeypatch: pytest.MonkeyPatch)
     assert driver.made == 3, "each network once"
     layout.places = [PlaceLayout(region="california", address=place_address(layout, 0), unit="clients")]
     shape(driver, Path(), layout, topology, layout.replicas)
-    assert driver.made == 3, "a client that comes is added"
+    assert driver.made == 3, "a new client host is added"
     assert all(layout.places[0].address in links for links in driver.shown.values())
     driver.shown[layout.replicas[0].unit][layout.replicas[1].address] = netem.LinkShape(delay_ms=1.0)
     shape(driver, Path(), layout, topology, layout.replicas)
-    assert driver.made == 4, "and what is not as declared is made anew"
+    assert driver.made == 4, "a link that differs from the topology is rebuilt"
 
 
 def test_a_driver_without_client_hosts_gives_the_reason(tmp_path: Path) -> None:
@@ -300,7 +300,7 @@ def test_clients_do_not_run_in_containers_with_a_different_clock(
     assert refused.startswith(said)
     assert bool(refused) == bool(said)
     made = " ".join(asked[0])
-    assert f"--label {LABEL}={layout.cluster}" in made, "what has no label is not taken away"
+    assert f"--label {LABEL}={layout.cluster}" in made, "unlabelled resources are not removed"
     assert f"--ip {place.address}" in made
     assert f"--volume {layout.topology}:{layout.topology}:ro" in made, "the file means the same to a client there"
 

@@ -70,9 +70,9 @@ def test_a_replica_configuration_matches_the_layout(tmp_path: Path) -> None:
         node={"durability": "none", "log": {"level": "debug"}},
     )
     first = cluster.layout.replicas[0]
-    text = render(cluster.layout, first, data=tmp_path / 'a "quoted" folder')
+    text = render(cluster.layout, first, data=tmp_path / 'a "quoted" directory')
     config = tomllib.loads(text)
-    assert config["data"] == str(tmp_path / 'a "quoted" folder')
+    assert config["data"] == str(tmp_path / 'a "quoted" directory')
     assert config["listen"] == {"peer": first.peer, "client": first.client, "metrics": ""}
     assert config["protocol"] == {"name": "multipaxos", "options": {"heartbeat_s": 0.1}}
     assert config["durability"] == "none"

@@ -16,13 +16,13 @@ import yaml
 from replica.node.config import load_config
 from replica.node.telemetry.health import ALIVE
 
-FOLDER = Path(__file__).parents[3] / "deploy" / "kubernetes"
+DIRECTORY = Path(__file__).parents[3] / "deploy" / "kubernetes"
 SCHEMAS = ("1.27", "1.31")
 """The oldest release with probes over gRPC that are stable, and a later one."""
 
 
 def kustomization() -> dict[str, Any]:
-    found: dict[str, Any] = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())
+    found: dict[str, Any] = yaml.safe_load((DIRECTORY / "kustomization.yaml").read_text())
     return found
 
 
@@ -31,7 +31,7 @@ def resources() -> dict[str, dict[str, Any]]:
     labels = kustomization()["labels"][0]["pairs"]
     found = {}
     for name in kustomization()["resources"]:
-        resource = yaml.safe_load((FOLDER / name).read_text())
+        resource = yaml.safe_load((DIRECTORY / name).read_text())
         resource["metadata"]["labels"] = labels
         spec = resource["spec"]
         if resource["kind"] == "Service":
@@ -52,7 +52,7 @@ def environment() -> dict[str, str]:
 
 
 def test_every_manifest_is_named_by_the_kustomization() -> None:
-    there = {path.name for path in FOLDER.glob("*.yaml")} - {"kustomization.yaml"}
+    there = {path.name for path in DIRECTORY.glob("*.yaml")} - {"kustomization.yaml"}
     assert set(kustomization()["resources"]) == there
 
 
@@ -111,7 +111,7 @@ def test_kustomize_output_matches_the_model_in_these_tests() -> None:
     program = shutil.which("kubectl")
     if program is None:
         pytest.skip("no kubectl, whose kustomize would say what is applied")
-    made = subprocess.run([program, "kustomize", FOLDER], capture_output=True, text=True, check=True, timeout=60)
+    made = subprocess.run([program, "kustomize", DIRECTORY], capture_output=True, text=True, check=True, timeout=60)
     applied = {f"{each['kind']}/{each['metadata']['name']}": each for each in yaml.safe_load_all(made.stdout)}
     expected = resources()
     assert applied.keys() == expected.keys()
@@ -151,6 +151,6 @@ def test_data_outlives_a_pod_and_the_replica_is_the_user_of_the_image() -> None:
     (claim,) = spec["volumeClaimTemplates"]
     mounts = {mount["name"]: mount["mountPath"] for mount in spec["template"]["spec"]["containers"][0]["volumeMounts"]}
     assert environment()["SYNOD_DATA"].startswith(mounts[claim["metadata"]["name"]])
-    recipe = (FOLDER.parent / "Dockerfile").read_text()
+    recipe = (DIRECTORY.parent / "Dockerfile").read_text()
     user = spec["template"]["spec"]["securityContext"]["runAsUser"]
     assert re.search(rf"--uid {user}\b", recipe)
