@@ -69,30 +69,26 @@ class CatchUpSender:
 
     # ------------------------------------------------------------------------------------------- from the protocol
 
-    def delivered(self, deliveries: Iterable[Deliver]) -> None:
+    def add_deliveries(self, deliveries: Iterable[Deliver]) -> None:
         """Queue deliveries that the sender has applied."""
         for delivery in deliveries:
             if self.problem or self.sealed is not None or delivery.position <= self._applied:
                 continue
             if delivery.position != self._applied + 1:
-                self.broken(
-                    f"positions {self._applied + 1} to {delivery.position - 1} were not delivered at the sender"
-                )
+                self.abort(f"positions {self._applied + 1} to {delivery.position - 1} were not delivered at the sender")
                 return
             size = sum(len(command.payload) for command in delivery.commands)
             self._unsent.append((delivery, size))
             self._bytes += size
             self._applied = delivery.position
             if self._bytes > self._backlog_bytes_max:
-                self.broken(
-                    f"more than {self._backlog_bytes_max} bytes are waiting for the learner to acknowledge them"
-                )
+                self.abort(f"more than {self._backlog_bytes_max} bytes are waiting for the learner to acknowledge them")
 
-    def ended(self, sealed: Sealed) -> None:
+    def add_seal(self, sealed: Sealed) -> None:
         """Queue the epoch's seal, which ends the stream."""
         self.sealed = sealed
 
-    def broken(self, reason: str) -> None:
+    def abort(self, reason: str) -> None:
         """Abort the catch-up and drop the backlog."""
         self.problem = self.problem or reason
         self._unsent.clear()
@@ -146,7 +142,7 @@ class CatchUpSender:
         return None if self.acknowledged < 0 else self._applied - self.acknowledged
 
     @property
-    def near(self) -> bool:
+    def caught_up(self) -> bool:
         """Whether the learner has caught up far enough to become a member."""
         lag = self.lag
         return not self.problem and lag is not None and lag <= CAUGHT_UP_LAG_MAX

@@ -299,7 +299,7 @@ class ProtocolDriver:
         if self._waiting:
             raise ValueError("a group is in flight: report it durable before the switch")
         if manifest.configuration.epoch < self.epoch:
-            raise ValueError(f"epoch {manifest.configuration.epoch} is behind the present epoch {self.epoch}")
+            raise ValueError(f"epoch {manifest.configuration.epoch} is behind the current epoch {self.epoch}")
         same_epoch = manifest.configuration.epoch == self.epoch
         self.manifest = manifest
         if not same_epoch:

@@ -34,7 +34,7 @@ from .operations import (
     SessionOpened,
     Written,
 )
-from .outcomes import Opened, Outcome
+from .outcomes import OpenedSession, Outcome
 from .sessions import ExecutedBatch, Session, Sessions, recall
 from .steps import Steps
 
@@ -155,7 +155,7 @@ class Execution:
     def _execute_one(self, operation: AnyOperation) -> Steps[AnyResult]:
         if isinstance(operation, OpenSession):
             opened, evicted = self._sessions.open()
-            self._outcome.opened += (Opened(operation.nonce, opened, evicted),)
+            self._outcome.opened += (OpenedSession(operation.nonce, opened, evicted),)
             return SessionOpened(self._history.revision, opened)
         if isinstance(operation, CloseSession):
             if self._sessions.close(operation.session):

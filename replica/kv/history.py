@@ -88,7 +88,7 @@ wait.
 BATCH_KEYS_MAX: Final = 1024
 """When a batch of the change log has this many keys, the next command starts a new one."""
 
-Cached: TypeAlias = tuple[int, int, int, int, bytes | None]
+CachedVersion: TypeAlias = tuple[int, int, int, int, bytes | None]
 """A `Version` whose value is None if it is too large to cache."""
 
 Draft: TypeAlias = Mapping[bytes, KeyValue | None]
@@ -126,9 +126,9 @@ class History:
         """A write of many keys is under way: leases do not match the keys until it has finished."""
         self.origin = origin
         """The start of the history, if the store was restored or recovered from quorum loss."""
-        self._cache: dict[bytes, list[Cached]] = {}
+        self._cache: dict[bytes, list[CachedVersion]] = {}
         # Keys with pending versions or plain puts, and their lists.
-        self._pending: dict[bytes, list[Cached]] = {}
+        self._pending: dict[bytes, list[CachedVersion]] = {}
         # Each of these keys is pending and has no lease.
         self._plain = PutsByKey(self._before_plain_puts)
         # The pending keys of the current incremental flush, descending, and the number to write per step.
@@ -221,7 +221,7 @@ class History:
         elif not version:
             self._created.append(key)
 
-    def _versions(self, key: bytes) -> list[Cached]:
+    def _versions(self, key: bytes) -> list[CachedVersion]:
         """Return the key's list, with its plain puts converted to versions."""
         versions = self._entry(key)
         if puts := self._plain.get(key):
@@ -415,7 +415,7 @@ class History:
         return self.at_many([key], revision)[0]
 
     def at_many(self, keys: list[bytes], revision: int) -> list[KeyValue | None]:
-        """`at` for several keys, without adding them to the cache. The list ends early where values are large."""
+        """Like `at` for several keys, without adding them to the cache. The list ends early where values are large."""
         self.index_queued_puts()
         cache, pending = self._cache, self._pending
         # Of a key with a large value and nothing pending, the cache has nothing that would spare the lookup.
@@ -438,12 +438,12 @@ class History:
         ]
 
     def _cached(self, key: bytes, revision: int) -> Version | None:
-        """The version of a cached key at ``revision``; None if only the store has it, or its value."""
+        """Return the version of a cached key at ``revision``; None if only the store has it, or its value."""
         versions = cast("list[Version]", self._versions(key))
         if versions[0][0] > revision:
             return None
         version = up_to(versions, revision)
-        return None if cast("Cached", version)[4] is None else version
+        return None if cast("CachedVersion", version)[4] is None else version
 
     def _stored(self, key: bytes, revision: int) -> Version:
         found = record_at(self._store, key, revision)
@@ -478,7 +478,7 @@ class History:
             yield from writes
 
     def has_changes_after(self, revision: int) -> bool:
-        """Whether every write after ``revision`` is still known."""
+        """Return True if every write after ``revision`` is still known."""
         floor = self.gc_floor
         return revision >= floor or (revision + 1 == floor and self._changes.holds(floor))
 
@@ -491,7 +491,7 @@ class History:
             raise CorruptState(HISTORY, prefix_of(key), f"the version of revision {revision} is missing")
         return KeyValue(key, value, create, revision, count, lease)
 
-    def _entry(self, key: bytes) -> list[Cached]:
+    def _entry(self, key: bytes) -> list[CachedVersion]:
         """Return the key's list, which may lack its plain puts."""
         if self._queued.keys:
             self.index_queued_puts()
@@ -509,10 +509,10 @@ class History:
             del self._cache[old]
         self.meter.records += excess // _CACHED_PUTS_PER_COST
 
-    def _load(self, key: bytes) -> list[Cached]:
+    def _load(self, key: bytes) -> list[CachedVersion]:
         """Look the key up in the store and cache it. The key has no pending versions."""
         stored = self._stored(key, NEWEST)
-        versions: list[Cached] = [stored if len(stored[4]) <= CACHED_VALUE_BYTES_MAX else (*stored[:4], None)]
+        versions: list[CachedVersion] = [stored if len(stored[4]) <= CACHED_VALUE_BYTES_MAX else (*stored[:4], None)]
         if not key.startswith(SYSTEM_PREFIX):
             self._cache[key] = versions
         return versions
@@ -531,7 +531,7 @@ class History:
 
     @contextmanager
     def pinned(self, revision: int) -> Iterator[None]:
-        """Keep ``revision``, which must not lie below ``gc_floor``, intact while a read of it is under way."""
+        """Keep ``revision``, which must not be below ``gc_floor``, intact while a read of it is under way."""
         pins = self.garbage.pins
         pins[revision] += 1
         try:
@@ -605,7 +605,7 @@ class History:
             garbage.skip(self._changes, gap.revision)
 
 
-def _make_versions(versions: list[Cached], puts: list[Any]) -> None:
+def _make_versions(versions: list[CachedVersion], puts: list[Any]) -> None:
     """Convert a key's plain puts (`PutsByKey`) to versions, and append them."""
     _, create, version, _, _ = versions[-1]
     # A deleted key, like an absent one, has create revision and version 0.

@@ -144,12 +144,12 @@ def encode_tombstone(revision: int) -> bytes:
 
 
 def version_at(record_key: bytes, data: bytes, revision: int) -> Version:
-    """The newest version at or before ``revision`` in a record that begins no later."""
+    """Return the newest version at or before ``revision`` in a record that begins no later."""
     versions = decode_versions(record_key, data)
     newest = versions[-1]
     return newest if newest[0] <= revision else up_to(versions, revision)
 
 
 def up_to(versions: list[Version], revision: int) -> Version:
-    """The newest of the versions at or before ``revision``."""
+    """Return the newest of the versions at or before ``revision``."""
     return versions[bisect_right(versions, revision, key=_revision_of) - 1]

@@ -98,13 +98,13 @@ def prefix_of(key: bytes) -> bytes:
 
 
 def record_keys(keys: Iterable[bytes], revision: int) -> list[bytes]:
-    """The keys of the history records that would begin with a version of each key at ``revision``."""
+    """Return the history record key of each key's version at ``revision``."""
     suffix = TERMINATOR + pack_revision(NEWEST - revision)
     return [key.replace(b"\x00", b"\x00\xff") + suffix for key in keys]
 
 
 def key_of(record_key: bytes) -> bytes:
-    """The key of a history record. Raises `CorruptState`."""
+    """Return the key that a history record belongs to. Raises `CorruptState`."""
     escaped = record_key[:-_SUFFIX_BYTES]
     if not record_key.endswith(TERMINATOR, 0, -REVISION_BYTES):
         raise CorruptState(HISTORY, record_key, "its key has no terminator")
@@ -124,7 +124,7 @@ _versions: Final = msgspec.msgpack.Decoder(list[Version])
 
 
 def decode_versions(record_key: bytes, data: bytes) -> list[Version]:
-    """The versions in a record of ``history``, at least one. Raises `CorruptState`."""
+    """Decode the versions of a history record; there is at least one. Raises `CorruptState`."""
     try:
         versions = _versions.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -135,7 +135,7 @@ def decode_versions(record_key: bytes, data: bytes) -> list[Version]:
 
 
 def decode_records(records: Sequence[tuple[bytes, bytes]]) -> Sequence[list[Version]]:
-    """`decode_versions` of several records. Raises `CorruptState`."""
+    """Like `decode_versions` for several records, but faster. Raises `CorruptState`."""
     try:
         decoded = [_versions.decode(data) for _, data in records]
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -152,5 +152,5 @@ _changes: Final = msgspec.msgpack.Decoder(Changes)
 
 
 def decode_changes(record_key: bytes, data: bytes) -> tuple[int, Changes]:
-    """First revision and contents of a record of ``changes``. Raises `CorruptState`."""
+    """Return the first revision and the contents of a ``changes`` record. Raises `CorruptState`."""
     return REVISION.unpack(record_key)[0], decode_record(_changes, CHANGES, record_key, data)

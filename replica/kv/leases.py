@@ -88,19 +88,19 @@ class Leases:
         return self._counters.renewal
 
     def renewed_after(self, renewal: int) -> list[int]:
-        """The ids of the leases that were granted or renewed after ``renewal``, in no particular order."""
+        """Return the IDs of the leases that were granted or renewed after ``renewal``, in no particular order."""
         return [lease for lease, known in self._leases.items() if known.renewal > renewal]
 
     def get(self, lease: int) -> Lease | None:
-        """The lease; None when there is none."""
+        """Return the lease, or None."""
         return self._leases.get(lease)
 
     def require(self, lease: int) -> Lease:
-        """The lease, which must exist."""
+        """Return a lease that must exist."""
         return self._leases[lease]
 
     def ids(self) -> list[int]:
-        """The ids of all leases, in no particular order."""
+        """Return the IDs of all leases, in no particular order."""
         return list(self._leases)
 
     def ids_after(self, after: int, limit: int) -> list[int]:
@@ -185,5 +185,5 @@ class Leases:
         self._changed = False
 
     def canonical(self) -> bytes:
-        """All leases as bytes that are equal on replicas at equal positions."""
+        """Encode all leases. The bytes are equal on all replicas at the same position."""
         return _encode([self._counters, sorted(self._leases.items())])

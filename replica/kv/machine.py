@@ -172,7 +172,7 @@ class StateMachine:
         return outcomes
 
     def apply_steps(self, position: int, commands: Sequence[AppliedCommand], outcomes: list[Outcome]) -> Steps[None]:
-        """`apply` in steps; each outcome is appended to ``outcomes``. They must end before the next position begins."""
+        """Run `apply` in steps, appending to ``outcomes``. The steps must end before the next position begins."""
         if position <= self.applied:
             return
         if position != self.applied + 1:
@@ -331,7 +331,7 @@ class StateMachine:
         return finish(self.query_steps(operations))
 
     def query_steps(self, operations: Sequence[ReadOperation]) -> Steps[list[AnyResult]]:
-        """`query` in steps. Commands may be applied in between; each read answers as of its own beginning."""
+        """Run `query` in steps. Commands may be applied in between; each read sees the state at its own start."""
         results: list[AnyResult] = []
         budget = RESULT_BYTES_MAX
         history = self.history

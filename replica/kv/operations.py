@@ -190,7 +190,7 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
 class Unchanged(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2):
     """Nothing in ``[first, last)`` was written or deleted after ``revision``: a recorded range has no phantoms.
 
-    Fails with ``compacted`` when ``revision`` lies below the compacted one: deletions may have been forgotten.
+    Fails with ``compacted`` when ``revision`` is below the compacted one: deletions may have been forgotten.
     """
 
     first: Bound
@@ -204,9 +204,9 @@ Simple: TypeAlias = Put | Get | Range | Delete | DeleteRange | Add
 
 
 class Transaction(Operation, frozen=True, gc=False, tag=7):
-    """If all ``conditions`` hold, do ``then``, else ``otherwise``; atomically, at one revision.
+    """If all ``conditions`` hold, run ``then``, else ``otherwise``; atomically and at one revision.
 
-    Operations see what earlier ones of the branch wrote. When one of them fails, nothing is changed and the whole
+    Each operation sees the writes of earlier ones in its branch. If one fails, nothing is changed and the whole
     transaction returns `Failed`.
     """
 
@@ -227,7 +227,7 @@ class Compact(Operation, frozen=True, gc=False, tag=8):
 
 
 class OpenSession(Operation, frozen=True, gc=False, tag=9):
-    """Register a new session; ``nonce`` pairs the request with its answer and identifies nothing."""
+    """Register a new session; ``nonce`` pairs the request with its result and identifies nothing."""
 
     nonce: Annotated[bytes, Meta(min_length=1, max_length=64)]
 
@@ -531,7 +531,7 @@ class Failure:
     """The sequence was executed before (or given up, when the client acknowledged it without its result) and its result
     is no longer kept. It is not executed again."""
     WINDOW: Final = "window"
-    """The sequence lies beyond the session's window; nothing was changed."""
+    """The sequence number is beyond the session's window; nothing was changed."""
     UNSUPPORTED: Final = "unsupported"
     """The store has no such operation under its protocol (`replica.kv.objects`); nothing was changed."""
     LEASE_UNKNOWN: Final = "lease unknown"

@@ -11,7 +11,7 @@ from .plain_puts import encode_written
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Opened(msgspec.Struct, frozen=True, array_like=True):
+class OpenedSession(msgspec.Struct, frozen=True, array_like=True):
     """A newly opened session, with its request's ``nonce`` and the session ``evicted`` for it (0: none)."""
 
     nonce: bytes
@@ -25,7 +25,7 @@ class Outcome(msgspec.Struct, kw_only=True):
     session: int
     sequence: int
     count: int
-    opened: tuple[Opened, ...] = ()
+    opened: tuple[OpenedSession, ...] = ()
     closed: tuple[int, ...] = ()
     """Sessions that the command closed."""
     first_revision: int = 0

@@ -164,7 +164,7 @@ class Sessions:
         return session in self._sessions
 
     def use(self, session: int) -> Session | None:
-        """The session, marked as the one used last; None for one that was evicted, closed or never opened."""
+        """Return the session and mark it most recently used; None if it was evicted, closed or never opened."""
         found = self._sessions.get(session)
         if found is not None:
             self._counters.touches = found.touched = self._counters.touches + 1
@@ -217,7 +217,7 @@ class Sessions:
         self._changed = False
 
     def canonical(self) -> bytes:
-        """All sessions as bytes that are equal on replicas at equal positions."""
+        """Encode all sessions. The bytes are equal on all replicas at the same position."""
         return _encode([self._counters, sorted(self._sessions.items())])
 
     def executed(self) -> bytes:

@@ -1,6 +1,6 @@
 """Resumable work: generators that yield their cost, so that a driver can interleave them with other work.
 
-Whatever may touch many keys is written as `Steps`. It does a small piece, yields what the piece cost, and finally
+Work that may touch many keys is written as `Steps`. It does a little, yields the cost of that step, and finally
 returns its result. The state machine has no clock, so cost is counted in records: reading or writing one record costs
 1, and so does every `COST_BYTES` that are copied. One unit is 5 to 10 microseconds of CPU time.
 
@@ -27,7 +27,7 @@ SCANNED_KEYS_PER_COST: Final = 32
 """Comparing this many keys that are already in a list costs as much as one record."""
 
 WAIT: Final = -1
-"""Yielded instead of a cost by steps that cannot go on until other steps have run."""
+"""Yielded instead of a cost by steps that cannot continue until other steps have run."""
 
 
 def finish(steps: Steps[T]) -> T:

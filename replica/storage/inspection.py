@@ -290,6 +290,6 @@ def _inspect_snapshots(path: Path, current_name: str) -> list[SnapshotFindings]:
             one.problem = f"snapshot: {error}"
         found.append(one)
     if current_name and current_name not in names:
-        problem = f"snapshot: {path / current_name} is missing, and the log behind it is gone: replace the replica"
+        problem = f"snapshot: {path / current_name} is missing, and its log was truncated: replace the replica"
         found.append(SnapshotFindings(name=current_name, problem=problem, current=True))
     return found

@@ -173,7 +173,7 @@ def _relabel_snapshot(directory: DataDirectory, manifest: SnapshotManifest, clus
     snapshots = SnapshotStore(directory.snapshots, cluster)
     snapshots.clean_staging()
     layers = snapshots.layers_of(manifest.snapshot)
-    name = snapshots.mint_name(manifest)
+    name = snapshots.new_name(manifest)
     staged = snapshots.staging / name
     write_layered_snapshot(staged, cluster, manifest, layers)
     snapshots.publish(staged, name)

@@ -227,7 +227,7 @@ class Storage:
                 store.sync()  # a clean shutdown would not sync it, and the next start may use it
             finally:
                 store.close()
-            self.states.announce(generation, manifest.snapshot, layers)
+            self.states.set_pending(generation, manifest.snapshot, layers)
         except BaseException:
             self.states.sweep()
             raise
@@ -244,7 +244,7 @@ class Storage:
 
     def discard(self, installation: Installation) -> None:
         """Drop an installation whose manifest will not be committed."""
-        self.states.retract()
+        self.states.clear_pending()
         self.remove_snapshot(installation.manifest.snapshot)
 
     def rebuild_state(self) -> StackedStore:
@@ -386,13 +386,13 @@ def _recover_state(
 ) -> tuple[StackedStore, bool]:
     """Return the state that belongs to ``manifest``, and whether it had to be rebuilt."""
     name = manifest.snapshot if manifest is not None else ""
-    parts = states.present(name)
+    parts = states.parts_for(name)
     if parts is not None:
         states.use(*parts.generations, layers=parts.layers)
         try:
             return _open_state(states, snapshots, parts, map_bytes=map_bytes), False
         except CorruptStorage:
-            states.distrust()  # the snapshot may be sound
+            states.distrust()  # the snapshot may be intact
     layers: tuple[Layer, ...] = ()
     if name:
         try:
@@ -402,7 +402,7 @@ def _recover_state(
         except CorruptSnapshot as error:
             raise CorruptStorage(
                 f"{snapshots.path_of(name)}: the state must be rebuilt from it and can't be ({error}); the log "
-                "behind it is gone, so replace the replica"
+                "before it was truncated, so replace the replica"
             ) from error
     parts = StateParts((states.reserve(),), layers)
     states.use(*parts.generations, layers=layers)

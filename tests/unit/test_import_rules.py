@@ -37,6 +37,7 @@ IMPURE = {
 
 ALLOWED = {
     "replica.consensus": {"msgspec"},
+    "replica.driver": {"msgspec", "replica.consensus.interface"},
     "replica.kv": {"msgspec", "sortedcontainers"},
 }
 """What a pure package may import beside the rest of the standard library and itself."""
@@ -76,7 +77,7 @@ def offences(package: str, source: str, exempt: frozenset[str] = frozenset()) ->
         top = module.partition(".")[0]
         within = module == package or module.startswith((f"{package}.", "."))
         standard = top in sys.stdlib_module_names and top not in IMPURE and top != "importlib"
-        if not (within or standard or top in ALLOWED[package] or module in exempt):
+        if not (within or standard or {top, module} & ALLOWED[package] or module in exempt):
             found.append((line, module))
     return found
 
@@ -167,6 +168,7 @@ def test_an_allowed_import_in_consensus_passes(statement):
         ("synod", {"asyncio", "click", "grpc", "msgspec", "numpy", "replica.client"}),
         ("replica.metadata.tracking.fluent", {"fsspec", "lmdb", "numpy", "pandas", "pyarrow", "replica.node"}),
         ("replica.consensus", {"grpc", "lmdb", "uvloop"}),
+        ("replica.driver.protocol_driver", {"grpc", "lmdb", "replica.storage", "uvloop"}),
         ("replica.kv", {"grpc", "lmdb", "uvloop"}),
         ("replica.simulation", {"grpc", "lmdb", "uvloop"}),
         ("replica.verification", {"grpc", "lmdb", "replica.kv", "uvloop"}),

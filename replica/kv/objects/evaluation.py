@@ -53,7 +53,7 @@ class Keys(Protocol):
         """Return the key's record for writing, creating it if necessary."""
 
     def interval(self, first: bytes, last: bytes, *, reverse: bool, system: bool) -> Iterator[KeyValue | None]:
-        """The items of an interval in order, and None for each key that is deleted or, unless ``system``, reserved."""
+        """Iterate over a range, yielding None for each deleted key and, unless ``system``, each reserved one."""
 
 
 class Evaluation(OperationChecks):
@@ -87,7 +87,7 @@ class Evaluation(OperationChecks):
         return result
 
     def too_wide(self, operations: Iterable[AnyOperation]) -> bool:
-        """Whether the ranges among the operations would examine too many keys together. Changes nothing."""
+        """Return True if the operations' ranges would scan too many keys together. Changes nothing."""
         self._limited = True
         try:
             for operation in operations:
@@ -182,7 +182,7 @@ class Evaluation(OperationChecks):
         return compare(condition, self._current(condition.key))
 
     def _revision(self, key: bytes) -> int:
-        """The key's revision as the operation sees it."""
+        """Return the key's revision, counting the draft."""
         record = self._keys.find(key)
         return (0 if record is None else record.revision) + (key in self._draft)
 

@@ -48,7 +48,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def written_keys(operation: AnyOperation) -> tuple[bytes, ...]:
-    """The keys that an operation may write, in the order of first mention."""
+    """Return the keys that an operation may write, in the order of first mention."""
     match operation:
         case Put() | Delete() | Add():
             return (operation.key,)

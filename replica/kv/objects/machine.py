@@ -480,7 +480,7 @@ class ObjectMachine:
     # -------------------------------------------------------------------------------------------------------- reading
 
     def query_steps(self, operations: Sequence[ReadOperation]) -> Steps[list[AnyResult]]:
-        """`query`, a step for each read: without revisions, a read that paused would not be atomic."""
+        """Run `query` with one step per read: without revisions, a read that paused would not be atomic."""
         results: list[AnyResult] = []
         budget = RESULT_BYTES_MAX
         for operation in operations:

@@ -58,10 +58,10 @@ class Registers(Protocol):
     """Pure functions of a record and a command that touches one key."""
 
     def transition(self, record: bytes | None, command: AppliedCommand) -> tuple[bytes, bytes]:
-        """The record after the command, and the encoded results. The record is empty when nothing is to be written."""
+        """Return the record after the command (empty if there is nothing to write) and the encoded results."""
 
     def read(self, record: bytes | None, command: AppliedCommand) -> bytes:
-        """The encoded results of a command that only reads."""
+        """Return the encoded results of a read-only command."""
 
 
 class PlainRegisters:
@@ -71,7 +71,7 @@ class PlainRegisters:
         self._abilities = SupportedOperations(total_order=False, transactions=False, compare_and_set=False)
 
     def transition(self, record: bytes | None, command: AppliedCommand) -> tuple[bytes, bytes]:
-        """As `Registers.transition`; for a command that only writes, ``record`` makes no difference."""
+        """See `Registers.transition`; for a command that only writes, ``record`` makes no difference."""
         if command.count == 1 and (plain := lone_put_in(command.payload)) is not None:
             return _encode(_Value(plain)), _WRITTEN
         value = None if record is None else _values.decode(record).value
@@ -82,7 +82,7 @@ class PlainRegisters:
         return _encode(_Value(value)) if written else b"", encode_results(results)
 
     def read(self, record: bytes | None, command: AppliedCommand) -> bytes:
-        """As `Registers.read`."""
+        """See `Registers.read`."""
         value = None if record is None else _values.decode(record).value
         return encode_results(self._run(command, value)[0])
 
@@ -125,13 +125,13 @@ class AtomicRegisters:
         self._sessions_max = sessions_max
 
     def transition(self, record: bytes | None, command: AppliedCommand) -> tuple[bytes, bytes]:
-        """As `Registers.transition`."""
+        """See `Registers.transition`."""
         keys = _OneKey(record)
         outcome = execute(keys, command, self._abilities, sessions_max=self._sessions_max)
         return encode_record(keys.record), outcome.encoded()
 
     def read(self, record: bytes | None, command: AppliedCommand) -> bytes:
-        """As `Registers.read`."""
+        """See `Registers.read`."""
         return execute(_OneKey(record), command, self._abilities, sessions_max=self._sessions_max).encoded()
 
 
@@ -158,7 +158,7 @@ class RegisterMachine:
         """Do nothing."""
 
     def query_steps(self, operations: Sequence[AnyOperation]) -> Steps[list[AnyResult]]:
-        """`query` as a single step."""
+        """Run `query` as a single step."""
         yield 1
         return self.query(operations)
 

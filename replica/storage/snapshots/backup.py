@@ -29,7 +29,7 @@ from replica.platforms import flush
 from replica.storage.disk.files import sync_directory
 from replica.storage.errors import StorageError
 
-from .frames import FrameReader, frame, private
+from .frames import FrameReader, frame, open_private
 
 BACKUP_VERSION: Final = 1
 
@@ -92,7 +92,7 @@ class BackupWriter:
         self._chunk: list[memoryview] = []
         self._chunk_bytes = self._chunk_keys = 0
         try:
-            self._file = open(self._staged, "wb", opener=private)  # noqa: SIM115 - closed by `finish`, `abandon`
+            self._file = open(self._staged, "wb", opener=open_private)  # noqa: SIM115 - closed by `finish`, `abandon`
         except OSError as error:
             raise BackupError(f"{path}: cannot be written: {error.strerror or error}") from None
         self._put(MAGIC)

@@ -30,7 +30,7 @@ from replica.storage.errors import CorruptSnapshot, StorageError
 from replica.storage.state.generations import Layer
 from replica.storage.state.layers import LAYOUT
 
-from .frames import FrameReader, frame, private
+from .frames import FrameReader, frame, open_private
 
 FLAT: Final = 1
 
@@ -100,7 +100,7 @@ def write_layered_snapshot(path: Path, cluster: str, manifest: SnapshotManifest,
     header = SnapshotHeader(LAYERED, cluster, msgspec.structs.replace(manifest, snapshot=""), (), layers, LAYOUT)
     framed, checksum = frame(_HEADER_KIND, _encode(header))
     footer = SnapshotFooter(0, 0, crc32(_CHECKSUM.pack(checksum)))
-    with open(path, "wb", buffering=0, opener=private) as file:
+    with open(path, "wb", buffering=0, opener=open_private) as file:
         write_all(file, MAGIC + framed + frame(_FOOTER_KIND, _encode(footer))[0])
         flush(file.fileno())
 

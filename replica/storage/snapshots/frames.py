@@ -35,7 +35,7 @@ def frame(kind: int, payload: bytes) -> tuple[bytes, int]:
     return _FRAME.pack(len(payload), checksum, kind) + payload, checksum
 
 
-def private(path: str, flags: int) -> int:
+def open_private(path: str, flags: int) -> int:
     """Open a file with owner-only permissions. An ``opener`` for `open`."""
     return os.open(path, flags, FILE_MODE)
 

@@ -33,7 +33,7 @@ from replica.storage.state.layers import (
     layers_to_merge,
     limit_size,
     merged_contents,
-    mint_name,
+    new_layer_name,
     write_layer,
 )
 from replica.storage.state.stack import StackView
@@ -41,7 +41,7 @@ from replica.storage.state.store import STATE_MAP_BYTES
 from replica.storage.state.view import StoreView
 
 from .format import LAYERED, SnapshotHeader, SnapshotReader, View, write_layered_snapshot, write_snapshot
-from .frames import private
+from .frames import open_private
 
 MERGED_SHARE_MAX: Final = 0.5
 """Merged layers may take this share of the free disk space, and of a layer's map. The log needs space meanwhile, and a
@@ -115,7 +115,7 @@ class SnapshotTask:
 
     def _write(self, staged: Path) -> tuple[int, int]:
         """Write and sync the file. Return the snapshot's size and number of items."""
-        with open(staged, "xb", buffering=0, opener=private) as file:
+        with open(staged, "xb", buffering=0, opener=open_private) as file:
             items = write_snapshot(
                 file, self._view, cluster=self._snapshots.cluster, manifest=self.manifest, between=self._between_frames
             )
@@ -202,7 +202,7 @@ class SnapshotStore:
         # Complete snapshots whose manifest is not committed yet. A received one may wait while another is taken.
         self._uncommitted: set[str] = set()
 
-    def mint_name(self, manifest: SnapshotManifest) -> str:
+    def new_name(self, manifest: SnapshotManifest) -> str:
         """Return a unique snapshot name. Its epoch and frontier are informational; code reads the header."""
         where = f"{manifest.frontier:012d}" if isinstance(manifest.frontier, int) else "objects"
         return f"{manifest.configuration.epoch:06d}-{where}-{uuid.uuid4().hex[:12]}.snapshot"
@@ -219,11 +219,11 @@ class SnapshotStore:
 
     def begin(self, view: View, manifest: SnapshotManifest) -> SnapshotTask:
         """Return a task that writes ``view``, which is at the manifest's frontier, as a flat snapshot."""
-        return SnapshotTask(self, view, msgspec.structs.replace(manifest, snapshot=self.mint_name(manifest)))
+        return SnapshotTask(self, view, msgspec.structs.replace(manifest, snapshot=self.new_name(manifest)))
 
     def begin_layered(self, fresh: StackView, below: Sequence[Layer], manifest: SnapshotManifest) -> SnapshotTask:
         """Return a task that writes ``fresh`` on top of the layers ``below`` as a layered snapshot."""
-        return LayeredTask(self, fresh, below, msgspec.structs.replace(manifest, snapshot=self.mint_name(manifest)))
+        return LayeredTask(self, fresh, below, msgspec.structs.replace(manifest, snapshot=self.new_name(manifest)))
 
     def header(self, name: str) -> SnapshotHeader:
         """Read a snapshot's header. Raises `CorruptSnapshot`, `StorageError`."""
@@ -272,7 +272,7 @@ class SnapshotStore:
         between: Callable[[], object] = lambda: None,
     ) -> Layer:
         """Write and publish a layer (`replica.storage.state.layers.write_layer`)."""
-        staged = self.staging / mint_name()
+        staged = self.staging / new_layer_name()
         try:
             layer = write_layer(staged, content, checksummed=checksummed, between=between)
             self.publish_layer(staged, layer)

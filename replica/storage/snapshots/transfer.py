@@ -31,7 +31,7 @@ from replica.storage.state.layers import LAYOUT, READABLE
 from replica.storage.state.stack import StackView
 
 from .format import LAYERED, SnapshotHeader, SnapshotReader, write_all, write_snapshot
-from .frames import FRAME_BYTES_MAX, private
+from .frames import FRAME_BYTES_MAX, open_private
 from .store import SnapshotStore
 
 MAGIC: Final = b"SYNODLAY"
@@ -102,7 +102,7 @@ def _open_all(paths: Sequence[Path]) -> list[BinaryIO]:
 def _flatten(snapshots: SnapshotStore, header: SnapshotHeader) -> BinaryIO:
     """Return an unlinked temporary file with the layers' contents in format 1."""
     path = snapshots.staging / f"{uuid.uuid4().hex}.sending"
-    file = open(path, "x+b", buffering=0, opener=private)  # noqa: SIM115 - closed by the source
+    file = open(path, "x+b", buffering=0, opener=open_private)  # noqa: SIM115 - closed by the source
     try:
         view = StackView([snapshots.layers.view(layer) for layer in header.layers])
         try:
@@ -124,7 +124,7 @@ class SnapshotReceiver:
     def __init__(self, snapshots: SnapshotStore) -> None:
         self._snapshots = snapshots
         self._path = snapshots.staging / f"{uuid.uuid4().hex}.receiving"
-        self._file = open(self._path, "xb", buffering=0, opener=private)  # noqa: SIM115 - closed by `finish`, `abandon`
+        self._file = open(self._path, "xb", buffering=0, opener=open_private)  # noqa: SIM115 - closed by `finish`, `abandon`
         self._head: bytearray | None = bytearray()
         """The bytes received while the format is still unknown."""
         self._expected_layers: deque[Layer] = deque()
@@ -190,14 +190,14 @@ class SnapshotReceiver:
         layer = self._expected_layers[0]
         path = self._snapshots.staging / f"{uuid.uuid4().hex}.receiving"
         self._close_file()
-        self._file = open(path, "xb", buffering=0, opener=private)  # noqa: SIM115 - closed by `finish`, `abandon`
+        self._file = open(path, "xb", buffering=0, opener=open_private)  # noqa: SIM115 - closed by `finish`, `abandon`
         self._layers.append((path, layer))
         self._left, self._checksum = layer.bytes, 0
 
     def _end_layer(self) -> None:
         layer = self._expected_layers.popleft()
         if self._checksum != layer.checksum:
-            raise CorruptSnapshot(f"{self._path}: layer {layer.name} came damaged; fetch the snapshot again")
+            raise CorruptSnapshot(f"{self._path}: layer {layer.name} arrived damaged; fetch the snapshot again")
 
     def _close_file(self) -> None:
         if not self._file.closed:
@@ -215,7 +215,7 @@ class SnapshotReceiver:
             self._close_file()
             if (total_bytes is not None and total_bytes != self.received_bytes) or self._expected_layers:
                 raise CorruptSnapshot(
-                    f"{self._path}: {self.received_bytes} bytes came of {total_bytes}; fetch the snapshot again"
+                    f"{self._path}: received {self.received_bytes} of {total_bytes} bytes; fetch the snapshot again"
                 )
             with SnapshotReader(self._path) as reader:
                 if reader.header.cluster != self._snapshots.cluster:
@@ -227,7 +227,7 @@ class SnapshotReceiver:
                 manifest = reader.header.manifest
             for path, layer in self._layers:
                 self._snapshots.publish_layer(path, layer)
-            name = self._snapshots.mint_name(manifest)
+            name = self._snapshots.new_name(manifest)
             self._snapshots.publish(self._path, name)
         except BaseException:
             self.abandon()

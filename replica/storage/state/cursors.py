@@ -112,7 +112,7 @@ def read_short_range(
 def seek_in_sources(
     table: str, sources: Sequence[Source], starts: list[bytes], suffix_bytes: int
 ) -> list[tuple[bytes, bytes] | None]:
-    """`replica.kv.store.Reader.seek_many` over the parts of a stack, the uppermost first. Raises `CorruptState`.
+    """Implement `replica.kv.store.Reader.seek_many` over a stack's parts, newest first. Raises `CorruptState`.
 
     Only the value of the item that is returned is copied out of LMDB.
     """

@@ -11,7 +11,7 @@ Only the newest generation is written. Below it are generations frozen for an un
 that the state shares with snapshots (`replica.storage.state.layers`).
 
 A received snapshot is prepared as a new generation on its own layers while the replica continues. ``STATE`` records it
-as pending before its manifest is committed, so after a crash `StateDirectory.present` finds the state that matches
+as pending before its manifest is committed, so after a crash `StateDirectory.parts_for` finds the state that matches
 whichever manifest is durable.
 """
 
@@ -104,7 +104,7 @@ class StateDirectory:
         """Whether the state was closed cleanly, or the machine has not rebooted since it was used."""
         return self.marker.clean or (self.marker.boot != "" and self.marker.boot == self._boot)
 
-    def present(self, snapshot: str) -> StateParts | None:
+    def parts_for(self, snapshot: str) -> StateParts | None:
         """Return the state for a manifest that names ``snapshot``, or None if it must be rebuilt."""
         marker = self.marker
         parts = marker.parts
@@ -132,7 +132,7 @@ class StateDirectory:
             kept.add(marker.pending.generation)
         return kept
 
-    def announce(self, generation: int, snapshot: str, layers: tuple[Layer, ...] = ()) -> None:
+    def set_pending(self, generation: int, snapshot: str, layers: tuple[Layer, ...] = ()) -> None:
         """Record ``generation`` on ``layers`` as the pending installation of ``snapshot``."""
         self._write(
             msgspec.structs.replace(
@@ -152,13 +152,13 @@ class StateDirectory:
             if entry.name.isdecimal() and int(entry.name) not in keep:
                 remove_tree(entry)
 
-    def retract(self) -> None:
+    def clear_pending(self) -> None:
         """Cancel the pending installation."""
         self._write(msgspec.structs.replace(self.marker, boot=self._boot, clean=False, pending=None))
         self.sweep()
 
-    def finish(self, store: Closable) -> None:
-        """Commit, sync and close the present state, so that it is trusted across boots."""
+    def finish(self, store: ClosableStore) -> None:
+        """Commit, sync and close the current state, so that it is trusted across boots."""
         store.commit()
         store.sync()
         store.close()
@@ -166,11 +166,11 @@ class StateDirectory:
         self._write(msgspec.structs.replace(self.marker, boot=self._boot, clean=True))
 
     def distrust(self) -> None:
-        """Forget the present state: the next start rebuilds it."""
+        """Forget the current state: the next start rebuilds it."""
         self._write(StateMarker(boot=self._boot))
 
 
-class Closable(Protocol):
+class ClosableStore(Protocol):
     """The part of a store that `StateDirectory.finish` uses."""
 
     def commit(self) -> None: ...

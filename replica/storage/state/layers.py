@@ -87,7 +87,7 @@ class OpenLayer:
         self.layer = layer
         try:
             if path.stat().st_size != layer.bytes:
-                raise CorruptSnapshot(f"{path}: has not the {layer.bytes} bytes that were written; replace the replica")
+                raise CorruptSnapshot(f"{path}: is not {layer.bytes} bytes long as written; replace the replica")
             self._environment = lmdb.open(str(path), subdir=False, readonly=True, lock=False, max_dbs=TABLES_MAX)
             self._tables = open_tables(self._environment)
         except (OSError, lmdb.Error) as error:
@@ -162,13 +162,13 @@ class Layers:
         Thread(target=os.close, args=(descriptor,), name="synod-layer-gone", daemon=True).start()
 
 
-def mint_name() -> str:
+def new_layer_name() -> str:
     """Return a unique layer name."""
     return f"{uuid.uuid4().hex}.layer"
 
 
 def checksum_of(path: Path) -> tuple[int, int]:
-    """Size and CRC-32 of a file. Raises `OSError`."""
+    """Return a file's size and CRC-32. Raises `OSError`."""
     size = checksum = 0
     with open(path, "rb", buffering=0) as file:
         while data := file.read(READ_BYTES):
@@ -301,4 +301,4 @@ def write_layer(
         size, checksum = checksum_of(staged)
     except (OSError, lmdb.Error) as error:
         raise explain(staged, error, "write a layer") from error
-    return Layer(mint_name(), size, checksum, total)
+    return Layer(new_layer_name(), size, checksum, total)

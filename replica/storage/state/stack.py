@@ -183,7 +183,7 @@ def merge_scan(
 def scan(
     parts: Sequence[LmdbReader], table: str, first: bytes, last: bytes, *, reverse: bool = False
 ) -> Iterator[Item]:
-    """The items of ``[first, last)`` in order."""
+    """Iterate over the merged items of ``[first, last)``."""
     if last and (found := _read_short_range(parts, table, first, last)) is not None:
         yield from sorted(found.items(), reverse=reverse)
         return

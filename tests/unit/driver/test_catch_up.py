@@ -22,23 +22,23 @@ def new_sender(**bounds: int) -> CatchUpSender:
 
 def test_positions_that_the_snapshot_covers_are_not_sent() -> None:
     sender = new_sender()
-    sender.delivered([delivery(9), delivery(10), delivery(11)])
+    sender.add_deliveries([delivery(9), delivery(10), delivery(11)])
     assert positions(sender.take()) == [11]
     assert not sender.has_unsent
 
 
 def test_batches_are_bounded_and_never_split_a_position() -> None:
     sender = new_sender()
-    sender.delivered([delivery(11, 50), delivery(12, 50), delivery(13, 500)])
+    sender.add_deliveries([delivery(11, 50), delivery(12, 50), delivery(13, 500)])
     assert positions(sender.take(100)) == [11, 12]
     assert positions(sender.take(100)) == [13]
 
 
 def test_the_seal_is_sent_last() -> None:
     sender = new_sender()
-    sender.delivered([delivery(11, 50), delivery(12, 50)])
-    sender.ended(Sealed(13, NEXT))
-    sender.delivered([delivery(14)])
+    sender.add_deliveries([delivery(11, 50), delivery(12, 50)])
+    sender.add_seal(Sealed(13, NEXT))
+    sender.add_deliveries([delivery(14)])
     assert sender.take(50).sealed is None
     assert sender.has_unsent
     last = sender.take(50)
@@ -48,7 +48,7 @@ def test_the_seal_is_sent_last() -> None:
 
 def test_unacknowledged_positions_are_resent_after_a_loss() -> None:
     sender = new_sender()
-    sender.delivered([delivery(position) for position in range(11, 16)])
+    sender.add_deliveries([delivery(position) for position in range(11, 16)])
     sender.take()
     sender.acknowledge(12)
     sender.rewind()
@@ -60,21 +60,21 @@ def test_unacknowledged_positions_are_resent_after_a_loss() -> None:
 
 def test_a_learner_is_caught_up_once_it_has_the_snapshot_and_a_small_lag() -> None:
     sender = new_sender()
-    assert (sender.lag, sender.near) == (None, False)
+    assert (sender.lag, sender.caught_up) == (None, False)
     sender.acknowledge(10)
-    assert (sender.lag, sender.near) == (0, True)
-    sender.delivered([delivery(position) for position in range(11, 12 + CAUGHT_UP_LAG_MAX)])
-    assert (sender.lag, sender.near) == (CAUGHT_UP_LAG_MAX + 1, False)
+    assert (sender.lag, sender.caught_up) == (0, True)
+    sender.add_deliveries([delivery(position) for position in range(11, 12 + CAUGHT_UP_LAG_MAX)])
+    assert (sender.lag, sender.caught_up) == (CAUGHT_UP_LAG_MAX + 1, False)
     sender.take()
     sender.acknowledge(11)
-    assert sender.near
-    sender.broken("it is over")
-    assert not sender.near
+    assert sender.caught_up
+    sender.abort("it is over")
+    assert not sender.caught_up
 
 
 def test_a_stalled_learner_does_not_fill_the_senders_memory() -> None:
     sender = new_sender(backlog_bytes_max=100)
-    sender.delivered([delivery(position, 30) for position in range(11, 15)])
+    sender.add_deliveries([delivery(position, 30) for position in range(11, 15)])
     with pytest.raises(CatchUpAborted, match="more than 100 bytes"):
         sender.take()
 
@@ -82,15 +82,15 @@ def test_a_stalled_learner_does_not_fill_the_senders_memory() -> None:
 def test_acknowledgements_free_the_backlog() -> None:
     sender = new_sender(backlog_bytes_max=100)
     for position in range(11, 60):
-        sender.delivered([delivery(position, 30)])
+        sender.add_deliveries([delivery(position, 30)])
         sender.take()
         sender.acknowledge(position)
-    assert sender.near
+    assert sender.caught_up
 
 
 def test_a_gap_at_the_sender_aborts_the_catch_up() -> None:
     sender = new_sender()
-    sender.delivered([delivery(12)])
+    sender.add_deliveries([delivery(12)])
     with pytest.raises(CatchUpAborted, match="11 to 11"):
         sender.take()
 
@@ -98,7 +98,7 @@ def test_a_gap_at_the_sender_aborts_the_catch_up() -> None:
 @pytest.mark.parametrize("position", [9, 12])
 def test_an_out_of_range_acknowledgement_is_rejected(position: int) -> None:
     sender = new_sender()
-    sender.delivered([delivery(11)])
+    sender.add_deliveries([delivery(11)])
     with pytest.raises(CatchUpAborted, match="is not one of 10 to 11"):
         sender.acknowledge(position)
 

@@ -26,8 +26,8 @@ def memory_store() -> Iterator[Store]:
 @contextmanager
 def lmdb_store() -> Iterator[Store]:
     """An empty store on LMDB, in a temporary directory."""
-    with TemporaryDirectory(prefix="synod-kv-") as folder:
-        store = LmdbStore(Path(folder), map_bytes=64 << 20)
+    with TemporaryDirectory(prefix="synod-kv-") as directory:
+        store = LmdbStore(Path(directory), map_bytes=64 << 20)
         try:
             yield store
         finally:

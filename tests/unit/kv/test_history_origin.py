@@ -66,10 +66,10 @@ def test_only_the_system_restarts_the_history_and_only_under_a_total_order(repli
     assert replica.machine.revision == 0
 
 
-@pytest.mark.parametrize("scavenged", [0, 1, 2, 3])
-def test_the_old_history_is_garbage_collected_whenever_collection_began(replica, gc_floor):
-    replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Put(b"b", b"1"), Delete(b"b"), Compact(max(1, gc_floor)))
-    while gc_floor and replica.machine.history.collect_garbage(1):
+@pytest.mark.parametrize("collected_to", [0, 1, 2, 3])
+def test_the_old_history_is_garbage_collected_whenever_collection_began(replica, collected_to):
+    replica.do(Put(b"a", b"1"), Put(b"a", b"2"), Put(b"b", b"1"), Delete(b"b"), Compact(max(1, collected_to)))
+    while collected_to and replica.machine.history.collect_garbage(1):
         pass
     replica.one(BeginAnew("new", 100), system=True)
     replica.do(Put(b"a", b"3"), Put(b"a", b"4"), Compact(106))

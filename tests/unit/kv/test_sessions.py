@@ -49,10 +49,10 @@ def test_an_opened_session_is_reported_with_its_nonce(replica):
 def test_a_repeated_batch_is_answered_as_it_was_and_not_executed_again(replica, session):
     first = replica.run(session, 1, Add(b"n", 1), Put(b"a", b"x"), Put(b"a", b"y", if_revision=1))
     assert codes(first) == ["ok", "ok", Failure.CONDITION]
-    replica.do(Put(b"a", b"by somebody else"))
+    replica.do(Put(b"a", b"by another else"))
     assert replica.run(session, 1, Add(b"n", 1), Put(b"a", b"x"), Put(b"a", b"y", if_revision=1)) == first
     assert counter(replica) == 1
-    assert replica.one(Get(b"a")).item.value == b"by somebody else"
+    assert replica.one(Get(b"a")).item.value == b"by another else"
 
 
 def test_a_retry_of_5_may_follow_7(replica, session):

@@ -163,7 +163,7 @@ def test_the_next_start_completes_an_interrupted_rebuild(tmp_path, monkeypatch):
     crash(storage)
     boot_again(tmp_path / "data")
 
-    def crashing(_folder, *_generations, **_layers):
+    def crashing(_directory, *_generations, **_layers):
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:

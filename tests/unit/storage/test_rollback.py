@@ -47,12 +47,12 @@ def test_a_copy_is_detected_if_the_peer_saw_later_progress_and_the_original_neve
     peers = PeerDisks({})
     copy, heard_since = disk.copy(), False
     for _ in range(200):
-        match draw.choice(("start", "commit", "commit", "greet", "message", "crash", "copy", "compare")):
+        match draw.choice(("start", "commit", "commit", "handshake", "message", "crash", "copy", "compare")):
             case "start":
                 disk.start(draw)
             case "commit":
                 disk.commits += draw.randrange(1, 4)
-            case "greet":
+            case "handshake":
                 assert peers.check(3, disk.past) in {RollbackVerdict.SAME, RollbackVerdict.LATER}
                 peers.learn(3, "disk", disk.past)
                 heard_since |= disk.past != copy.past
@@ -159,6 +159,6 @@ def test_a_rolled_back_directory_cannot_be_opened_and_inspection_says_why(tmp_pa
         DiskRolledBack, match="is an older copy of what this disk held: replica 2 says: it lacks start 7"
     ):
         opened(tmp_path / "data")
-    assert inspect_directory(tmp_path / "data").problems == ["went back: replica 2 says: it lacks start 7"]
+    assert inspect_directory(tmp_path / "data").problems == ["rolled back: replica 2 says: it lacks start 7"]
     Marker.ROLLED_BACK.clear(tmp_path / "data")
     opened(tmp_path / "data").close()

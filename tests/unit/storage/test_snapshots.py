@@ -99,7 +99,7 @@ def test_a_flat_snapshot_is_converted_to_a_layer_and_can_be_sent_in_either_forma
 
 
 def test_the_name_has_the_epoch_and_frontier_and_is_unique(snapshots):
-    names = {snapshots.mint_name(manifest_of(3, frontier=42)) for _ in range(100)}
+    names = {snapshots.new_name(manifest_of(3, frontier=42)) for _ in range(100)}
     assert len(names) == 100
     assert all(name.startswith("000003-000000000042-") for name in names)
 

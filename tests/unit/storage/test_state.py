@@ -110,7 +110,7 @@ def test_a_full_map_is_an_error_that_says_so(tmp_path):
 
 def top_of(directory: StateDirectory, snapshot: str) -> int | None:
     """The generation that is written, if the state is trusted."""
-    standing = directory.present(snapshot)
+    standing = directory.parts_for(snapshot)
     return None if standing is None else standing.generations[0]
 
 
@@ -162,7 +162,7 @@ def test_a_pending_generation_becomes_current_once_the_manifest_names_its_snapsh
     filled(directory).close()
     pending = directory.reserve()
     LmdbStore(directory.directory(pending), map_bytes=MIB).close()
-    directory.announce(pending, "new.snapshot")
+    directory.set_pending(pending, "new.snapshot")
     after_crash = StateDirectory(tmp_path, boot="monday")
     assert top_of(after_crash, "old.snapshot") == 1
     assert top_of(after_crash, "new.snapshot") == pending

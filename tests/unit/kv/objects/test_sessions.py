@@ -56,9 +56,9 @@ def test_a_late_duplicate_of_what_the_client_has_acknowledged_is_not_executed(ob
 
 def test_an_original_that_arrives_after_its_retry_is_not_executed(objects):
     objects.run(9, 1, Put(b"a", b"mine"))  # the retry, by way of another replica
-    objects.run(8, 1, Put(b"a", b"somebody else's"))
+    objects.run(8, 1, Put(b"a", b"another else's"))
     assert objects.run(9, 1, Put(b"a", b"mine")) == [Written(1)]
-    assert objects.one(Get(b"a")).item.value == b"somebody else's"
+    assert objects.one(Get(b"a")).item.value == b"another else's"
 
 
 def test_the_least_recently_used_session_is_evicted_and_then_refused(crowded):
