@@ -100,7 +100,7 @@ class SnapshotServer:
                 given[0].snapshot = await self._send(query)
             except (NodeFailure, CorruptSnapshot) as error:
                 for each in given:
-                    each.lesson.broken(str(error))
+                    each.lesson.abort(str(error))
                     teaching.end(each)
                 raise SnapshotUnserved(str(error), busy=True) from error
             except BaseException:

@@ -59,7 +59,7 @@ class LearnerFeed:
         try:
             self.lesson.acknowledge(position)
         except CatchUpAborted as broken:
-            self.lesson.broken(str(broken))
+            self.lesson.abort(str(broken))
             self.stirred.set()
         self._teaching.progressed()
 
@@ -128,7 +128,7 @@ class Learners:
 
     def _is_near(self, learner: ReplicaId) -> bool:
         given = self.given.get(learner)
-        return learner in self._knocked or (given is not None and given.lesson.near)
+        return learner in self._knocked or (given is not None and given.lesson.caught_up)
 
     def account(self, learner: ReplicaId) -> str:
         """How far ``learner`` has come, in words."""
@@ -168,13 +168,13 @@ class Learners:
     def delivered(self, deliveries: Sequence[Deliver]) -> None:
         """These have just been applied."""
         for given in self.given.values():
-            given.lesson.delivered(deliveries)
+            given.lesson.add_deliveries(deliveries)
             given.stirred.set()
 
     def sealed(self, sealed: Sealed) -> None:
         """The epoch has ended, and everything before the seal has been applied."""
         for given in self.given.values():
-            given.lesson.ended(sealed)
+            given.lesson.add_seal(sealed)
             given.stirred.set()
 
     def jumped(self) -> None:
@@ -189,5 +189,5 @@ class Learners:
             stirred.set()
 
     def _break(self, given: LearnerFeed, why: str) -> None:
-        given.lesson.broken(why)
+        given.lesson.abort(why)
         given.stirred.set()

@@ -175,7 +175,7 @@ class Process:
         """Continue once a manifest is durable and the state matches it. ``installed`` means it came from a peer."""
         if installed:
             for transfer in self.transfers.outgoing.values():
-                transfer.sender.broken("the sender installed a peer's snapshot")
+                transfer.sender.abort("the sender installed a peer's snapshot")
         driver = self.driver
         if driver is None:
             self.run(manifest)

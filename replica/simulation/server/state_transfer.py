@@ -55,7 +55,7 @@ class StateTransfer(Component):
         self._expected.add(learner)
         self._requested_at = self.world.now
         transfer = self.outgoing.get(learner)
-        return transfer is not None and transfer.sender.near
+        return transfer is not None and transfer.sender.caught_up
 
     def has_timed_out(self, since: float) -> bool:
         """Return True if the fetch timeout has passed since ``since``."""
@@ -71,7 +71,7 @@ class StateTransfer(Component):
             # The operator's request has been rejected here, and goes to the next leader or another replica.
             self._expected.clear()
             for sender in [each.sender for each in self.outgoing.values() if each.sender.sealed is None]:
-                sender.broken("the request to add the member has lapsed")
+                sender.abort("the request to add the member has lapsed")
         if transfer is not None and transfer.name == handshake.transfer and not transfer.sender.problem:
             self.on_ack(learner, handshake.transfer, handshake.applied)
             transfer.sender.rewind()
@@ -99,9 +99,9 @@ class StateTransfer(Component):
     def forward_decisions(self, result: StepResult) -> None:
         """Send a step's decisions to the learners."""
         for learner, transfer in self.outgoing.items():
-            transfer.sender.delivered(result.deliveries)
+            transfer.sender.add_deliveries(result.deliveries)
             if result.sealed is not None:
-                transfer.sender.ended(result.sealed)
+                transfer.sender.add_seal(result.sealed)
             if not transfer.sender.problem and transfer.sender.acknowledged >= 0:
                 self._send_updates(learner, transfer)
 

@@ -138,7 +138,7 @@ async def test_a_disk_that_is_filled_by_somebody_else_is_survived(tmp_path: Path
 async def test_a_follower_without_room_for_a_snapshot_goes_on_and_fetches_it_again(
     tmp_path: Path, monkeypatch: Any
 ) -> None:
-    announce = StateDirectory.announce
+    announce = StateDirectory.set_pending
     refused: list[str] = []
 
     def full_once(states: StateDirectory, *arguments: Any) -> None:
@@ -157,7 +157,7 @@ async def test_a_follower_without_room_for_a_snapshot_goes_on_and_fetches_it_aga
         for node in list(cluster.running.values()):
             await node.loop.until(lambda node=node: state_of(node).applied >= state_of(leader).applied)
             await node.transitions.snapshots.take()
-        monkeypatch.setattr(StateDirectory, "announce", full_once)
+        monkeypatch.setattr(StateDirectory, "set_pending", full_once)
         await cluster.start(away)
         back = cluster.running[away]
         await cluster.agree()

@@ -172,7 +172,7 @@ async def test_a_lesson_that_breaks_changes_nothing_and_is_begun_again(tmp_path:
             given = begin(learner, start)
             begun.append(given)
             if len(begun) == 1:
-                given.lesson.broken("the first is to break")
+                given.lesson.abort("the first is to break")
             return given
 
         monkeypatch.setattr(teaching, "begin", begin_badly)

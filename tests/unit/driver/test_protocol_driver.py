@@ -272,7 +272,7 @@ def test_a_snapshot_mark_reaches_the_protocol_that_installs_or_restarts_from_it(
 
 def test_no_switch_while_a_group_is_in_flight_and_none_backwards():
     driver = new_driver(manifest=SnapshotManifest(msgspec.structs.replace(CONFIGURATION, epoch=3)))
-    with pytest.raises(ValueError, match="behind the present epoch"):
+    with pytest.raises(ValueError, match="behind the current epoch"):
         driver.switch(0.0, SnapshotManifest(CONFIGURATION), installed=False)
     with pytest.raises(ValueError, match="not sealed"):
         driver.manifest_after_seal("x")

@@ -488,7 +488,7 @@ def test_a_replica_pauses_at_a_quarter_of_the_reserve_and_resumes_with_more(tmp_
     for left, rests in [(1000, False), (100, False), (99, True), (149, True), (150, False), (100, False), (99, True)]:
         free[0] = left
         assert (guard.exhausted() is not None) == rests, left
-    assert "99 MiB left: the replica rests until there are 150 MiB" in str(guard.exhausted())
+    assert "99 MiB left: the replica is paused until there are 150 MiB" in str(guard.exhausted())
 
 
 def test_a_replica_pauses_when_a_map_is_almost_full(tmp_path):

@@ -234,7 +234,7 @@ def test_a_corrupt_or_truncated_transfer_is_rejected_and_leaves_nothing(snapshot
         receive(snapshots, bytes(damaged))
     receiver = SnapshotReceiver(snapshots)
     receiver.write(data[:1000])
-    with pytest.raises(CorruptSnapshot, match="1000 bytes came of"):
+    with pytest.raises(CorruptSnapshot, match="received 1000 of"):
         receiver.finish(total_bytes=len(data))
     assert snapshots.names() == []
     assert list(snapshots.staging.iterdir()) == []

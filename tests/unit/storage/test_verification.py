@@ -179,7 +179,7 @@ def test_an_inspection_reports_the_wal_and_changes_nothing(tmp_path):
     content = bytearray((tmp_path / "data" / "log" / "tail").read_bytes())
     content[40] ^= 1
     (tmp_path / "data" / "log" / "tail").write_bytes(content)
-    assert "flush 3 is damaged" in inspect_directory(tmp_path / "data").log.problem
+    assert "entry 3 is damaged" in inspect_directory(tmp_path / "data").log.problem
 
 
 def test_a_verified_log_opens(tmp_path):

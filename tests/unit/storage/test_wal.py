@@ -180,7 +180,7 @@ def test_corruption_before_a_later_entry_rejects_the_log(tmp_path, damaged):
     wal_path(path).write_bytes(content)
     tables = (path / "data.mdb").read_bytes()
     for _ in range(2):
-        with pytest.raises(CorruptStorage, match=r"flush 3 is damaged \(flush 5 was written after it") as error:
+        with pytest.raises(CorruptStorage, match=r"entry 3 is damaged \(entry 5 was written after it") as error:
             reopened(path)
         assert "\n" not in str(error.value)
     assert (path / "data.mdb").read_bytes() == tables
@@ -300,7 +300,7 @@ def test_a_checkpoint_that_fails_stops_the_log_and_loses_nothing(tmp_path, monke
             log.commit([[vote(acknowledged)]])
             acknowledged += 1
 
-    with pytest.raises(SyncFailed, match="what was acknowledged is safe in its tail"):
+    with pytest.raises(SyncFailed, match="what was acknowledged is safe in the WAL"):
         write_on()
     assert acknowledged * BLOCK_BYTES >= TAIL_BYTES * CHECKPOINT_SHARE
     log = reopened(crashed(log))
