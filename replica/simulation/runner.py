@@ -219,6 +219,7 @@ class Simulation(Cluster):
                 if not self._has_connected_quorum(pairs, admitted=True):
                     # No quorum is left: a replica has hit disk corruption from the fault phase and stopped, or a new
                     # member is cut off from a peer that must record its disk before it may vote.
+                    self.world.count("partitions that left no voting quorum")
                     self.network.unblock(pairs)
                     return
                 raise Violation(
@@ -381,7 +382,7 @@ def run(
     witness: InvariantChecker | None = None,
     named: Sequence[str] | None = None,
 ) -> Report:
-    """Simulate one seed and return its report.
+    """Simulate one seed and return its report. ``witness`` overrides the protocol's default `InvariantChecker`.
 
     Args:
         seed: Determines the plan and every random choice of the run.
@@ -394,7 +395,6 @@ def run(
         plan: Run this plan instead of the one that the seed generates.
         readable: Keep a readable trace in `Report.trace`.
         recorder: Receives the clients' history and is closed, even if the run fails.
-        witness: An `InvariantChecker` to use instead of the protocol's default.
         named: The `synod simulate` arguments that select the protocol and the checker; inferred by default.
 
     Raises:

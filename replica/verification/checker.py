@@ -70,13 +70,15 @@ def check(
 ) -> Report:
     """Check whether a history is linearizable.
 
+    Fast paths are tried first, such as replaying operations in the order of their reported revisions. With
+    ``witness=False`` every part is searched instead. Revisions must agree with real time either way.
+
     Args:
         history: The history to check.
         model: A model or its name; by default the one that the history's header names.
         budget: Limits of the search. If they are exceeded, the verdict is unknown.
         clock: Returns seconds. Read only if the budget limits time.
-        witness: Try fast paths first, such as replaying operations in the order of their reported revisions. If False,
-        every part is searched. Revisions must agree with real time either way.
+
 
     Raises:
         HistoryError: The history contains something that the model does not support; the error names the line.

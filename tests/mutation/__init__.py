@@ -1,12 +1,11 @@
-"""Mutation testing of MultiPaxos and of the quorum systems: does anything notice when a guard is wrong?
+"""Mutation testing of MultiPaxos and the quorum systems: checks that the tests fail when a guard is wrong.
 
-cosmic-ray knows the mutations: another comparison, ``and`` for ``or``, a condition negated or no longer negated. A seed
-draws a sample of all that apply to the guards and comparisons of `SOURCES`; each is made in a copy of the tree, and the
-unit tests (the first failure ends them) and then some dozens of simulated seeds try to tell it from the original. What
-nobody notices has *survived*, and `SURVIVORS.md` beside this file explains it or the command fails.
+cosmic-ray supplies the mutations: a different comparison, ``and`` for ``or``, or a negation added or removed. A seed
+samples the mutations that apply to `SOURCES`. Each is made in a copy of the tree, which then runs the unit tests (to
+the first failure) and a few dozen simulated seeds. A mutant that passes both has *survived*; the command fails unless
+`SURVIVORS.md` explains it.
 
-Left out are assertions, since a weaker one changes nothing that sound code does, and the lines that ask for a planted
-bug, which are no part of the protocol.
+Assertions are not mutated, since weakening one does not change correct code. Nor is the code of planted bugs.
 
-``make mutants`` runs it; it is not among the tests, because it takes a quarter of an hour on two cores.
+``make mutants`` runs it. It is not part of the test suite because it takes 15 minutes on two cores.
 """

@@ -1,4 +1,4 @@
-"""Draws mutants, tries to kill them, and reports: ``python -m tests.mutation [--jobs N] [--mutants N] [--seed N]``.
+"""Mutation testing command: ``python -m tests.mutation [--jobs N] [--mutants N] [--seed N]``.
 
 Exit status 1 if fewer than `KILLED_MIN` are killed, or if a survivor is not explained.
 """
@@ -48,22 +48,22 @@ SUITES: tuple[tuple[str, list[str], list[str]], ...] = (
 )
 
 SUITE_S_MAX = 300
-"""A mutant that keeps a suite busy for longer runs in circles. The original takes some seconds."""
+"""A suite that takes longer is assumed to loop forever. The original takes seconds."""
 
 MEMORY_BYTES_MAX = 3 << 30
 
 
-class Fate(msgspec.Struct, frozen=True):
-    """What became of a mutant."""
+class MutantResult(msgspec.Struct, frozen=True):
+    """The result of testing one mutant."""
 
     mutant: Mutant
     killer: str
-    """The suite that noticed it; empty if none did."""
+    """The suite that failed; empty if the mutant survived."""
     seconds: float
 
 
 def copy_tree(to: Path) -> None:
-    """A copy in which a mutant can live, compiled, since mutants leave nothing behind."""
+    """Copy and precompile the tree, since the test runs write no bytecode."""
     shutil.copy(ROOT / "pyproject.toml", to)
     for name in ("replica", "tests"):
         shutil.copytree(ROOT / name, to / name, ignore=shutil.ignore_patterns("__pycache__"))
@@ -75,7 +75,7 @@ def bound_memory() -> None:
 
 
 def killer_of(tree: Path, before: Sequence[str]) -> str:
-    """The first suite that fails in the tree, or runs in circles; empty if none does."""
+    """Return the first suite that fails or times out in the tree; empty if none does."""
     environment = {**os.environ, "PYTHONPATH": str(tree), "PYTHONDONTWRITEBYTECODE": "1", "PYTHONHASHSEED": "0"}
     for name, program, arguments in SUITES:
         try:
@@ -90,13 +90,13 @@ def killer_of(tree: Path, before: Sequence[str]) -> str:
                 check=False,
             )
         except subprocess.TimeoutExpired:
-            return f"{name} (in circles)"
+            return f"{name} (timed out)"
         if done.returncode:
             return name
     return ""
 
 
-def try_to_kill(mutant: Mutant, tree: Path, before: Sequence[str]) -> Fate:
+def try_to_kill(mutant: Mutant, tree: Path, before: Sequence[str]) -> MutantResult:
     """Make the mutant in the tree, run the suites, and put the original back."""
     began = time.perf_counter()
     target = tree / mutant.path
@@ -105,32 +105,32 @@ def try_to_kill(mutant: Mutant, tree: Path, before: Sequence[str]) -> Fate:
         compiled.unlink()
     target.write_text(mutant.source(tree))
     try:
-        return Fate(mutant, killer_of(tree, before), time.perf_counter() - began)
+        return MutantResult(mutant, killer_of(tree, before), time.perf_counter() - began)
     finally:
         target.write_text(original)
 
 
 def explained() -> str:
-    """What is written about survivors."""
+    """Return the explanations of known survivors."""
     return SURVIVORS.read_text() if SURVIVORS.exists() else ""
 
 
 @click.command()
-@click.option("--mutants", type=click.IntRange(1), default=240, show_default=True, help="How many are drawn.")
-@click.option("--seed", type=int, default=1, show_default=True, help="What draws them.")
+@click.option("--mutants", type=click.IntRange(1), default=240, show_default=True, help="Sample size.")
+@click.option("--seed", type=int, default=1, show_default=True, help="Seed of the sample.")
 @click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, help="Mutants tried at a time.")
-@click.option("--skip", type=click.IntRange(0), default=0, help="How many of those drawn to pass over.")
+@click.option("--skip", type=click.IntRange(0), default=0, help="Skip the first N of the sample.")
 @click.option("--only", default="", help="Only mutants whose names contain this.")
-@click.option("--before", default="", metavar="COMMAND", help="What each suite is run under, such as 'nice -n 10'.")
+@click.option("--before", default="", metavar="COMMAND", help="Command prefix for each suite, such as 'nice -n 10'.")
 def main(*, mutants: int, seed: int, jobs: int, skip: int, only: str, before: str) -> None:
-    """Mutate guards and comparisons of MultiPaxos and of the quorum systems, and see who notices."""
+    """Mutate guards and comparisons of MultiPaxos and of the quorum systems, and report the survivors."""
     drawn = [mutant for mutant in draw_mutants(ROOT, seed, mutants)[skip:] if only in mutant.name]
     click.echo(f"{len(drawn)} of {len(all_places(ROOT))} mutants, drawn by seed {seed}", err=True)
-    fates: list[Fate] = []
-    with tempfile.TemporaryDirectory(prefix="synod-mutants-") as folder:
+    results: list[MutantResult] = []
+    with tempfile.TemporaryDirectory(prefix="synod-mutants-") as directory:
         trees: SimpleQueue[Path] = SimpleQueue()
         for job in range(jobs):
-            tree = Path(folder) / str(job)
+            tree = Path(directory) / str(job)
             tree.mkdir()
             copy_tree(tree)
             trees.put(tree)
@@ -138,7 +138,7 @@ def main(*, mutants: int, seed: int, jobs: int, skip: int, only: str, before: st
         if killer := killer_of(tree, under):
             raise click.ClickException(f"the original does not pass: {killer}")
 
-        def work(mutant: Mutant) -> Fate:
+        def work(mutant: Mutant) -> MutantResult:
             free = trees.get()
             try:
                 return try_to_kill(mutant, free, under)
@@ -146,24 +146,24 @@ def main(*, mutants: int, seed: int, jobs: int, skip: int, only: str, before: st
                 trees.put(free)
 
         with ThreadPoolExecutor(jobs) as pool:
-            for fate in pool.map(work, drawn):
-                fates.append(fate)
+            for result in pool.map(work, drawn):
+                results.append(result)
                 click.echo(
-                    f"{len(fates):4} {fate.killer or 'SURVIVED':22} {fate.seconds:6.1f} s  "
-                    f"{fate.mutant.path}:{fate.mutant.line} {fate.mutant.name}",
+                    f"{len(results):4} {result.killer or 'SURVIVED':22} {result.seconds:6.1f} s  "
+                    f"{result.mutant.path}:{result.mutant.line} {result.mutant.name}",
                     err=True,
                 )
-    report(fates)
+    report(results)
 
 
-def report(fates: list[Fate]) -> None:
-    """Print what became of the mutants, and exit with 1 if that is not good enough."""
-    survivors = [fate.mutant for fate in fates if not fate.killer]
-    killed = len(fates) - len(survivors)
+def report(results: list[MutantResult]) -> None:
+    """Print the results. Exit with 1 if too few mutants were killed or a survivor is unexplained."""
+    survivors = [result.mutant for result in results if not result.killer]
+    killed = len(results) - len(survivors)
     killers: dict[str, int] = {}
-    for fate in fates:
-        killers[fate.killer or "nothing"] = killers.get(fate.killer or "nothing", 0) + 1
-    click.echo(f"{killed} of {len(fates)} killed ({killed / len(fates):.1%})")
+    for result in results:
+        killers[result.killer or "nothing"] = killers.get(result.killer or "nothing", 0) + 1
+    click.echo(f"{killed} of {len(results)} killed ({killed / len(results):.1%})")
     for killer, number in sorted(killers.items()):
         click.echo(f"  by {killer}: {number}")
     known = explained()
@@ -171,7 +171,7 @@ def report(fates: list[Fate]) -> None:
     for mutant in survivors:
         mark = "not explained" if mutant in unexplained else "explained"
         click.echo(f"survived ({mark}): {mutant.path}:{mutant.line} {mutant.name}")
-    if unexplained or killed < KILLED_MIN * len(fates):
+    if unexplained or killed < KILLED_MIN * len(results):
         sys.exit(1)
 
 

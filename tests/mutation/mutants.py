@@ -1,4 +1,4 @@
-"""What can be mutated, and the sample of it that a seed draws."""
+"""Enumeration and seeded sampling of the possible mutations."""
 
 from __future__ import annotations
 
@@ -47,18 +47,18 @@ class Mutant(msgspec.Struct, frozen=True):
     """One change to one file."""
 
     path: str
-    """Below the root of the tree."""
+    """Relative to the root of the tree."""
     operator: str
     occurrence: int
     line: int
     before: str
-    """The line as it is."""
+    """The original line."""
     after: str
-    """The line as the mutation has it."""
+    """The mutated line."""
 
     @property
     def name(self) -> str:
-        """What identifies the mutant in `SURVIVORS.md`, whatever its line number has become."""
+        """Identifies the mutant in `SURVIVORS.md`, independently of its line number."""
         return f"{Path(self.path).name}: `{self.before}` → `{self.after}`"
 
     def source(self, root: Path) -> str:
@@ -84,7 +84,7 @@ def all_places(root: Path) -> list[Place]:
 
 
 def draw_mutants(root: Path, seed: int, number: int) -> list[Mutant]:
-    """A sample of that size, or all if there are not so many."""
+    """Return a sample of that size, or all mutants if there are fewer."""
     places = all_places(root)
     mutants = []
     for place in random.Random(f"mutants/{seed}").sample(places, min(number, len(places))):

@@ -1,4 +1,4 @@
-"""The simulated part of what a mutant has to survive: ``python -m tests.mutation.seeds``. The first failure ends it."""
+"""Simulation suite for mutation testing: ``python -m tests.mutation.seeds``. Stops at the first failure."""
 
 from replica.consensus.interface import Options, ProtocolSpec
 from replica.consensus.multipaxos import FPAXOS, PROTOCOL

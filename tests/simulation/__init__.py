@@ -1,1 +1,1 @@
-"""Protocols in the deterministic world: many seeds, every fault, and planted bugs that must be caught."""
+"""Simulation tests: protocols under many seeds and all faults, and planted bugs that must be detected."""

@@ -1,7 +1,7 @@
-"""One fixed primary: the worked example of the guide in ``docs/how-to/write-a-protocol.md``, which shows all of it.
+"""Example protocol with one fixed primary, shown in full in ``docs/how-to/write-a-protocol.md``.
 
-The member with the lowest id is the primary for ever, so there is nothing to elect and nothing to recover but the log.
-A value is decided once a majority, the primary included, has it durably. Nothing is ever truncated or reconfigured.
+The member with the lowest id is always the primary, so there are no elections and only the log needs recovery. A value
+is decided once it is durable on a majority that includes the primary. There is no truncation or reconfiguration.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from replica.consensus import interface as api
 
 
 class Append(api.Message, frozen=True, tag=1):
-    """The primary's value for a position, and how far the log is decided."""
+    """The primary's value for a position, and its commit position."""
 
     position: int
     commands: tuple[api.Command, ...]
@@ -22,13 +22,13 @@ class Append(api.Message, frozen=True, tag=1):
 
 
 class Appended(api.Message, frozen=True, tag=2):
-    """The sender has that position durably."""
+    """Acknowledges that the position is durable on the sender."""
 
     position: int
 
 
 class Entry(api.Record, frozen=True, tag=1):
-    """What is on disk under a position."""
+    """The log record of one position."""
 
     commands: tuple[api.Command, ...]
 
@@ -37,16 +37,16 @@ class PrimaryOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Durations in seconds."""
 
     election_timeout_s: float = 0.5
-    """Nobody is elected here; five times what the primary waits before it repeats itself."""
+    """There are no elections; the primary retransmits every fifth of this time."""
     resend_max: int = 64
-    """Positions that are repeated to one follower at a time."""
+    """Maximum positions retransmitted to one follower per tick."""
 
 
 LOG = "log"
 
 
 def key_of(position: int) -> bytes:
-    """Keys sort as positions do."""
+    """Return a key that sorts in position order."""
     return b"%010d" % position
 
 
@@ -65,9 +65,9 @@ class Primary(api.Protocol):
         self.delivered = self.committed = context.applied
         self.log: dict[int, tuple[api.Command, ...]] = {}
         self.votes: dict[int, set[int]] = {}
-        """By position, who has it durably: a set, or an answer that arrives twice would count for two."""
+        """By position, the replicas on which it is durable. A set, so duplicate acknowledgements count once."""
         self.tickets: dict[int, int] = {}
-        """The position that a ticket of ours writes."""
+        """The position that each pending ticket writes."""
         self.next_ticket = 1
 
     def start(self, now: float) -> api.Effects:
@@ -77,7 +77,7 @@ class Primary(api.Protocol):
             self.log[int(key)] = record.commands
             self.votes[int(key)] = {self.me}
         effects.timers["tick"] = now + self.options.election_timeout_s / 5
-        self.settle(effects)
+        self.advance(effects)
         return effects
 
     def step(self, now: float, events: Sequence[api.Event]) -> api.Effects:
@@ -92,7 +92,7 @@ class Primary(api.Protocol):
                         for command in commands
                     ]
                 case api.ReadRequested(token) if self.me == self.primary:
-                    # Nobody else decides anything, so whatever was decided is in the primary's own log.
+                    # Only the primary decides, so its log contains every decided position.
                     effects.reads.append(api.GrantRead(token, max(self.log, default=0)))
                 case api.ReadRequested(token):
                     effects.refused_reads.append(api.RejectRead(token, api.Reason.NOT_LEADER, hint=self.primary))
@@ -100,7 +100,7 @@ class Primary(api.Protocol):
                     if position and position not in self.log:
                         self.append(position, commands, sender, effects)
                     elif position:
-                        # It may be known and not durable yet: the answer waits for whatever has been written.
+                        # The entry may not be durable yet, so the reply waits for all writes so far.
                         effects.sends.append(api.Send((sender,), Appended(position), after=self.next_ticket - 1))
                     self.committed = max(self.committed, committed)
                 case api.Received(sender, Appended(position)):
@@ -110,14 +110,14 @@ class Primary(api.Protocol):
                 case api.TimerFired():
                     effects.timers["tick"] = now + self.options.election_timeout_s / 5
                     if self.me == self.primary:
-                        self.send_again(effects)
+                        self.retransmit(effects)
                 case _:
                     pass
-        self.settle(effects)
+        self.advance(effects)
         return effects
 
     def append(self, position: int, commands: tuple[api.Command, ...], sender: int, effects: api.Effects) -> None:
-        """Write a position down, and say so once that is durable."""
+        """Persist a position, and send its message once it is durable."""
         self.log[position] = commands
         ticket = self.next_ticket
         self.next_ticket += 1
@@ -127,20 +127,20 @@ class Primary(api.Protocol):
             after = api.NO_TICKET if "vote counted before its sync" in self.bugs else ticket
             effects.sends.append(api.Send((sender,), Appended(position), after))
         elif self.peers:
-            # Were it to leave at once, a crash could make the primary use the position for something else.
+            # If this were sent at once, the primary could crash and reuse the position for another value.
             after = api.NO_TICKET if "position used twice" in self.bugs else ticket
             effects.sends.append(api.Send(self.peers, Append(position, commands, self.committed), after))
 
-    def send_again(self, effects: api.Effects) -> None:
-        """Repeat to each follower what it has not confirmed, and how far the log is decided."""
+    def retransmit(self, effects: api.Effects) -> None:
+        """Send each follower its unacknowledged positions and the commit position."""
         for peer in self.peers:
             missing = [position for position, votes in self.votes.items() if self.me in votes and peer not in votes]
             for position in missing[: self.options.resend_max]:
                 effects.sends.append(api.Send((peer,), Append(position, self.log[position], self.committed)))
             effects.sends.append(api.Send((peer,), Append(0, (), self.committed)))
 
-    def settle(self, effects: api.Effects) -> None:
-        """What follows from the events of a turn: decide, then deliver in order and without gaps."""
+    def advance(self, effects: api.Effects) -> None:
+        """Advance the commit position, then deliver in order and without gaps."""
         if self.me == self.primary:
             while len(self.votes.get(self.committed + 1, ())) >= self.majority:
                 self.committed += 1
@@ -190,7 +190,7 @@ PROTOCOL = api.ProtocolSpec(
 
 
 def planted(bug: str) -> api.ProtocolSpec:
-    """The protocol with a mistake in it: for tests, and in no registry."""
+    """Return the protocol with a planted bug, for tests only."""
 
     def create(context: api.Context, options: Any) -> api.Protocol:
         return Primary(context, options, frozenset({bug}))

@@ -1,12 +1,10 @@
-"""ABD in the deterministic world: sound under faults. Its planted bugs live in the zoo.
+"""Simulation tests of ABD under faults. Its planted bugs are in the zoo.
 
-There is no order of decisions to compare: each key's history, as its clients saw it, is searched for an order that a
-register allows and that real time agrees with, and at the end every key is read through every replica. Such an order
-exists only if no read returns an older value than one before it did, so linearizability is also that *reads never go
-backwards*. A search may give up; here it must not, for what it gave up on was not judged at all.
+ABD has no order of decisions to compare. Each key's client history is checked for linearizability, which also shows
+that reads never go backwards, and at the end every key is read through every replica. The search must not run out of
+budget here, because an undecided history is unchecked.
 
-A thousand seeds, with what they covered, are a command:
-`synod simulate --protocol abd --replicas 3 --seeds 0:1000 --jobs 2`.
+To run a thousand seeds with coverage: `synod simulate --protocol abd --replicas 3 --seeds 0:1000 --jobs 2`.
 """
 
 from collections.abc import Iterable
@@ -17,7 +15,7 @@ import pytest
 from replica.consensus.abd import PROTOCOL
 from replica.kv import operations as kv
 from replica.simulation import PROFILES, run
-from replica.simulation.oracles import registers as judge
+from replica.simulation.oracles import registers
 from replica.simulation.oracles.registers import RegisterOracle
 from replica.simulation.runner import LIVENESS_UNITS
 from replica.simulation.survey import PROTOCOL_COVERAGE, Survey, expected
@@ -32,7 +30,7 @@ def surveyed(seeds: Iterable[int], replicas: int, **how: Any) -> Survey:
 
 
 @pytest.mark.parametrize(("replicas", "first"), [(3, 0), (3, 8), (5, 0), (5, 5)])
-def test_all_faults_leave_it_sound_and_every_history_is_judged(replicas, first):
+def test_it_is_safe_under_all_faults_and_every_history_is_decided(replicas, first):
     survey = surveyed(range(first, first + (8 if replicas == 3 else 5)), replicas)
     assert not survey.shortcomings(PROFILES["all"], 500)
     assert survey.undecided == 0
@@ -55,7 +53,7 @@ def test_all_faults_leave_it_sound_and_every_history_is_judged(replicas, first):
     ids=str,
 )
 def test_other_quorums_and_bounds_leave_it_sound(replicas, options):
-    # Replicas that are lost for good may be more than a quorum of all but one can do without: they come back here.
+    # Large quorums cannot tolerate permanently lost replicas, so use recoverable faults only.
     survey = surveyed(range(3), replicas, profile="recoverable", options=options)
     assert survey.undecided == 0
     assert survey.checked == survey.operations - survey.failed
@@ -67,7 +65,7 @@ def test_unusual_sizes_are_sound(replicas):
 
 
 @pytest.mark.parametrize("replicas", [3, 5])
-def test_healed_clusters_are_soon_back(replicas):
+def test_healed_clusters_recover_quickly(replicas):
     survey = surveyed(range(20, 26), replicas, profile="crashes", operations=200)
     assert survey.slowest_recovery < LIVENESS_UNITS / 2
     assert survey.undecided == 0
@@ -82,13 +80,13 @@ def test_a_few_seeds_go_through_every_path_of_the_protocol():
 
 def test_every_key_is_read_through_every_replica_at_the_end(monkeypatch):
     seen = []
-    judged = RegisterOracle.check_linearizable
+    original = RegisterOracle.check_linearizable
 
-    def remembering(self, history):
+    def recording(self, history):
         seen.extend(history)
-        return judged(self, history)
+        return original(self, history)
 
-    monkeypatch.setattr(RegisterOracle, "check_linearizable", remembering)
+    monkeypatch.setattr(RegisterOracle, "check_linearizable", recording)
     run(3, PROTOCOL, 3, "recoverable", operations=60)
     keys = {entry.operation.key for entry in seen}
     last = seen[-3 * len(keys) :]
@@ -100,12 +98,12 @@ def test_the_independent_checker_agrees():
     for seed in range(3):
         recorder = Recorder(Header(model="register"))
         run(seed, PROTOCOL, 3, recorder=recorder)
-        judged = check(recorder.history())
-        assert judged.verdict is Verdict.OK, f"seed {seed}: {judged.explanation}"
+        result = check(recorder.history())
+        assert result.verdict is Verdict.OK, f"seed {seed}: {result.explanation}"
 
 
-def test_a_search_that_gives_up_is_no_evidence_and_says_so(monkeypatch):
-    monkeypatch.setattr(judge, "STATES_MAX", 1)
+def test_an_exhausted_search_is_reported_as_undecided(monkeypatch):
+    monkeypatch.setattr(registers, "STATES_MAX", 1)
     survey = surveyed(range(2), 3, operations=100)
     assert survey.undecided == 2
     assert survey.checked == 0

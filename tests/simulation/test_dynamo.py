@@ -1,9 +1,10 @@
-"""Dynamo in the deterministic world: replicas agree in the end, and no later write is lost."""
+"""Simulation tests of Dynamo: replicas converge, and the latest write is not lost."""
 
 import pytest
 
 from replica.consensus.dynamo import PROTOCOL
-from replica.simulation import PROFILES, run
+from replica.simulation import PROFILES, SimulationFailure, run
+from replica.simulation.invariants.dynamo import DynamoChecker
 from replica.simulation.survey import Survey, expected
 
 
@@ -16,10 +17,10 @@ from replica.simulation.survey import Survey, expected
     ],
     ids=str,
 )
-def test_replicas_agree_whoever_holds_and_is_asked(replicas, options, counted):
+def test_replicas_converge_for_any_replication_factor_and_quorums(replicas, options, counted):
     survey = Survey()
     for seed in range(5):
-        # A lost disk may be the only one with a write, and too few homes may be left to answer.
+        # A lost disk may hold the only copy of a write, or leave too few replicas of a key to answer.
         survey.add(run(seed, PROTOCOL, replicas, "recoverable", options=options))
     assert {"convergence", "no acknowledged write is lost"} <= set(survey.checks)
     assert "linearizability" not in survey.checks
@@ -38,6 +39,14 @@ def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
     assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas, "dynamo"))
 
 
+class IgnoresRolledBackReplicas(DynamoChecker):
+    def unheard(self, replica, send):
+        pass
+
+
 @pytest.mark.parametrize("seed", [691, 778])
-def test_writes_that_came_together_at_a_replica_that_nobody_hears_count_as_durable(seed):
-    run(seed, PROTOCOL, 3)
+def test_a_write_superseded_in_the_same_step_on_a_rolled_back_replica_counts_as_durable(seed):
+    assert run(seed, PROTOCOL, 3).counters["disks rolled back"] == 1
+    # The scenario occurred: a checker that ignores that replica's timestamps reports a lost write.
+    with pytest.raises(SimulationFailure, match="acknowledged implies durable"):
+        run(seed, PROTOCOL, 3, witness=IgnoresRolledBackReplicas())

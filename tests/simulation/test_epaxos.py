@@ -1,7 +1,6 @@
-"""EPaxos in the deterministic world: sound under faults. Its planted bugs live in the zoo.
+"""Simulation tests of EPaxos under faults. Its planted bugs are in the zoo.
 
-A thousand seeds, with what they covered, are a command:
-`synod simulate --protocol epaxos --replicas 3 --seeds 0:1000 --jobs 2`.
+To run a thousand seeds with coverage: `synod simulate --protocol epaxos --replicas 3 --seeds 0:1000 --jobs 2`.
 """
 
 import os
@@ -52,7 +51,7 @@ def test_other_sizes_and_quorums_leave_it_sound(replicas, options):
 
 
 @pytest.mark.parametrize("replicas", [3, 5])
-def test_short_tails_are_discarded_and_made_up_for_by_snapshots(replicas):
+def test_snapshots_replace_instances_that_short_retention_discards(replicas):
     survey = Survey()
     for seed in range(6 if replicas == 3 else 3):
         options: Options = {"tail_instances": 1, "window_instances": 128, "recovery_s": 0.5}
@@ -67,16 +66,21 @@ def test_short_tails_are_discarded_and_made_up_for_by_snapshots(replicas):
         (112, {}),
         (363, {"tail_instances": 50, "tail_bytes_max": 64 << 20, "window_instances": 16, "recovery_s": 0.2}),
     ],
-    ids=["hurried", "slow disk"],
+    ids=["short recovery timeout", "slow disk"],
 )
-def test_a_hub_is_left_to_recover_what_those_around_it_can_not(seed, options):
+def test_the_hub_of_a_partition_recovers_instances_that_the_other_replicas_cannot(seed, options):
     report = run(seed, PROTOCOL, 5, options=options)
     assert report.counters["endured: hub"] == 1
+    assert report.counters["epaxos: recoveries"] > 0
 
 
-def test_recoveries_that_take_longer_than_they_are_left_alone_do_not_go_on_for_ever():
+def test_recoveries_that_take_longer_than_the_recovery_timeout_terminate():
     """Some syncs take ten times ``recovery_s``, and hundreds of instances were left undecided by two lost replicas."""
-    run(642, PROTOCOL, 5)
+    assert plan_of(642, PROTOCOL, 5).options["recovery_s"] == 0.05
+    counters = run(642, PROTOCOL, 5).counters
+    assert counters["replicas stopped after a disk rollback"] + counters["replicas stopped by a corrupt record"] == 2
+    assert counters["fault: slow disk"] > 0
+    assert counters["epaxos: recoveries"] > 1000
 
 
 def test_a_few_seeds_go_through_every_path_of_the_protocol():
@@ -87,7 +91,7 @@ def test_a_few_seeds_go_through_every_path_of_the_protocol():
     assert any("epaxos: recoveries" in line for line in survey.lines())
 
 
-def test_the_swarm_of_its_options_leaves_the_plans_of_others_alone():
+def test_its_random_options_do_not_affect_the_rest_of_a_plan():
     tried = set()
     for seed in range(20):
         plan = plan_of(seed, PROTOCOL, 3)
@@ -130,17 +134,17 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed():
     assert len(digests) == 1
 
 
-def test_the_witness_sees_two_decisions_that_interfere_and_miss_each_other():
+def test_the_invariant_checker_detects_interfering_instances_without_a_dependency():
     value = encode_batch((Command(b"a", footprint=Footprint(writes=(b"x",))),))
     elsewhere = encode_batch((Command(b"b", footprint=Footprint(writes=(b"y",))),))
-    witness = EPaxosChecker()
-    witness.sent(1, Send((2,), PreAccept(1, 1, value, (0, 0, 0))), 1)
-    witness.sent(1, Send((2,), Commit(1, 1, False, b"", (0, 0, 0))), 1)
-    witness.sent(2, Send((1,), Commit(2, 1, False, elsewhere, (0, 0, 0))), 1)
-    witness.sent(2, Send((1,), Commit(2, 2, False, value, (1, 1, 0))), 1)
-    with pytest.raises(Violation, match="neither sees the other"):
-        witness.sent(3, Send((1,), Commit(3, 1, False, value, (0, 2, 0))), 1)
+    checker = EPaxosChecker()
+    checker.sent(1, Send((2,), PreAccept(1, 1, value, (0, 0, 0))), 1)
+    checker.sent(1, Send((2,), Commit(1, 1, False, b"", (0, 0, 0))), 1)
+    checker.sent(2, Send((1,), Commit(2, 1, False, elsewhere, (0, 0, 0))), 1)
+    checker.sent(2, Send((1,), Commit(2, 2, False, value, (1, 1, 0))), 1)
+    with pytest.raises(Violation, match="have no dependency"):
+        checker.sent(3, Send((1,), Commit(3, 1, False, value, (0, 2, 0))), 1)
     with pytest.raises(Violation, match="another value"):
-        witness.sent(3, Send((1,), PreAccept(1, 1, elsewhere, (0, 0, 0))), 1)
+        checker.sent(3, Send((1,), PreAccept(1, 1, elsewhere, (0, 0, 0))), 1)
     with pytest.raises(Violation, match="has"):
-        witness.sent(3, Send((1,), Commit(1, 1, True, b"", (0, 0, 0))), 1)
+        checker.sent(3, Send((1,), Commit(1, 1, True, b"", (0, 0, 0))), 1)

@@ -1,4 +1,4 @@
-"""The pages in ``replica/simulation`` do what they say: every block of code in them is executed here."""
+"""Executes every code block of the how-to pages on simulation and on writing a protocol."""
 
 import os
 import re
@@ -13,11 +13,11 @@ import pytest
 import replica.simulation
 from tests.support.docs import DOCS
 
-FOLDER = Path(replica.simulation.__file__).parent
+PACKAGE = Path(replica.simulation.__file__).parent
 
 PAGES = (DOCS / "how-to/simulate.md", DOCS / "how-to/write-a-protocol.md")
 
-ROOT = FOLDER.parents[1]
+ROOT = PACKAGE.parents[1]
 
 FENCE = re.compile(r"^(?P<indent> *)```(?P<info>[^\n]*)\n(?P<body>.*?)^ *```$", re.MULTILINE | re.DOTALL)
 
@@ -28,7 +28,7 @@ SEED = "2"
 class Block(NamedTuple):
     language: str
     file: str
-    """The file that the block belongs to; empty for one that stands by itself."""
+    """The file that the block belongs to; empty for a standalone snippet."""
     body: str
 
 
@@ -46,23 +46,23 @@ def parts_of(file: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory):
-    """A folder with the files that the guide builds."""
+def directory(tmp_path_factory):
+    """A directory with the files that the guide builds."""
     path = tmp_path_factory.mktemp("guide")
-    for file in ("mine.py", "witness.py", "test_mine.py"):
+    for file in ("mine.py", "checker.py", "test_mine.py"):
         (path / file).write_text(parts_of(file))
     return path
 
 
-def carry_out(folder: Path, *command: str) -> subprocess.CompletedProcess[str]:
-    environment = {**os.environ, "PYTHONPATH": f"{folder}:{ROOT}"}
+def execute(directory: Path, *command: str) -> subprocess.CompletedProcess[str]:
+    environment = {**os.environ, "PYTHONPATH": f"{directory}:{ROOT}"}
     return subprocess.run(
-        command, cwd=folder, capture_output=True, text=True, check=False, timeout=300, env=environment
+        command, cwd=directory, capture_output=True, text=True, check=False, timeout=300, env=environment
     )
 
 
 def sessions() -> list[tuple[str, list[str]]]:
-    """Commands with what is shown of their output."""
+    """Return the commands, each with the output shown for it."""
     found: list[tuple[str, list[str]]] = []
     for block in blocks():
         if block.language == "console":
@@ -79,13 +79,13 @@ def test_every_block_is_of_a_kind_that_is_executed():
     assert kinds == {
         ("python", ""),
         ("python", "mine.py"),
-        ("python", "witness.py"),
+        ("python", "checker.py"),
         ("python", "test_mine.py"),
         ("console", ""),
     }
 
 
-def test_the_protocol_of_the_guide_is_the_one_that_the_world_is_tried_with():
+def test_the_guide_shows_the_example_protocol_that_the_simulator_is_tested_with():
     example = (ROOT / "tests" / "simulation" / "primary.py").read_text()
     _, _, code = example.partition('"""\n\n')
     lines = [line for line in parts_of("mine.py").splitlines() if line]
@@ -93,22 +93,22 @@ def test_the_protocol_of_the_guide_is_the_one_that_the_world_is_tried_with():
 
 
 @pytest.mark.timeout(400)
-def test_the_commands_print_what_the_guide_shows(folder):
+def test_the_commands_print_what_the_guide_shows(directory):
     failing = SEED
     for command, shown in sessions():
         words, _, comment = command.partition("  # ")
         program, *arguments = shlex.split(words.replace(f"--replay {SEED} ", f"--replay {failing} "))
-        done = carry_out(folder, sys.executable, "-m", "replica.cli" if program == "synod" else program, *arguments)
+        done = execute(directory, sys.executable, "-m", "replica.cli" if program == "synod" else program, *arguments)
         output = done.stdout + done.stderr
         assert done.returncode == int("exit status 1" in comment), f"{command}\n{output[-2000:]}"
         if comment and (first := re.search(r"^seed (\d+): ", output, re.MULTILINE)):
-            failing = first[1]  # chance may have it that another seed is the first to fail by now
+            failing = first[1]  # a change may have made another seed the first to fail
         for fragment in [fragment for line in shown for fragment in line.split("…")]:
             expected = re.sub(rf"(seed|--replay) {SEED}\b", rf"\g<1> {failing}", fragment.rstrip())
             assert expected in output, f"{command}\n{output[-2000:]}"
 
 
 @pytest.mark.parametrize("block", [block for block in blocks() if block.language == "python" and not block.file])
-def test_a_snippet_runs(block, folder):
-    done = carry_out(folder, sys.executable, "-c", block.body)
+def test_a_snippet_runs(block, directory):
+    done = execute(directory, sys.executable, "-c", block.body)
     assert not done.returncode, done.stderr

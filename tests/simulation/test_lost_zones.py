@@ -1,8 +1,8 @@
-"""A whole zone of WPaxos is lost under load: how long its objects stall, how long those of others, and what is kept.
+"""Simulation tests of losing a whole WPaxos zone under load: how long objects stall, and that no write is lost.
 
-In virtual time, over links as long as those between regions. The bounds are what the protocol promises: objects that
-are owned elsewhere stall no longer than a retry timeout, and those of the lost zone are written again, by owners in the
-other zones, within three suspicion timeouts. Objects do not move for any other reason here (`steal_rest_s`).
+Links have inter-region delays. The bounds are the protocol's guarantees: objects owned elsewhere stall for at most a
+retry timeout, and those of the lost zone are writable again, through new owners, within three suspicion timeouts.
+`steal_rest_s` is set so that objects move for no other reason.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ WITHIN = LinkProfile(delay_s=0.0005, jitter_s=0.0001)
 BETWEEN = LinkProfile(delay_s=0.02, jitter_s=0.001)
 """Links between the nearest zones; the delay grows with how far they are apart."""
 
-ASKED_AT_S = 0.7
-"""When the owners' own clients have made them owners, and the others begin to ask."""
+REMOTE_START_S = 0.7
+"""When remote clients start, after each owner's local client has made it the owner."""
 
 LOST_AT_S = 1.2
-ASKED_UNTIL_S = LOST_AT_S + 3.5 * OPTIONS.suspicion_timeout_s
+LOAD_END_S = LOST_AT_S + 3.5 * OPTIONS.suspicion_timeout_s
 
 SHAPES = [(9, {"zones": 3}), (5, {})]
 """Three zones of three; five zones of one."""
@@ -57,8 +57,8 @@ class Writer(Client):
         self._target = self.home if self.home in there else there[0]
 
 
-class Loss:
-    """A cluster with writers, of which a zone is lost while they write; everything is measured when it is made."""
+class ZoneLoss:
+    """Runs a cluster with writers, loses one zone under load, and keeps the measurements."""
 
     def __init__(self, replicas: int, options: dict[str, int], zone: int, seed: int) -> None:
         rare: Options = {"steal_rest_s": 3000.0, **options}
@@ -73,7 +73,7 @@ class Loss:
         self.lost = [replica for replica in self.zones if self.zones[replica] == zone]
         self.left = [replica for replica in self.zones if self.zones[replica] != zone]
         self.round_trip_s = 0.0
-        self._stretch()
+        self._set_link_delays()
         self.writers: list[Writer] = []
         for host in self.simulation.hosts.values():
             self.world.after(0.0, host.start)
@@ -84,16 +84,16 @@ class Loss:
         lasts = [max(replica for replica in self.zones if self.zones[replica] == each) for each in range(len(names))]
         for index, owner in enumerate(firsts):
             for further in (1, 2):
-                self._write(b"of %d" % owner, lasts[(index + further) % len(lasts)], ASKED_AT_S)
+                self._write(b"of %d" % owner, lasts[(index + further) % len(lasts)], REMOTE_START_S)
         self.world.run(LOST_AT_S)
         self.owners = self._owners()
         for replica in self.lost:
             self.simulation.hosts[replica].crash(power=True, why="its zone is lost")
         self.in_flight = {writer.key for writer in self.writers if writer.outstanding}
-        self.world.run(ASKED_UNTIL_S)
+        self.world.run(LOAD_END_S)
         self._recover()
 
-    def _stretch(self) -> None:
+    def _set_link_delays(self) -> None:
         for one, here in self.zones.items():
             for other, there in self.zones.items():
                 if one != other:
@@ -104,7 +104,7 @@ class Loss:
 
     def _write(self, key: bytes, home: ReplicaId, at: float) -> None:
         simulation = self.simulation
-        # What a client does on its own account is not to be measured: it turns elsewhere only when its replica is lost.
+        # Exclude client timeouts from the measurement: a client switches only when its replica is lost.
         timeout_factor = 0.3 if home in self.lost else 100.0
         writer = Writer(
             self.world,
@@ -131,7 +131,7 @@ class Loss:
         self.world.at(at, writer.start)
 
     def _owners(self) -> dict[bytes, ReplicaId]:
-        """Who owns each key, phase 1 behind it."""
+        """Return each key's owner, counting only completed phase 1s."""
         owners = {}
         for replica, host in self.simulation.hosts.items():
             assert host.process is not None
@@ -141,7 +141,7 @@ class Loss:
         return owners
 
     def _recover(self) -> None:
-        """The load ends, the zone comes back, all is answered; judge, and have every key read through every replica."""
+        """End the load, restart the zone, run the final checks, and read every key through every writer."""
         simulation = self.simulation
         for writer in self.writers:
             writer.burst(0)
@@ -160,7 +160,7 @@ class Loss:
             self.reads.append((call.result.item.key, call.result.item))
 
     def stall_s(self, owners: Iterable[ReplicaId]) -> float:
-        """The longest time without an answer for any writer in the zones that are left, of the keys of ``owners``."""
+        """Return the longest gap between replies to any surviving writer of the keys of ``owners``."""
         wanted = set(owners)
         chosen = [each for each in self.writers if each.home in self.left and self.owners[each.key] in wanted]
         assert chosen
@@ -174,7 +174,7 @@ class Loss:
         ]
         before = [at for at in answered if at <= LOST_AT_S]
         assert before, f"nothing was answered at {writer.home} before the zone was lost"
-        moments = [before[-1], *(at for at in answered if LOST_AT_S < at <= ASKED_UNTIL_S), ASKED_UNTIL_S]
+        moments = [before[-1], *(at for at in answered if LOST_AT_S < at <= LOAD_END_S), LOAD_END_S]
         return max(after - at for at, after in pairwise(moments))
 
     def lost_writes(self) -> list[kv.Put]:
@@ -190,9 +190,8 @@ class Loss:
         return gone
 
 
-# Between two answers lies a round trip to the owner and back even if nothing is wrong; what is asked for anew after a
-# retry timeout travels it as well.
-def bound_elsewhere_s(loss: Loss) -> float:
+# Even without faults, consecutive replies are a round trip to the owner apart, and so is a retry from its reply.
+def bound_elsewhere_s(loss: ZoneLoss) -> float:
     return OPTIONS.retransmit_s + loss.round_trip_s
 
 
@@ -204,8 +203,8 @@ BOUND_LOST_S = 3 * OPTIONS.suspicion_timeout_s
 def test_a_lost_zone_stalls_its_own_objects_for_three_suspicion_timeouts_and_others_for_a_retry(
     replicas, options, zone
 ):
-    loss = Loss(replicas, options, zone, seed=zone)
-    assert loss.in_flight == set(loss.owners), "of every object something is under way"
+    loss = ZoneLoss(replicas, options, zone, seed=zone)
+    assert loss.in_flight == set(loss.owners), "every object has a write in flight"
     assert loss.stall_s(loss.left) <= bound_elsewhere_s(loss)
     assert OPTIONS.suspicion_timeout_s < loss.stall_s(loss.lost) <= BOUND_LOST_S
     assert loss.report.checked > 200
@@ -214,18 +213,18 @@ def test_a_lost_zone_stalls_its_own_objects_for_three_suspicion_timeouts_and_oth
         assert len({item for read, item in loss.reads if read == key}) == 1
 
 
-def test_the_measure_tells_when_the_lost_are_suspected_late(monkeypatch):
+def test_the_measurement_detects_late_suspicion(monkeypatch):
     def suspects(self: FailureDetector, replica: ReplicaId) -> bool:
         oldest = self._core.now - 3 * OPTIONS.suspicion_timeout_s
         return replica != self._core.replica and min(self._heard_at[replica], self._hears_at[replica]) < oldest
 
     monkeypatch.setattr(FailureDetector, "suspects", suspects)
-    loss = Loss(5, {}, 0, seed=0)
+    loss = ZoneLoss(5, {}, 0, seed=0)
     assert loss.stall_s(loss.left) <= bound_elsewhere_s(loss)
     assert loss.stall_s(loss.lost) > BOUND_LOST_S
 
 
-def test_the_measure_tells_when_owners_wait_for_a_zone_that_is_lost(monkeypatch):
+def test_the_measurement_detects_owners_that_wait_for_a_lost_zone(monkeypatch):
     monkeypatch.setattr(Grid, "phase2", lambda self, acks: len(acks) >= len(self.members))
-    loss = Loss(5, {}, 0, seed=0)
+    loss = ZoneLoss(5, {}, 0, seed=0)
     assert loss.stall_s(loss.left) > bound_elsewhere_s(loss)

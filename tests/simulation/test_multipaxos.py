@@ -1,7 +1,7 @@
-"""MultiPaxos in the deterministic world: sound under faults. Its planted bugs live in the zoo.
+"""Simulation tests of MultiPaxos under faults. Its planted bugs are in the zoo.
 
-Seeds come in chunks so that pytest-xdist can share them out. A thousand of them, with what they covered, are a command:
-`synod simulate --protocol multipaxos --replicas 3 --seeds 0:1000 --jobs 2`.
+Seeds come in chunks so that pytest-xdist can distribute them. To run a thousand with coverage: `synod simulate
+--protocol multipaxos --replicas 3 --seeds 0:1000 --jobs 2`.
 """
 
 import os
@@ -49,8 +49,8 @@ def test_the_independent_checker_agrees(replicas):
     for seed in range(8):
         recorder = Recorder(Header(model="kv"))
         run(seed, PROTOCOL, replicas, recorder=recorder)
-        judged = check(recorder.history())
-        assert judged.verdict is Verdict.OK, f"seed {seed}: {judged.explanation}"
+        result = check(recorder.history())
+        assert result.verdict is Verdict.OK, f"seed {seed}: {result.explanation}"
 
 
 def test_the_same_seed_is_the_same_run_whatever_the_hash_seed():
@@ -96,7 +96,7 @@ def plan_with_a_wiped_disk(seed: int) -> Plan:
     return replace(plan, faults=faults, chaos_s=8 * unit, endurance="")
 
 
-def test_a_wiped_disk_that_passes_for_the_old_one_is_noticed_and_one_that_may_not_is_harmless():
+def test_a_wiped_disk_is_rejected_and_accepting_it_is_detected():
     reports = [run(seed, PROTOCOL, 3, plan=plan_with_a_wiped_disk(seed)) for seed in range(5)]
     assert sum(report.counters.get("replicas stopped after a disk replacement", 0) for report in reports)
     broken = Controls(same_disk=False)

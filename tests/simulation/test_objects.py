@@ -1,4 +1,4 @@
-"""The world drives protocols that order by object, and notices what they do wrong."""
+"""Tests that the simulator runs protocols that order by object, and detects their bugs."""
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -21,7 +21,7 @@ SOURCE = Path(__file__).resolve().parents[1] / "packages" / "partitioned" / "par
 PROTOCOL = find_protocol(f"{SOURCE}:PROTOCOL")
 
 RECOVERABLE = FaultProfile(losses=False, endurance=False)
-"""Everything but the loss of a disk: nobody takes over from the owner of a key."""
+"""All faults but permanent losses: this protocol never replaces a key's owner."""
 
 
 def first_failure(
@@ -37,18 +37,21 @@ def first_failure(
 
 
 def with_deliveries(change: Any) -> ProtocolSpec:
-    """The protocol, with every turn's deliveries changed at one replica."""
+    """Return the protocol with ``change`` applied to every step's deliveries at one replica."""
 
     def create(context: Any, options: Any) -> Any:
         protocol = PROTOCOL.create(context, options)
-        settle = protocol.settle  # type: ignore[attr-defined]
 
-        def settled(effects: Effects) -> None:
-            settle(effects)
-            if context.replica == 2:
+        def tampering(method: Any) -> Any:
+            def call(*arguments: Any) -> Effects:
+                effects: Effects = method(*arguments)
                 effects.deliveries = change(effects.deliveries)
+                return effects
 
-        protocol.settle = settled  # type: ignore[attr-defined]
+            return call
+
+        if context.replica == 2:
+            protocol.start, protocol.step = tampering(protocol.start), tampering(protocol.step)  # type: ignore[method-assign]
         return protocol
 
     return msgspec.structs.replace(PROTOCOL, create=create)
@@ -110,7 +113,7 @@ def test_a_command_that_is_delivered_twice_is_executed_once():
     assert first_failure(range(10), with_deliveries(twice)) is None
 
 
-def test_an_answer_for_a_command_nobody_decided_is_noticed():
+def test_a_delivery_of_an_undecided_command_is_detected():
     def invent(deliveries: Sequence[Deliver]) -> list[Deliver]:
         return [
             Deliver(
@@ -136,7 +139,7 @@ def test_a_snapshot_without_its_sessions_is_noticed():
     assert failure.check in {"state digests", "exactly once"}
 
 
-def test_what_clients_saw_satisfies_the_independent_checker():
+def test_the_client_history_passes_the_independent_checker():
     undecided = 0
     for seed in range(6):
         recorder = Recorder(Header(model="kv"))
@@ -174,7 +177,7 @@ def test_two_transactions_that_each_missed_the_other_are_a_violation():
         check_acyclic([one, placed("other", 0.0, 5.0, {b"b": 1}, {b"a": 0})])
 
 
-def test_a_write_nobody_heard_of_stands_where_it_was_seen():
+def test_a_write_with_an_unknown_outcome_is_ordered_where_it_was_observed():
     lost = placed("lost", 3.0, None, {b"a": 1})
     with pytest.raises(Violation):
         check_acyclic([lost, placed("the read", 0.0, 2.0, {}, {b"a": 1})])
@@ -187,7 +190,7 @@ def test_a_revision_made_twice_is_a_violation():
 
 
 @pytest.mark.parametrize(
-    ("standing", "frontier", "timely"),
+    ("current", "frontier", "timely"),
     [
         ({"a": 1}, {"a": 2}, True),
         ({"a": 1}, {"a": 1, "b": 1}, True),
@@ -197,12 +200,10 @@ def test_a_revision_made_twice_is_a_violation():
     ],
     ids=["ahead", "another object", "behind in one", "behind", "equal"],
 )
-def test_a_snapshot_of_the_own_state_does_not_take_the_place_of_one_that_covers_more_of_an_object(
-    standing, frontier, timely
-):
-    """That of a peer may have been installed while the own one was written."""
+def test_a_local_snapshot_does_not_replace_one_that_covers_more_of_an_object(current, frontier, timely):
+    """A peer's snapshot may have been installed while the local one was being written."""
     configuration = Configuration(epoch=1, members=(Member(1),), protocol="partitioned")
-    driver = SimpleNamespace(manifest=SnapshotManifest(configuration, standing), epoch=1, sealed=None)
+    driver = SimpleNamespace(manifest=SnapshotManifest(configuration, current), epoch=1, sealed=None)
     snapshots: Any = SimpleNamespace(process=SimpleNamespace(driver=driver))
     image: Any = None
     switch = PendingSwitch(SnapshotManifest(configuration, frontier), image, "taken")

@@ -1,7 +1,6 @@
-"""Raft in the deterministic world: sound under faults. Its planted bugs live in the zoo.
+"""Simulation tests of Raft under faults. Its planted bugs are in the zoo.
 
-A thousand seeds, with what they covered, are a command:
-`synod simulate --protocol raft --replicas 3 --seeds 0:1000 --jobs 2`.
+To run a thousand seeds with coverage: `synod simulate --protocol raft --replicas 3 --seeds 0:1000 --jobs 2`.
 """
 
 import pytest
@@ -11,8 +10,8 @@ from replica.simulation import PROFILES, FaultProfile, run
 from replica.simulation.survey import Survey, expected
 from replica.verification import Header, Recorder, Verdict, check
 
-TAME = FaultProfile(clocks=False)
-"""Everything but clocks that are worse than leases are declared to bear."""
+NO_CLOCK_FAULTS = FaultProfile(clocks=False)
+"""Leases assume bounded clock drift, which clock faults exceed."""
 
 
 @pytest.mark.parametrize("replicas", [3, 5])
@@ -38,16 +37,16 @@ def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
 
 
 @pytest.mark.parametrize("replicas", [3, 5])
-def test_leases_are_sound_while_clocks_keep_to_what_was_declared(replicas):
+def test_leases_are_safe_within_the_declared_clock_drift(replicas):
     for seed in range(8):
-        run(seed, PROTOCOL, replicas, TAME, options={"lease_s": 0.3})
+        run(seed, PROTOCOL, replicas, NO_CLOCK_FAULTS, options={"lease_s": 0.3})
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_leases_are_sound_for_many_seeds():
     for seed in range(500):
-        run(seed, PROTOCOL, 3, TAME, options={"lease_s": 0.3})
+        run(seed, PROTOCOL, 3, NO_CLOCK_FAULTS, options={"lease_s": 0.3})
 
 
 @pytest.mark.parametrize("replicas", [3, 5])
@@ -55,8 +54,8 @@ def test_the_independent_checker_agrees(replicas):
     for seed in range(4):
         recorder = Recorder(Header(model="kv"))
         run(seed, PROTOCOL, replicas, recorder=recorder)
-        judged = check(recorder.history())
-        assert judged.verdict is Verdict.OK, f"seed {seed}: {judged.explanation}"
+        result = check(recorder.history())
+        assert result.verdict is Verdict.OK, f"seed {seed}: {result.explanation}"
 
 
 @pytest.mark.parametrize("replicas", [1, 2, 4])

@@ -1,4 +1,4 @@
-"""Members that are replaced while others are lost for good, in the deterministic world: the cluster goes on."""
+"""Simulation tests of replacing a member while a minority is permanently lost."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from replica.consensus.wpaxos import PROTOCOL as WPAXOS
 from replica.simulation.runner import Simulation, plan_of
 from replica.simulation.violation import Violation
 
-Planner = Callable[["Operated"], Sequence[Configuration]]
+Planner = Callable[["ReplacementSimulation"], Sequence[Configuration]]
 
 
-class Operated(Simulation):
-    """A minority is lost for good as soon as somebody leads; then the operator replaces the leader."""
+class ReplacementSimulation(Simulation):
+    """A minority is lost permanently as soon as there is a leader; then the operator replaces the leader."""
 
     def __init__(self, seed: int, spec: ProtocolSpec, replicas: int, plan: Planner, **options: Any) -> None:
         super().__init__(plan_of(seed, spec, replicas, "none", options=options), spec, replicas)
@@ -65,14 +65,14 @@ class Operated(Simulation):
         return self.faults.last_target
 
 
-def as_the_node_does(world: Operated) -> Sequence[Configuration]:
+def stepwise(world: ReplacementSimulation) -> Sequence[Configuration]:
     newcomer = Member(world.newcomer)
     return plan_change(
         world.spec, world.configuration, remove=world.leaving, newcomer=newcomer, up=world.up, voting=world.voting
     )
 
 
-def at_once(world: Operated) -> Sequence[Configuration]:
+def single_step(world: ReplacementSimulation) -> Sequence[Configuration]:
     return (next_configuration(world.spec, world.configuration, remove=world.leaving, newcomer=Member(world.newcomer)),)
 
 
@@ -80,7 +80,7 @@ def at_once(world: Operated) -> Sequence[Configuration]:
 @pytest.mark.parametrize("replicas", [3, 5])
 def test_a_live_member_is_replaced_while_a_minority_is_lost(spec: ProtocolSpec, replicas: int) -> None:
     for seed in range(6):
-        world = Operated(seed, spec, replicas, as_the_node_does)
+        world = ReplacementSimulation(seed, spec, replicas, stepwise)
         world.run()
         assert world.configuration.epoch == 3
         assert world.leaving not in world.configuration.replicas
@@ -88,15 +88,17 @@ def test_a_live_member_is_replaced_while_a_minority_is_lost(spec: ProtocolSpec, 
 
 
 @pytest.mark.parametrize("spec", [ABD, DYNAMO, EPAXOS, KPAXOS, VPAXOS, WANKEEPER, WPAXOS], ids=lambda spec: spec.name)
-def test_the_same_without_one_order_though_the_newcomer_has_not_copied_everything(spec: ProtocolSpec) -> None:
+def test_a_member_is_replaced_without_a_total_order_before_the_new_one_has_copied_everything(
+    spec: ProtocolSpec,
+) -> None:
     for seed in range(4):
-        world = Operated(seed, spec, 3, as_the_node_does)
+        world = ReplacementSimulation(seed, spec, 3, stepwise)
         world.run()
         assert world.configuration.epoch == 3
         assert world.configuration.replicas == tuple(sorted({1, 2, 3, 4} - {world.leaving}))
 
 
 @pytest.mark.parametrize("replicas", [3, 5])
-def test_the_same_at_once_would_be_the_end_of_the_cluster(replicas: int) -> None:
-    with pytest.raises(Violation, match="no quiet within"):
-        Operated(1, MULTIPAXOS, replicas, at_once).run()
+def test_replacing_in_a_single_step_would_stall_the_cluster(replicas: int) -> None:
+    with pytest.raises(Violation, match="work not complete within"):
+        ReplacementSimulation(1, MULTIPAXOS, replicas, single_step).run()

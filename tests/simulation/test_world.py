@@ -1,4 +1,4 @@
-"""The world is deterministic, does what it says, and notices what it is there to notice."""
+"""Tests of the simulator itself: it is deterministic, injects its faults, and detects planted bugs."""
 
 import os
 import subprocess
@@ -37,9 +37,9 @@ def test_the_same_seed_is_the_same_run():
 
 def test_a_readable_trace_does_not_change_the_run():
     quiet = run(7, PROTOCOL, 3, RECOVERABLE, operations=200)
-    told = run(7, PROTOCOL, 3, RECOVERABLE, operations=200, readable=True)
-    assert told.digest == quiet.digest
-    assert any("-> r2" in line for line in told.trace)
+    traced = run(7, PROTOCOL, 3, RECOVERABLE, operations=200, readable=True)
+    assert traced.digest == quiet.digest
+    assert any("-> r2" in line for line in traced.trace)
     assert not quiet.trace
 
 
@@ -92,7 +92,7 @@ def test_a_disk_that_keeps_nothing_is_noticed():
     assert first_failure(range(30), controls=Controls(persistence=False)) is not None
 
 
-def test_a_state_that_is_served_though_a_bit_of_it_flipped_is_noticed():
+def test_serving_a_state_with_a_flipped_bit_is_detected():
     failure = first_failure(range(200), controls=Controls(state_checked=False))
     assert failure is not None
     assert first_failure([failure.seed]) is None, "with checksums the same seed is clean"
@@ -126,7 +126,7 @@ def test_a_failure_names_its_seed_and_how_to_replay_it():
     assert str(again.value) == str(failure)
 
 
-def test_what_clients_saw_is_a_history():
+def test_the_recorded_history_matches_the_report():
     recorder = Recorder(Header(model="kv"))
     report = run(9, PROTOCOL, 3, RECOVERABLE, operations=150, recorder=recorder)
     history = recorder.history()

@@ -1,18 +1,20 @@
-"""WPaxos in the deterministic world: sound under faults. Its planted bugs live in the zoo.
+"""Simulation tests of WPaxos under faults. Its planted bugs are in the zoo.
 
-A thousand seeds, with what they covered, are a command:
-`synod simulate --protocol wpaxos --replicas 3 --seeds 0:1000 --jobs 2`, and with three zones of three
-`--replicas 9 --option zones=3`.
+To run a thousand seeds with coverage: `synod simulate --protocol wpaxos --replicas 3 --seeds 0:1000 --jobs 2`. For
+three zones of three, use `--replicas 9 --option zones=3`.
 """
 
 import os
+import random
 import subprocess
 import sys
 
 import pytest
 
 from replica.consensus.wpaxos import PROTOCOL
+from replica.kv.layout import CorruptState
 from replica.simulation import PROFILES, run
+from replica.simulation.environment.corruptible_store import CorruptibleStore
 from replica.simulation.survey import Survey, expected
 
 SHAPES = [(3, {}), (5, {}), (9, {"zones": 3})]
@@ -28,13 +30,13 @@ def test_all_faults_leave_it_sound(replicas, options, seeds):
 
 
 @pytest.mark.parametrize("seed", [23, 34])
-def test_the_hub_of_a_star_serves_what_others_had_begun_to_claim(seed):
+def test_the_hub_of_a_partition_serves_objects_that_others_had_begun_to_claim(seed):
     """Both plan a partition in which one replica alone reaches all others, with clients at all of them."""
     assert run(seed, PROTOCOL, 9, options={"zones": 3}).counters["endured: hub"] == 1
 
 
-def test_a_zone_that_was_cut_off_announces_nothing_of_what_the_others_decided():
-    """The plan cuts an owner's zone off, brings it up object by object, and keeps one of its members from that."""
+def test_a_partitioned_zone_announces_nothing_that_the_others_decided():
+    """The plan partitions an owner's zone, which then catches up object by object, except for one member."""
     assert run(578, PROTOCOL, 9, options={"zones": 3}).counters["wpaxos: lost"] > 0
 
 
@@ -90,5 +92,17 @@ def test_an_epoch_ends_though_a_member_has_lost_with_its_power_what_it_said_it_h
     assert run(seed, PROTOCOL, 3).counters["epoch switches"] > 0
 
 
-def test_a_record_that_comes_to_look_like_a_flipped_one_before_it_is_no_damage():
-    assert run(232, PROTOCOL, 3).succeeded
+def test_a_snapshot_does_not_mistake_a_later_write_for_a_bit_flip_that_was_overwritten():
+    store = CorruptibleStore(checked=False)
+    store.put("table", b"key", b"value")
+    store.commit()
+    store.flip(random.Random(0))
+    flipped = store.get("table", b"key")
+    assert flipped not in {None, b"value"}
+    store._checked = True
+    with pytest.raises(CorruptState):
+        store.get("table", b"key")
+    store.put("table", b"key", b"repaired")
+    snapshot = store.copy()
+    snapshot.put("table", b"key", flipped or b"")
+    assert snapshot.get("table", b"key") == flipped

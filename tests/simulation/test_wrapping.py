@@ -1,4 +1,4 @@
-"""The guide in ``docs/how-to/wrap-a-protocol.md`` does what it says: its package is built, installed and simulated."""
+"""Builds, installs and simulates the package of ``docs/how-to/wrap-a-protocol.md``."""
 
 import os
 import re
@@ -18,14 +18,14 @@ ROOT = GUIDE.parents[2]
 FENCE = re.compile(r"^```(\w+) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 OWN_TAGS = 1000
-"""Tags from here on belong to protocols of others."""
+"""Tags from this value on are reserved for third-party protocols."""
 
 
-WHO_WATCHES = """
+PRINT_CHECKER = """
 from replica.consensus.registry import find_protocol
-from replica.simulation.invariants.registry import watching, witness_named
+from replica.simulation.invariants.registry import create_checker, default_checker_name
 
-print(type(witness_named(watching(find_protocol("zipped")))).__name__)
+print(type(create_checker(default_checker_name(find_protocol("zipped")))).__name__)
 """
 
 
@@ -35,7 +35,7 @@ def blocks(language):
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    """A folder for the module path with the package of the guide, as a package manager leaves it behind."""
+    """A directory for the module path, with the guide's package installed in it."""
     source = tmp_path_factory.mktemp("source") / "zipped"
     for file, body in [*blocks("toml"), *blocks("python")]:
         path = source / file
@@ -44,7 +44,7 @@ def site(tmp_path_factory):
     return install("zipped", tmp_path_factory.mktemp("site"), source=source)
 
 
-def carry_out(site, command):
+def execute(site, command):
     words = shlex.split(command)
     assert words.pop(0) == "synod"
     return subprocess.run(
@@ -66,20 +66,20 @@ def test_the_commands_print_what_the_guide_shows(site):
             shown[-1][1].append(line)
     assert len(shown) == 3
     for command, lines in shown:
-        done = carry_out(site, command)
+        done = execute(site, command)
         assert done.returncode == 0, done.stderr
         for fragment in (part for line in lines for part in line.split("…")):
             assert fragment in done.stdout, f"{command}\n{done.stdout}"
 
 
-def test_its_own_witness_watches_it_and_sees_into_its_messages(site):
-    done = carry_out(site, "synod simulate --protocol zipped --bug 'vote counted before its sync' --seeds 0:2")
+def test_its_own_invariant_checker_is_selected(site):
+    done = execute(site, "synod simulate --protocol zipped --bug 'vote counted before its sync' --seeds 0:2")
     assert done.returncode == 2, "a protocol of another package has no bugs planted"
     watched = subprocess.run(
         [
             sys.executable,
             "-c",
-            WHO_WATCHES,
+            PRINT_CHECKER,
         ],
         env={**os.environ, "PYTHONPATH": f"{site}:{ROOT}"},
         capture_output=True,
@@ -90,7 +90,7 @@ def test_its_own_witness_watches_it_and_sees_into_its_messages(site):
 
 
 @pytest.mark.parametrize("name", available())
-def test_this_tree_stays_below_the_tags_that_it_leaves_to_others(name):
+def test_built_in_protocols_use_no_reserved_tags(name):
     spec = find_protocol(name)
     records = [each for table in spec.tables.values() for each in (table if isinstance(table, tuple) else (table,))]
     for each in (*spec.messages, *records):

@@ -1,4 +1,4 @@
-"""Every planted bug is found, by a check that was named for it; the same seed is clean with the switch off."""
+"""Every planted bug is detected by an expected check, and the same seed passes without the bug."""
 
 import pytest
 
@@ -16,8 +16,8 @@ def likeliest_first(name, seeds):
 
 def assert_good(catch: Catch) -> None:
     assert catch.seed is not None, f"not found in {catch.tried} seeds"
-    assert catch.expected, f"found by {catch.check!r}, which is not named for it: {catch.text}"
-    assert catch.clean, f"seed {catch.seed} fails with the switch off, too"
+    assert catch.expected, f"found by {catch.check!r}, which is not expected: {catch.text}"
+    assert catch.clean, f"seed {catch.seed} also fails without the bug"
 
 
 @pytest.mark.parametrize("name", [name for name, specimen in ZOO.items() if not specimen.rare])
@@ -28,11 +28,11 @@ def test_a_planted_bug_is_found(name):
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", [name for name, specimen in ZOO.items() if specimen.rare])
-def test_a_planted_bug_that_seldom_shows_is_found(name):
+def test_a_rare_planted_bug_is_found(name):
     assert_good(hunt(ZOO[name], likeliest_first(name, SEEDS_MAX)))
 
 
-def test_every_specimen_says_what_comes_of_it_and_what_may_find_it():
+def test_every_specimen_has_a_consequence_and_expected_checks():
     for name, specimen in ZOO.items():
         assert specimen.consequence, name
         assert specimen.caught_by, name
@@ -47,6 +47,6 @@ def test_the_table_shows_what_found_each_bug_and_marks_what_is_wrong():
         ]
     )
     assert lines[2] == "| a: one | prefixes | 7 |"
-    assert "not a check that was named" in lines[3]
+    assert "not an expected check" in lines[3]
     assert "fails without the bug" in lines[3]
     assert lines[4] == "| a: three | nothing | 2000 |"

@@ -1,4 +1,4 @@
-"""What replicas of the simulator differ in is a sentence that says where to begin."""
+"""Tests of the message that describes the first difference between two replica states."""
 
 from replica.kv.operations import KeyValue
 from replica.simulation.oracles.state_diff import first_difference

@@ -126,8 +126,11 @@ class Process:
         host.boundary("start")
         data = self.disk.read(META_TABLE, MANIFEST_KEY)
         manifest = None if data is None else _MANIFEST_DECODER.decode(data)
+        had_state = manifest is None and reach(host.state.applied) > 0
         rebuilt = host.state.recover(manifest, self.disk.snapshots)
         if manifest is None:
+            if rebuilt and had_state:
+                self.world.count("learner states discarded")
             self.transfers.poll()
             return
         if rebuilt:

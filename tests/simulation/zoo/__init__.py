@@ -1,6 +1,6 @@
-"""The bugs that are kept: a module for each protocol or concern, with its specimens under the name ``SPECIMENS``.
+"""Catalogue of planted bugs: one module per protocol or component, each defining ``SPECIMENS``.
 
-A new protocol adds a module here, and is hunted by ``make zoo`` and by `tests.simulation.test_zoo` from then on.
+``make zoo`` and `tests.simulation.test_zoo` discover new modules automatically.
 """
 
 import json
@@ -11,11 +11,11 @@ from pkgutil import iter_modules
 from replica.simulation.zoo import Catch, Specimen, hunt
 
 FOUND_AT = Path(__file__).with_name("found_at.json")
-"""Seeds that have shown bugs. Tests try these first, and search only where a change has moved the bug elsewhere."""
+"""Seeds known to expose each bug. Tests try these first, and search only if a change has invalidated one."""
 
 
 def found_at() -> dict[str, int]:
-    """Those seeds, by the name of the specimen."""
+    """Return the known seeds, by specimen name."""
     return json.loads(FOUND_AT.read_bytes())
 
 
@@ -33,6 +33,6 @@ def collect() -> dict[str, Specimen]:
 
 
 def hunt_by_name(task: tuple[str, int]) -> Catch:
-    """Hunt the specimen of that name through so many seeds; what a process of a pool is given to do."""
+    """Search for the named specimen within a number of seeds. Runs in a worker process."""
     name, seeds = task
     return hunt(collect()[name], range(seeds))

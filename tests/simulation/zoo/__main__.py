@@ -1,7 +1,7 @@
-"""Hunts the zoo and prints how many seeds each bug took: ``python -m tests.simulation.zoo [--jobs N] [WORD ...]``.
+"""Command that searches for every planted bug and prints the seeds needed:
+``python -m tests.simulation.zoo [WORD ...]``.
 
-Exit status 1 if a bug was not found within the seeds, was found by a check that nobody named for it, or if its seed is
-not clean with the switch off.
+Exits with 1 if a bug is not found, is found by an unexpected check, or its seed also fails without the bug.
 """
 
 import json
@@ -16,15 +16,15 @@ from tests.simulation.zoo import FOUND_AT, collect, found_at, hunt_by_name
 
 @click.command()
 @click.argument("words", nargs=-1)
-@click.option("--seeds", type=click.IntRange(1), default=SEEDS_MAX, show_default=True, help="At most, for each bug.")
-@click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, help="Processes that share the bugs.")
-@click.option("--remember", is_flag=True, help="Have the tests try the seeds first that were found.")
+@click.option("--seeds", type=click.IntRange(1), default=SEEDS_MAX, show_default=True, help="Maximum seeds per bug.")
+@click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, help="Worker processes.")
+@click.option("--remember", is_flag=True, help="Save the seeds found, for the tests to try first.")
 def main(words: tuple[str, ...], seeds: int, jobs: int, remember: bool) -> None:
     """Hunt the planted bugs whose names contain one of WORDS, or all of them."""
     zoo = collect()
     names = [name for name in zoo if not words or any(word in name for word in words)]
     if not names:
-        raise click.UsageError("no bug is called so; there are:\n  " + "\n  ".join(zoo))
+        raise click.UsageError("no bug matches; the bugs are:\n  " + "\n  ".join(zoo))
     catches: list[Catch] = []
     with multiprocessing.get_context("spawn").Pool(jobs) as pool:
         for catch in pool.imap(hunt_by_name, [(name, seeds) for name in names]):

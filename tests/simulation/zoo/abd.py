@@ -1,4 +1,4 @@
-"""ABD: what the literature and its implementations got wrong."""
+"""Planted bugs of ABD and the checks expected to detect them."""
 
 from replica.consensus.abd import PROTOCOL
 from replica.consensus.abd.planted import BUGS, planted
@@ -15,7 +15,7 @@ CAUGHT_BY = {
 RARE: set[str] = set()
 
 RESTARTS = {"stamps used again after a crash"}
-"""Shown only by restarts while much is written: longer runs, in which no disk is lost for good, find them sooner."""
+"""Need restarts under heavy writing, so longer runs without permanent losses find them sooner."""
 
 SPECIMENS = tuple(
     Specimen(

@@ -1,4 +1,4 @@
-"""CASPaxos: what can go wrong between a promise and a vote."""
+"""Planted bugs of CASPaxos and the checks expected to detect them."""
 
 from replica.consensus.caspaxos import PROTOCOL
 from replica.consensus.caspaxos.planted import BUGS, planted

@@ -1,11 +1,11 @@
-"""Chain replication and CRAQ: what can go wrong in a chain and at its ends."""
+"""Planted bugs of chain replication and CRAQ, and the checks expected to detect them."""
 
 from replica.consensus.chain import CRAQ
 from replica.consensus.chain.planted import BUGS, planted
 from replica.simulation.zoo import Specimen
 
 CAUGHT_BY = {
-    # The witness asks for a majority of disks. A chain counts on every member's, so a value may be lost before that.
+    # The invariant checker requires a majority of disks, but a chain relies on all, so a value may be lost first.
     "passed on before its sync": {"decided implies durable", "one value per slot"},
     "a newcomer is let in without a freeze": {"liveness", "decided implies durable", "one value per slot"},
     "a deposed tail answers": {"linearizability"},

@@ -1,4 +1,4 @@
-"""Dynamo: what keeps replicas apart, and what loses writes."""
+"""Planted bugs of Dynamo and the checks expected to detect them."""
 
 from replica.consensus.dynamo import PROTOCOL
 from replica.consensus.dynamo.planted import BUGS, planted

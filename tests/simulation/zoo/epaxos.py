@@ -1,4 +1,4 @@
-"""EPaxos: what its publication and its implementations got wrong."""
+"""Planted bugs of EPaxos and the checks expected to detect them."""
 
 from replica.consensus.epaxos import PROTOCOL
 from replica.consensus.epaxos.planted import BUGS, planted
@@ -20,12 +20,13 @@ CAUGHT_BY = {
     "instance minted twice": DIVERGED,
 }
 
-BY_A_STORY = {"forgotten proposal meets nothing"}
-"""Needs others to recover what a leader lost before that leader does, which hundreds of seeds do not bring about. A
-story of `tests.unit.consensus.test_epaxos` catches it."""
+SCRIPTED_ONLY = {"forgotten proposal meets nothing"}
+"""Needs peers to recover a leader's lost proposal before the leader does, which hundreds of seeds do not produce. A
+scripted test in `tests.unit.consensus.test_epaxos` covers it.
+"""
 
-IMPATIENT = {"single-ballot recovery"}
-"""Shows when an instance is recovered again and again, by one after the other: nobody waits long."""
+SHORT_RECOVERY = {"single-ballot recovery"}
+"""Needs several replicas to recover one instance in turn, so the recovery timeout is short."""
 
 SPECIMENS = tuple(
     Specimen(
@@ -34,8 +35,8 @@ SPECIMENS = tuple(
         caught_by=frozenset(CAUGHT_BY[bug]),
         spec=planted(bug),
         sound=PROTOCOL,
-        options={"recovery_s": 0.05} if bug in IMPATIENT else {},
+        options={"recovery_s": 0.05} if bug in SHORT_RECOVERY else {},
     )
     for bug, consequence in BUGS.items()
-    if bug not in BY_A_STORY
+    if bug not in SCRIPTED_ONLY
 )

@@ -1,4 +1,4 @@
-"""Storage, snapshots and sessions: what stands around every protocol, tried around MultiPaxos."""
+"""Planted bugs in storage, snapshots and sessions, run under MultiPaxos, and the checks expected to detect them."""
 
 from replica.consensus.multipaxos import PROTOCOL
 from replica.simulation import Controls
@@ -90,7 +90,7 @@ SPECIMENS = (
     specimen(
         "storage",
         "what the disk has changed in the state is served",
-        "a replica answers what nobody has written",
+        "a replica answers with a value that was never written",
         {"state digests", "linearizable reads", "linearizability", "exactly once"},
         state_checked=False,
     ),
@@ -103,7 +103,7 @@ SPECIMENS = (
     ),
     specimen(
         "storage",
-        "a disk that went back passes for what it was",
+        "a rolled-back disk is accepted",
         "a member that has lost its latest votes helps to decide without them",
         {"one value per slot", "promises are kept", "acknowledged implies durable"},
         rollback_noticed=False,
@@ -111,7 +111,7 @@ SPECIMENS = (
     specimen(
         "snapshots",
         "session table lost in a snapshot",
-        "a replica that installs it executes retries again, or knows nobody",
+        "a replica that installs it executes retries again, or rejects open sessions",
         {"state digests"},
         sessions_in_snapshots=False,
     ),
@@ -125,7 +125,7 @@ SPECIMENS = (
     ),
     specimen(
         "snapshots",
-        "anchor committed before the snapshot is synced",
+        "manifest committed before the snapshot is synced",
         "the log was truncated behind a snapshot that the power cut took away",
         {"acknowledged implies durable"},
         snapshots_synced=False,
@@ -133,7 +133,7 @@ SPECIMENS = (
     specimen(
         "snapshots",
         "an ended epoch's log left to the next",
-        "the next protocol takes votes and marks of another for its own",
+        "the next protocol mistakes the previous epoch's votes and marks for its own",
         {"invariants of the protocol", "one value per slot", "records are whole"},
         epochs_start_empty=False,
     ),

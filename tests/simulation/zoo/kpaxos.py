@@ -1,4 +1,4 @@
-"""KPaxos: what can go wrong between the groups."""
+"""Planted bugs of KPaxos and the checks expected to detect them."""
 
 from replica.consensus.kpaxos import PROTOCOL
 from replica.consensus.kpaxos.planted import BUGS, planted

@@ -1,4 +1,4 @@
-"""Mencius: what can go wrong between the turns."""
+"""Planted bugs of Mencius and the checks expected to detect them."""
 
 from replica.consensus.mencius import PROTOCOL
 from replica.consensus.mencius.planted import BUGS, planted

@@ -1,4 +1,4 @@
-"""MultiPaxos: what the literature and its implementations got wrong."""
+"""Planted bugs of MultiPaxos and the checks expected to detect them."""
 
 from replica.consensus.multipaxos import PROTOCOL
 from replica.consensus.multipaxos.planted import BUGS, planted

@@ -1,4 +1,4 @@
-"""PigPaxos: what can go wrong between a leader and its followers' votes."""
+"""Planted bugs of PigPaxos and the checks expected to detect them."""
 
 from replica.consensus.pigpaxos import PROTOCOL
 from replica.consensus.pigpaxos.planted import BUGS, planted

@@ -1,4 +1,4 @@
-"""VPaxos and WanKeeper: what can go wrong when a key moves."""
+"""Planted bugs in key migration (VPaxos, WanKeeper) and the checks expected to detect them."""
 
 from replica.consensus.placement.planted import BUGS, planted
 from replica.consensus.vpaxos import PROTOCOL as VPAXOS

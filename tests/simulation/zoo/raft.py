@@ -1,4 +1,4 @@
-"""Raft: what its paper warns of, and what its implementations got wrong."""
+"""Planted bugs of Raft and the checks expected to detect them."""
 
 from typing import Any
 
@@ -21,20 +21,19 @@ CAUGHT_BY = {
     "no poll before a campaign": {"stable leadership"},
 }
 
-TAME = FaultProfile(flips=False, losses=False, clocks=False, endurance=False)
-"""Neither damaged nor lost disks, nor clocks that are worse than leases are declared to bear."""
+MILD_FAULTS = FaultProfile(flips=False, losses=False, clocks=False, endurance=False)
+"""No damaged or lost disks, and no clock faults beyond the drift that leases assume."""
 
-HOW: dict[str, dict[str, Any]] = {
+SETTINGS: dict[str, dict[str, Any]] = {
     "commits an older term by counting": {
-        "profile": TAME,
+        "profile": MILD_FAULTS,
         "operations": 100,
         "options": {"chunk_bytes_max": 1, "batch_max": 1},
         "rare": True,
     },
-    "stale lease read after a pause": {"profile": TAME, "operations": 200, "options": {"lease_s": 0.3}},
+    "stale lease read after a pause": {"profile": MILD_FAULTS, "operations": 200, "options": {"lease_s": 0.3}},
 }
-"""Where a bug shows: entries of an earlier term are acknowledged apart from those of the leader's own only where they
-travel apart; a lease is there only where it is asked for."""
+"""Entries of an older term are acknowledged separately only if sent separately, and leases are off by default."""
 
 SPECIMENS = tuple(
     Specimen(
@@ -43,7 +42,7 @@ SPECIMENS = tuple(
         caught_by=frozenset(CAUGHT_BY[bug]),
         spec=planted(bug),
         sound=PROTOCOL,
-        **HOW.get(bug, {}),
+        **SETTINGS.get(bug, {}),
     )
     for bug, consequence in BUGS.items()
 )

@@ -1,4 +1,4 @@
-"""SDPaxos: what can go wrong between commands and their order."""
+"""Planted bugs of SDPaxos and the checks expected to detect them."""
 
 from replica.consensus.composition.planted import IGNORES_SEAL
 from replica.consensus.sdpaxos import PROTOCOL
@@ -14,11 +14,12 @@ CAUGHT_BY = {
 }
 
 MINORITIES = {"an order believed before it is decided": "network", "what has a place is never filled": "all"}
-"""Shown where a few have heard of something and the others go on without them: with five replicas, and these faults.
-They take some dozens of seeds."""
+"""Need a minority to receive something that the majority proceeds without: five replicas and these fault profiles. They
+take a few dozen seeds.
+"""
 
 HALVES = {"a snapshot forgets half an entry of the order"}
-"""Shown where an entry stands for many commands: with one in each slot."""
+"""Need an order entry that covers many commands, so each slot holds one command."""
 
 SPECIMENS = tuple(
     Specimen(

@@ -1,7 +1,7 @@
-"""Changes of members without one order: copying too early, and from too few.
+"""Planted bugs in state handover for protocols without a total order: copying too early, or from too few members.
 
-Those of Dynamo are told in `tests.unit.consensus.test_handover`: they lose what a member takes along that leaves, and
-nobody outside can tell that from a lost disk.
+Dynamo's variants are scripted tests in `tests.unit.consensus`: they lose the data of a departing member, which is
+indistinguishable from a lost disk.
 """
 
 from replica.consensus.abd import planted as abd
@@ -20,8 +20,8 @@ DIVERGED = {
     "liveness",
 }
 
-STORIES = {("abd", "copied before it is frozen")}
-"""Told in `tests.unit.consensus.test_handover`: only a message that is lost within a few milliseconds shows it."""
+SCRIPTED_ONLY = {("abd", "copied before it is frozen")}
+"""Covered by a scripted test in `tests.unit.consensus`: it needs a message lost within a few milliseconds."""
 
 SPECIMENS = tuple(
     Specimen(
@@ -35,5 +35,5 @@ SPECIMENS = tuple(
     )
     for package in (abd, epaxos, wpaxos)
     for bug, consequence in BUGS.items()
-    if (package.PROTOCOL.name, bug) not in STORIES
+    if (package.PROTOCOL.name, bug) not in SCRIPTED_ONLY
 )

@@ -1,4 +1,4 @@
-"""WPaxos: what its publication and its implementations got wrong."""
+"""Planted bugs of WPaxos and the checks expected to detect them."""
 
 from replica.consensus.wpaxos import PROTOCOL
 from replica.consensus.wpaxos.planted import BUGS, planted
@@ -15,7 +15,7 @@ CAUGHT_BY = {
 }
 
 WIDE = {"quorums that do not intersect"}
-"""Shows where two phase-2 quorums can miss each other: two zones of five."""
+"""Needs two disjoint phase-2 quorums: two zones out of five."""
 
 SPECIMENS = tuple(
     Specimen(

@@ -1,6 +1,6 @@
-"""The definition of linearizability, tried out literally: every order of every choice of operations.
+"""Brute-force linearizability checker that tries every order of every subset of operations, as a test reference.
 
-Shares nothing with the checker but the records of a history. Factorial in the number of operations: for small ones.
+It shares only the history types with the real checker, and takes factorial time.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ IMPOSSIBLE = object()
 
 
 def moment_of_end(operation: Operation) -> tuple[float, int]:
-    """When it ended for good; an operation of unknown outcome never did."""
+    """Return when the operation ended; never, for an unknown outcome."""
     if operation.outcome == "ok" and operation.completed is not None:
         return operation.completed, operation.completed_line
     return float("inf"), 0
 
 
 def is_linearizable(operations: Sequence[Operation], initial: Any, meaning: Meaning) -> bool:
-    """Is there an order, respecting time, of all that are ok and some of the unknown, that the meaning allows?"""
+    """Return True if the model allows some real-time order of all ok operations and any unknown ones."""
     relevant = [each for each in operations if each.outcome != "fail"]
 
     def extend(left: list[Operation], state: Any) -> bool:
@@ -73,7 +73,7 @@ def store_meanings(highest: int) -> Callable[[Store, Operation], list[Store]]:
     def meaning(state: Store, operation: Operation) -> list[Store]:
         heard = operation.outcome == "ok"
         if not highest:
-            answer, after = carry_out(state, operation, 0, 0)
+            answer, after = execute(state, operation, 0, 0)
             return [after] if not heard or answer == operation.result else []
         found: list[Store] = []
         choices = [operation.result["revision"]] if heard else list(range(1, highest + 1))
@@ -81,7 +81,7 @@ def store_meanings(highest: int) -> Callable[[Store, Operation], list[Store]]:
             for base, own in ((revision - 1, revision), (revision, revision + 1)):
                 if base < state[0]:
                     continue
-                answer, after = carry_out(state, operation, base, own)
+                answer, after = execute(state, operation, base, own)
                 took = own if after[1] != state[1] else base
                 if took == revision and (not heard or answer == operation.result):
                     found.append((took, after[1]))
@@ -90,8 +90,8 @@ def store_meanings(highest: int) -> Callable[[Store, Operation], list[Store]]:
     return meaning
 
 
-def carry_out(state: Store, operation: Operation, base: int, own: int) -> tuple[dict[str, Any], Store]:
-    """What the operation answers on the state, and the state after it."""
+def execute(state: Store, operation: Operation, base: int, own: int) -> tuple[dict[str, Any], Store]:
+    """Return the operation's result on the state, and the next state."""
     items = dict(state[1])
     arguments = operation.arguments
     recorded = bool(own)

@@ -1,4 +1,4 @@
-"""What the judgement says of single histories, of its budget, and of large histories."""
+"""Tests of the checker's verdicts on individual histories, its budget, large histories and its diagram."""
 
 import random
 from collections.abc import Iterator
@@ -51,7 +51,7 @@ from replica.verification import (
 def record(*operations: tuple[Any, ...], model: str = "kv") -> History:
     """Operations as (begin, end, name, key, arguments, result), or with None for an end that never came.
 
-    A result that is an integer says that somebody found out where the operation took effect.
+    A result that is an integer resolves the operation to that revision.
     """
     recorder = Recorder(Header(model=model))
     moments = []
@@ -113,10 +113,10 @@ def test_an_operation_of_unknown_outcome_explains_what_was_seen_of_it():
     assert check(record(put(0, None, "a", None), get(1, 2, "a", 1, 1))).verdict is Verdict.OK
 
 
-def test_it_does_not_explain_what_was_seen_before_it_was_invoked():
+def test_an_unknown_operation_does_not_explain_a_read_before_its_invocation():
     report = check(record(put(3, None, "a", None), get(1, 2, "a", 1, 1)))
     assert report.verdict is Verdict.VIOLATION
-    assert "nobody" in report.explanation
+    assert "no operation can have written" in report.explanation
 
 
 def test_an_operation_that_failed_explains_nothing():
@@ -196,11 +196,11 @@ def test_what_was_compacted_cannot_be_read_and_nothing_else_is_refused():
     assert check(record(*writes, compaction, read(4.1, shown))).verdict is Verdict.OK
 
 
-# ------------------------------------------------------------------------------------------- the store and its judge
+# --------------------------------------------------------------------------------------- against the real state machine
 
 
-class Recorded(msgspec.Struct):
-    """A command, as the state machine wants it."""
+class FakeCommand(msgspec.Struct):
+    """The command fields that the state machine reads."""
 
     payload: bytes
     session: int
@@ -263,20 +263,20 @@ def operation_of(draw: random.Random, revision: int, *, nested: bool = False) ->
             return Transaction(tuple(conditions), *map(tuple, branches))
 
 
-def history_of_store(seed: int, *, unheard: float = 0.1) -> History:
-    """What the real state machine answers to operations of every kind, some of them unheard or resolved."""
+def history_of_store(seed: int, *, unknown_share: float = 0.1) -> History:
+    """Record the real state machine's results for all kinds of operation, some unknown or resolved."""
     draw = random.Random(seed)
     machine = StateMachine(MemoryStore())
     recorder = Recorder(Header(model="kv"))
     for position in range(1, 41):
         operation = operation_of(draw, machine.revision)
         payload = b"\x92\x00" + encode_operations([operation])
-        (outcome,) = machine.apply(position, [Recorded(payload, 0, 0, 1)])
+        (outcome,) = machine.apply(position, [FakeCommand(payload, 0, 0, 1)])
         (result,) = outcome.results()
         name, key, arguments = describe_operation(operation)
         begin = position - draw.random()
         identifier = recorder.invoke(draw.randrange(4), name, begin, key=key, arguments=arguments)
-        if draw.random() < unheard:
+        if draw.random() < unknown_share:
             before = machine.revision
             if result.revision == before and draw.random() < 0.7:
                 recorder.unknown(identifier, position + 0.4)
@@ -337,7 +337,7 @@ def test_a_single_wrong_number_in_an_answer_is_found():
     draw = random.Random(7)
     tried = 0
     for seed in range(300):
-        history = history_of_store(seed, unheard=0.0)
+        history = history_of_store(seed, unknown_share=0.0)
         wrong = damaged(history, draw)
         if wrong is None:
             continue
@@ -350,7 +350,7 @@ def test_a_single_wrong_number_in_an_answer_is_found():
 # --------------------------------------------------------------------------------------------------- budget and size
 
 
-def stubborn_history() -> History:
+def hard_history() -> History:
     """Concurrent writes in plenty, and at the end a read that none of them explains."""
     recorder = Recorder(Header(model="register"))
     writes = [recorder.invoke(number, "write", 0.0, key="x", arguments={"value": number}) for number in range(14)]
@@ -362,25 +362,25 @@ def stubborn_history() -> History:
 
 @pytest.mark.parametrize("states", [1, 100, 2000])
 def test_out_of_budget_is_unknown_and_never_ok(states):
-    report = check(stubborn_history(), budget=Budget(states=states))
+    report = check(hard_history(), budget=Budget(states=states))
     assert report.verdict is Verdict.UNKNOWN
     assert "budget" in report.explanation
 
 
 def test_out_of_time_is_unknown_as_well():
     ticks = iter(range(1_000_000))
-    report = check(stubborn_history(), budget=Budget(seconds=2.0), clock=lambda: float(next(ticks)))
+    report = check(hard_history(), budget=Budget(seconds=2.0), clock=lambda: float(next(ticks)))
     assert report.verdict is Verdict.UNKNOWN
 
 
 def test_with_the_budget_it_needs_the_same_history_is_a_violation():
-    report = check(stubborn_history())
+    report = check(hard_history())
     assert report.verdict is Verdict.VIOLATION
     assert len(violation_of(report).prefix) == 14
 
 
-def test_one_stubborn_key_does_not_hide_a_violation_on_another():
-    stubborn = list(stubborn_history().events())
+def test_one_hard_key_does_not_hide_a_violation_on_another():
+    stubborn = list(hard_history().events())
     recorder = Recorder(Header(model="register"))
     for event in stubborn:
         recorder.append(event)
@@ -437,7 +437,7 @@ def test_a_lost_write_in_a_large_history_is_found(model):
         ("kv", (0, 1, "put", "x", {"value": 1}, {"revision": 1}), 2, "value"),
         ("kv", (0, 1, "get", "x", {}, {"revision": 1}), 3, "lacks 'item'"),
         ("kv", (0, 1, "get", "x", {}, {"revision": -1, "item": None}), 3, "revision"),
-        ("kv", (0, 1, "put", "x", {"value": "1", "if_revision": 0}, {}), 2, "cannot be judged"),
+        ("kv", (0, 1, "put", "x", {"value": "1", "if_revision": 0}, {}), 2, "cannot be checked"),
         ("kv", (0, 1, "put", "x", {"value": "1"}, {"revision": 1, "failed": "session unknown"}), 3, "unknown"),
         (
             "kv",
@@ -454,7 +454,7 @@ def test_a_lost_write_in_a_large_history_is_found(model):
         ),
     ],
 )
-def test_what_a_model_does_not_know_is_named_by_its_line(model, operation, line, message):
+def test_an_unsupported_operation_is_reported_with_its_line(model, operation, line, message):
     with pytest.raises(HistoryError, match=message) as raised:
         check(record(operation, model=model))
     assert raised.value.line == line
@@ -466,15 +466,15 @@ def test_revisions_are_recorded_of_all_answers_or_none():
     assert raised.value.line == 5
 
 
-def test_an_unknown_model_is_answered_with_those_there_are():
+def test_an_unknown_model_is_reported_with_the_known_ones():
     with pytest.raises(UnknownModel, match="cas-register, kv, kv-by-key, register"):
         check(record(), "regsiter")
 
 
-# ------------------------------------------------------------------------------------------------------- the picture
+# ---------------------------------------------------------------------------------------------------------- the diagram
 
 
-def test_the_picture_shows_the_linearization_and_what_is_stuck(tmp_path):
+def test_the_diagram_shows_the_linearization_and_the_stuck_operation(tmp_path):
     recorder = Recorder(Header(model="register"))
     recorder.fault(0.5, "partition <1>", until=3.0)
     recorder.fault(0.6, "crash", until=3.0)
@@ -494,7 +494,7 @@ def test_the_picture_shows_the_linearization_and_what_is_stuck(tmp_path):
     assert "http" not in page.replace("http://www.w3.org/2000/svg", "")
 
 
-def test_a_picture_of_a_large_violation_stays_small():
+def test_the_diagram_of_a_large_violation_stays_small():
     history = make_history(operations=3_000, clients=64, keys=2, model="kv")
     reads = [each for each in history.operations if each.operation == "get" and each.outcome == "ok"]
     reads[-5].result["item"] = {**reads[-5].result["item"], "value": "never written"}

@@ -1,4 +1,4 @@
-"""The history format: what is written can be read, and what is wrong is named by its line."""
+"""Tests of the history format: round trips, and errors reported by line."""
 
 import codecs
 import io
@@ -32,7 +32,7 @@ END = '{"type":"end","events":2}'
 
 
 def record(recorder: Recorder) -> None:
-    """Three operations, one of each outcome, and one that nobody heard of again."""
+    """Record one operation with each outcome, and one without any."""
     write = recorder.invoke("a", "write", 1.0, key="x", arguments={"value": "1"}, intended=0.5)
     read = recorder.invoke("b", "read", 1.5, key="x", stale=True)
     recorder.fault(1.6, "partition", until=2.5, detail="1 | 2 3")
@@ -125,7 +125,7 @@ def test_of_equal_times_the_order_of_lines_decides():
         ),
     ],
 )
-def test_what_is_wrong_is_named_by_its_line(content, line, message):
+def test_a_malformed_history_is_reported_with_its_line(content, line, message):
     with pytest.raises(HistoryError, match=message) as raised:
         parse_history(content)
     assert raised.value.line == line
@@ -195,7 +195,7 @@ def test_a_history_that_an_editor_saved_again_is_the_same():
         assert parse_history(saved) == parse_history(plain)
 
 
-def test_a_history_in_another_encoding_is_refused_with_the_cure():
+def test_a_history_in_another_encoding_is_rejected_with_advice():
     for saved in (
         lines(HEADER, INVOKE.replace("write", "schreibe für"), OK, END).decode().encode("cp1252"),
         lines(HEADER, INVOKE, OK, END).decode().encode("utf-16-le"),

@@ -1,4 +1,4 @@
-"""The model of the store: it agrees with the definition, with a witness and without, with revisions and without."""
+"""Tests that the ``kv`` model agrees with brute force, with and without fast paths and revisions."""
 
 import copy
 import random
@@ -11,10 +11,10 @@ from replica.verification.checker import check
 from replica.verification.history import Header, History, Recorder
 from replica.verification.verdict import Method, Verdict
 
-from .brute_force import EMPTY_STORE, carry_out, is_store_linearizable
+from .brute_force import EMPTY_STORE, execute, is_store_linearizable
 
 
-class Draw:
+class HistoryGenerator:
     """A small history drawn from a seed: up to seven operations by four or more clients on two keys."""
 
     def __init__(self, seed: int, *, revisioned: bool) -> None:
@@ -108,7 +108,7 @@ class Draw:
         invoked = self.recorder.history().operations[operation[0] - 1]
         own = self.state[0] + 1 if self.revisioned else 0
         base = self.state[0] if self.revisioned else 0
-        result, self.state = carry_out(self.state, invoked, base, own)
+        result, self.state = execute(self.state, invoked, base, own)
         operation[2] = copy.deepcopy(result)
 
 
@@ -117,13 +117,13 @@ def highest_revision(history: History) -> int:
     return max(seen, default=0) or 1
 
 
-@pytest.mark.parametrize("witness", [True, False], ids=["witness", "search"])
-def test_the_judgement_agrees_with_the_definition_on_thousands_of_histories(witness):
+@pytest.mark.parametrize("witness", [True, False], ids=["revision order", "search"])
+def test_the_checker_agrees_with_brute_force_on_thousands_of_histories(witness):
     verdicts: Counter[Verdict] = Counter()
     methods: Counter[Method] = Counter()
     uncertain = 0
     for seed in range(3000):
-        history = Draw(seed, revisioned=True).history()
+        history = HistoryGenerator(seed, revisioned=True).history()
         expected = is_store_linearizable(history.operations, highest_revision(history))
         report = check(history, witness=witness)
         if report.verdict is not Verdict.UNKNOWN:
@@ -138,10 +138,10 @@ def test_the_judgement_agrees_with_the_definition_on_thousands_of_histories(witn
         assert methods[Method.WITNESS] > 1500, methods
 
 
-def test_without_revisions_values_alone_are_judged_by_search():
+def test_without_revisions_only_values_are_checked_by_search():
     verdicts: Counter[Verdict] = Counter()
     for seed in range(1500):
-        history = Draw(seed, revisioned=False).history()
+        history = HistoryGenerator(seed, revisioned=False).history()
         report = check(history)
         expected = is_store_linearizable(history.operations, 0)
         assert report.verdict is (Verdict.OK if expected else Verdict.VIOLATION), (seed, report)

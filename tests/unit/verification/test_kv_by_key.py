@@ -1,4 +1,4 @@
-"""The model ``kv-by-key``: revisions of a key give the order of its changes, and too many of them are wrong."""
+"""Tests of the ``kv-by-key`` model: a key's revisions order its changes, and surplus revisions are a violation."""
 
 from typing import Any
 
@@ -6,15 +6,15 @@ from replica.verification import Budget, Header, History, Recorder, Verdict, che
 from replica.verification.verdict import Method
 
 
-class Asking:
-    """A history of operations one after the other, or of some at once."""
+class HistoryBuilder:
+    """Builds a history of sequential or concurrent operations."""
 
     def __init__(self) -> None:
         self._recorder = Recorder(Header(model="kv-by-key"))
         self._now = 0.0
 
     def put(self, key: str, value: str, revision: int | None) -> None:
-        """Write; ``revision`` None: nobody heard."""
+        """Record a put; a ``revision`` of None means an unknown outcome."""
         self._now += 2
         asked = self._recorder.invoke("c", "put", self._now, key=key, arguments={"value": value})
         if revision is not None:
@@ -41,7 +41,7 @@ class Asking:
 
 
 def test_revisions_of_different_keys_have_nothing_to_do_with_each_other():
-    asking = Asking()
+    asking = HistoryBuilder()
     for revision in (1, 2, 3):
         asking.put("a", f"a{revision}", revision)
         asking.put("b", f"b{revision}", revision)
@@ -52,8 +52,8 @@ def test_revisions_of_different_keys_have_nothing_to_do_with_each_other():
     assert report.states == 0
 
 
-def test_two_writes_at_one_revision_of_a_key_are_wrong_though_nobody_reads():
-    asking = Asking()
+def test_two_writes_at_one_revision_of_a_key_are_a_violation_even_without_reads():
+    asking = HistoryBuilder()
     asking.put("a", "one", 1)
     asking.put("a", "other", 1)
     report = check(asking.history)
@@ -61,14 +61,14 @@ def test_two_writes_at_one_revision_of_a_key_are_wrong_though_nobody_reads():
     assert "both made revision 1" in report.explanation
 
 
-def test_a_change_that_nobody_can_have_made_is_wrong():
-    asking = Asking()
+def test_a_revision_without_a_possible_writer_is_a_violation():
+    asking = HistoryBuilder()
     asking.put("a", "one", 1)
     asking.put("a", "two", 3)
     report = check(asking.history)
     assert report.verdict is Verdict.VIOLATION
     assert "only 2 operations can have changed it" in report.explanation
-    unheard = Asking()
+    unheard = HistoryBuilder()
     unheard.put("a", "one", 1)
     unheard.put("a", "lost", None)
     unheard.put("a", "two", 3)
@@ -88,18 +88,18 @@ def crowded(revisions: list[int], last: str) -> History:
     return recorder.history()
 
 
-def test_revisions_show_the_search_the_way_where_transactions_keep_to_one_key():
+def test_revisions_guide_the_search_if_transactions_stay_within_one_key():
     report = check(crowded([*range(20, 0, -1)], last="0"), budget=Budget(states=100))
     assert report.verdict is Verdict.OK, report.explanation
 
 
-def test_a_way_that_leads_nowhere_decides_nothing():
+def test_a_failed_guided_search_does_not_decide_the_verdict():
     assert check(crowded([1, 2, 3], last="0")).verdict is Verdict.OK
     assert check(crowded([1, 2, 3], last="never written")).verdict is Verdict.VIOLATION
 
 
-def test_keys_that_a_transaction_connects_are_judged_by_their_values():
-    asking = Asking()
+def test_keys_connected_by_a_transaction_are_checked_by_value():
+    asking = HistoryBuilder()
     asking.put("a", "one", 1)
     asking.put("alone", "one", 1)
     asking.move(["a", "b"], "moved")

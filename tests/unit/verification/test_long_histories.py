@@ -1,4 +1,4 @@
-"""What keeps long histories cheap to judge: structures that agree with plain ones, and guesses that need no search."""
+"""Tests of the data structures and heuristics that make long histories cheap to check."""
 
 import random
 
@@ -37,7 +37,7 @@ def test_gaps_agree_with_a_set_of_what_is_claimed(seed):
 
 
 @pytest.mark.parametrize("size", [1, 31, 32, 33, 100])
-def test_slots_are_equal_exactly_when_their_values_are(size):
+def test_persistent_vectors_are_equal_exactly_when_their_values_are(size):
     draw = random.Random(size)
     plain = [0] * size
     slots = PersistentVector(plain)
@@ -54,7 +54,7 @@ def test_slots_are_equal_exactly_when_their_values_are(size):
     assert len(seen) == len(set(seen.values()))
 
 
-def test_a_repair_that_begins_at_a_copy_finds_what_one_from_the_beginning_does(monkeypatch):
+def test_a_repair_from_a_checkpoint_matches_one_from_the_start(monkeypatch):
     repaired = 0
     for seed in range(1500):
         history = Draw(seed, revisioned=True).history()
@@ -84,7 +84,7 @@ def test_an_unseen_transaction_that_wrote_one_key_twice_explains_two_versions():
     [(1, 0.05, 0.0), (1000, 0.5, 0.0), (1000, 0.05, 0.5), (20_000, 0.2, 0.0)],
     ids=["one hot key", "half unknown", "compare and set", "many keys"],
 )
-def test_a_history_with_revisions_is_judged_without_a_search(keys, unknown, conditional):
+def test_a_history_with_revisions_is_checked_without_a_search(keys, unknown, conditional):
     for seed in range(3):
         history = make_history(
             operations=4_000, keys=keys, unknown=unknown, conditional=conditional, model="kv", seed=seed
@@ -93,12 +93,12 @@ def test_a_history_with_revisions_is_judged_without_a_search(keys, unknown, cond
         assert (report.verdict, report.method) == (Verdict.OK, Method.WITNESS), seed
 
 
-def test_guesses_are_put_right_where_many_outcomes_on_few_keys_are_unknown():
-    judged = [
+def test_guesses_are_repaired_when_many_outcomes_on_few_keys_are_unknown():
+    result = [
         check(
             make_history(operations=2_500, clients=32, keys=5, unknown=0.2, conditional=0.3, model="kv", seed=seed),
             budget=Budget(states=1),
         ).method
         for seed in range(7)
     ]
-    assert judged.count(Method.WITNESS) >= 6, judged
+    assert result.count(Method.WITNESS) >= 6, result

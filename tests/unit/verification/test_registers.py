@@ -1,4 +1,4 @@
-"""The search on registers: it agrees with the definition, and says what it found."""
+"""Tests that the register search agrees with brute force and explains its violations."""
 
 import random
 from collections import Counter
@@ -107,7 +107,7 @@ def test_the_search_agrees_with_the_definition_on_thousands_of_histories(swaps):
 
 
 def crowded_history(seed: int) -> History:
-    """Reads one after the other, beside writes of few values of which nobody heard again."""
+    """Return sequential reads beside writes of a few values with unknown outcomes."""
     draw = random.Random(seed)
     recorder = Recorder(Header(model="cas-register"))
     for time in range(7):
@@ -136,7 +136,7 @@ def test_the_search_agrees_with_the_definition_where_most_outcomes_are_unknown()
     assert min(verdicts.values()) >= 300, verdicts
 
 
-def test_a_resolved_write_must_take_effect_though_nobody_knows_when():
+def test_a_resolved_write_must_take_effect_at_some_time():
     recorder = Recorder(Header(model="register"))
     lost = recorder.invoke("a", "write", 0.0, arguments={"value": 1})
     recorder.ok(recorder.invoke("b", "read", 1.0), 2.0, {"value": None})
@@ -150,7 +150,7 @@ def test_a_resolved_write_must_take_effect_though_nobody_knows_when():
     assert check(recorder.history()).verdict is Verdict.VIOLATION
 
 
-def test_a_way_that_used_up_fewer_unknown_operations_is_still_tried():
+def test_a_path_that_used_fewer_unknown_operations_is_still_tried():
     recorder = Recorder(Header(model="cas-register"))
     recorder.invoke("lost", "write", 0.0, arguments={"value": 0})
     recorder.invoke("lost too", "cas", 0.0, arguments={"from": 0, "to": 1})
@@ -160,11 +160,11 @@ def test_a_way_that_used_up_fewer_unknown_operations_is_still_tried():
     recorder.ok(two, 1.0)
     for time, value in ((2.0, 1), (4.0, 0)):
         recorder.ok(recorder.invoke("a", "read", time), time + 1, {"value": value})
-    # Zero, two, lost and lost too explain the first read; but then nobody is left to write 0 again for the second.
+    # Zero, two, lost and lost too explain the first read; but then no write is left to restore 0 again for the second.
     assert check(recorder.history()).verdict is Verdict.OK
 
 
-def test_writes_that_all_differ_are_judged_without_a_search():
+def test_distinct_writes_are_checked_without_a_search():
     quick = searched = 0
     for seed in range(1500):
         draw = random.Random(seed)
