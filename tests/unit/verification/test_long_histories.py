@@ -9,7 +9,7 @@ from replica.verification import Budget, Header, Method, Recorder, Verdict, chec
 from replica.verification.persistent_vector import PersistentVector
 from replica.verification.replay import Gaps
 
-from .test_keyvalue import Draw
+from .test_keyvalue import HistoryGenerator
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -57,7 +57,7 @@ def test_persistent_vectors_are_equal_exactly_when_their_values_are(size):
 def test_a_repair_from_a_checkpoint_matches_one_from_the_start(monkeypatch):
     repaired = 0
     for seed in range(1500):
-        history = Draw(seed, revisioned=True).history()
+        history = HistoryGenerator(seed, revisioned=True).history()
         reports = []
         for between in (1, 1_000):
             monkeypatch.setattr(repair, "CHECKPOINT_INTERVAL", between)
