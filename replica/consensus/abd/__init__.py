@@ -1,41 +1,43 @@
-"""ABD: an atomic register a key, without consensus and without a leader.
+"""ABD: one atomic register per key, without consensus or a leader.
 
-Reference: Attiya, Bar-Noy, Dolev, "Sharing Memory Robustly in Message-Passing Systems", JACM 1995; with many writers:
-Lynch and Shvartsman, "Robust Emulation of Shared Memory Using Dynamic Quorum-Acknowledged Broadcasts", FTCS 1997.
+**References.** Attiya, Bar-Noy, Dolev, *Sharing Memory Robustly in Message-Passing Systems* (JACM 1995); for multiple
+writers, Lynch, Shvartsman, *Robust Emulation of Shared Memory Using Dynamic Quorum-Acknowledged Broadcasts* (FTCS
+1997).
 
-Every replica holds, for each key, a record and its *stamp*: (counter, writer, run). Any replica serves any client.
+**Roles.** For each key, every replica stores a record and its *stamp* (timestamp): (counter, writer, incarnation). Any
+replica serves any client.
 
-    read    query a phase-1 quorum for (stamp, record); the highest stamp wins; store it at a phase-2 quorum; answer
-    write   query a phase-1 quorum for stamps; choose a higher one of one's own; store at a phase-2 quorum; answer
+**Flow.**
 
-The second round of a read is left out when those that answered with the highest stamp hold it at a phase-2 quorum
-already: with majorities, when the quorum was unanimous.
+    read    query a phase-1 quorum for (stamp, record); take the highest; write it back to a phase-2 quorum; reply
+    write   query a phase-1 quorum for stamps; choose a higher stamp; store at a phase-2 quorum; reply
 
-Quorums: ``phase1`` to query, ``phase2`` to store; every one of the first meets every one of the second. Majorities by
-default; a smaller ``q1`` makes reads cheaper, writes dearer, and unanimity rarer to be enough.
+A read skips the write-back if the replicas that returned the highest stamp already form a phase-2 quorum. With
+majorities, that means that the quorum was unanimous.
 
-Everybody is sent everything. Whoever was in neither of the last quorums, and has no clients, is *spare*: the driver
-sends it many requests at a time.
+**Quorums.** `phase1` for queries and `phase2` for stores; each of the first intersects each of the second. The default
+is majorities. A smaller `q1` makes reads cheaper and writes more expensive, and fewer reads can skip the write-back.
+Every request goes to every replica. A replica that was in neither of the last two quorums and has no clients is
+reported as `spare`, and the driver batches its messages.
 
-Invariants:
+**Invariants.**
 
-- A stamp names one record for ever. Two writes through one replica never share one: neither at the same time, since a
-  replica remembers the highest counter that it has used on a key until all its writes of the key are done, those that
-  still query included; nor across a crash, since the run of the replica is part of the stamp.
-- A replica's stamp for a key never goes down.
-- Whoever answers "this is what I hold" or "stored" has it on disk: an answer waits for the ticket of the write that it
-  tells of, and the own vote counts no earlier.
-- Messages may be lost, repeated and late: answers name the request, which no other run of any replica uses, and count
-  as sets of replicas. What is missing is asked for again until it comes.
+- A stamp identifies one record for ever. Concurrent writes through one replica never share a stamp, because the replica
+  remembers the highest counter that it has used on a key until all its writes of that key are done, including those
+  still querying. Writes before and after a crash never do, because the stamp contains the incarnation.
+- A replica's stamp for a key never decreases.
+- Replies to queries and stores report only durable state: a reply waits for the ticket of the write that it reports,
+  and the replica's own reply counts no earlier.
+- Messages may be lost, duplicated or delayed. Replies carry a request id that no other incarnation of the replica uses,
+  and are counted as sets of replicas. Unanswered requests are retransmitted.
 
-What it cannot do. A write takes effect whatever it replaces, so nothing whose effect depends on what it finds is
-possible: no compare-and-set, no additions, no transactions. A write of which the outcome is unknown may surface at any
-later time, and one that is repeated gets a new stamp and would bring an old value back: it is *not exactly once*, and
-clients never repeat one.
+**Limits.** A write is applied whatever it replaces, so operations that depend on the current value are impossible: no
+compare-and-set, additions or transactions. A write with an unknown outcome may surface at any later time. A retried
+write would get a new stamp and bring an old value back, so writes are *not exactly-once* and clients never retry them.
 
-Members change by `replica.consensus.handover`: the registers of a quorum are put together, the highest stamp of each,
-and go on in the next epoch. Stamps are unique over epochs too: the counter of a new one lies above what was found, and
-who minted the others holds them itself.
+**Reconfiguration** uses `replica.consensus.handover`: the registers of a quorum are merged by highest stamp and carried
+into the next epoch. Stamps stay unique across epochs: a new counter exceeds every counter that was found, and the
+writer of any other stamp holds that stamp itself.
 """
 
 from .protocol import PROTOCOL, Abd

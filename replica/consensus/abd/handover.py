@@ -1,116 +1,126 @@
-"""What ABD leaves to the next epoch: its registers, copied from other members key by key.
+"""State handover for ABD and Dynamo: copies registers from other members, key by key.
 
-Of two registers the one with the higher stamp is kept, as always. First only stamps are compared: members that all
-heard the same have nothing to send.
+The register with the higher stamp wins, as always. Stamps are compared first, so members that agree send no records.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from heapq import nsmallest
 from itertools import islice
 from typing import Final
 from typing import Protocol as TypingProtocol
 
 from replica.consensus.handover import HandoverState, StateHandover
-from replica.consensus.interface import Frontier, Record, ReplicaId
+from replica.consensus.interface import Configuration, Frontier, Message, Record, ReplicaId
+from replica.consensus.quorums import Quorums
 from replica.consensus.step import StepState
 
 from .messages import TABLE, Fetch, FetchReply, ListStamps, Register, Stamp, StampList
 
 LISTED_KEYS_MAX: Final = 2048
-"""Keys in one answer."""
+"""Keys in one `StampList`."""
 
 WRITTEN_MAX: Final = 1 << 16
-"""So many keys are remembered as written since somebody began a copy; beyond that it has to compare all again."""
+"""Keys tracked as written since a peer began its pre-copy. Beyond that, the peer compares all keys again."""
 
 _LAST: Final = b"\xff" * 251
-"""After every register's key (`replica.consensus.interface.bounded_key`)."""
+"""Sorts after every register's key (`replica.consensus.interface.bounded_key`)."""
 
 
 class RegisterHolder(TypingProtocol):
-    """Who holds the registers."""
+    """The protocol that stores the registers."""
 
     def end(self) -> bool:
-        """The epoch ends: take on nothing more. True once nothing is under way."""
+        """Stop accepting operations because the epoch ends. Return True once none is in flight."""
 
     def stamp_of(self, key: bytes) -> Stamp:
-        """The stamp of what is held under a key."""
+        """Return the stamp stored under a key."""
 
     def take(self, key: bytes, stamp: Stamp, record: bytes) -> None:
-        """Hold this, unless something later is held."""
+        """Store a record unless a later one is stored."""
 
 
 class _CopyProgress:
-    """How far a copy of what one member holds has come."""
+    """Progress of copying one member's registers."""
 
     __slots__ = ("after", "complete", "ends", "last", "missing")
 
     def __init__(self) -> None:
         self.after = b""
-        """Everything up to this key is here."""
+        """Every register up to this key has been copied."""
         self.last = b""
         self.ends = False
         self.missing: dict[bytes, None] = {}
-        """What is still to be fetched up to ``last``."""
+        """Keys up to ``last`` that are still to be fetched."""
         self.complete = False
 
 
 class RegisterHandover(HandoverState):
-    """The registers of one replica, as others copy them, and its copies of theirs."""
+    """Copies peers' registers, and serves this replica's registers to them."""
 
     rehearses = True
 
-    def __init__(self, turn: StepState, holder: RegisterHolder, chunk_bytes_max: int) -> None:
-        self._turn = turn
+    def __init__(
+        self,
+        state: StepState,
+        holder: RegisterHolder,
+        configuration: Configuration,
+        quorums_of: Callable[[Configuration], Quorums],
+        *,
+        chunk_bytes_max: int,
+        repeat_s: float,
+    ) -> None:
+        self._state = state
         self._holder = holder
         self._chunk_bytes_max = chunk_bytes_max
         self._copies: dict[tuple[ReplicaId, bool], _CopyProgress] = {}
         self.asked: dict[tuple[ReplicaId, bool], ListStamps] = {}
-        """Surveys to be answered when the turn's writes are together."""
+        """Requests to answer once the step's writes are collected."""
         self.written: dict[ReplicaId, set[bytes]] = {}
-        """By who copies before the epoch is frozen: the keys written since it began."""
-        self.inheritance: StateHandover
-        """Knows whether somebody may copy what this replica holds."""
+        """For each pre-copying peer, the keys written since it began."""
+        self.handover = StateHandover(state, configuration, self, quorums_of, pause_s=repeat_s)
 
     def freeze(self) -> bool:
-        """See the base."""
+        """Drain the operations in flight."""
         return self._holder.end()
 
     def frontier(self) -> Frontier:
-        """See the base: registers have no order, and nothing is applied."""
+        """Return an empty frontier: registers have no log positions."""
         return {}
 
     def copied(self, source: ReplicaId, *, frozen: bool) -> bool:
-        """See the base."""
+        """Return True if the copy from ``source`` is complete."""
         copy = self._copies.get((source, frozen))
         return copy is not None and copy.complete
 
     def copy(self, source: ReplicaId, *, frozen: bool) -> None:
-        """See the base."""
+        """Request the missing records, or the next page of stamps."""
         copy = self._copies.setdefault((source, frozen), _CopyProgress())
         if copy.missing:
-            self._turn.send(source, Fetch(frozen, tuple(copy.missing)))
+            self._state.send(source, Fetch(frozen, tuple(copy.missing)))
         elif not copy.complete:
-            self._turn.send(source, ListStamps(frozen, copy.after, frozen and self.copied(source, frozen=False)))
+            self._state.send(source, ListStamps(frozen, copy.after, frozen and self.copied(source, frozen=False)))
 
-    def on_message(self, sender: ReplicaId, message: ListStamps | StampList | Fetch | FetchReply) -> None:
-        """Somebody copies, or tells what is copied."""
+    def on_message(self, sender: ReplicaId, message: Message) -> None:
+        """Handle any message of reconfiguration."""
         if isinstance(message, ListStamps):
-            if self.inheritance.may_tell(frozen=message.frozen):
+            if self.handover.may_tell(frozen=message.frozen):
                 self.asked[sender, message.frozen] = message
-                if self.inheritance.closing and not message.frozen and not message.after:
-                    # One that is repeated or late changes nothing: what is remembered then is more than needed.
+                if self.handover.closing and not message.frozen and not message.after:
+                    # A duplicate or late request is harmless: it only tracks more keys than needed.
                     self.written.setdefault(sender, set())
         elif isinstance(message, Fetch):
-            if self.inheritance.may_tell(frozen=message.frozen):
+            if self.handover.may_tell(frozen=message.frozen):
                 self._send(sender, message)
+        elif not isinstance(message, StampList | FetchReply):
+            self.handover.on_message(sender, message)
         else:
             copy = self._copies.get((sender, message.frozen))
             if copy is None or copy.complete:
                 return
             if isinstance(message, FetchReply):
-                self._fetched(sender, copy, message)
+                self._on_fetch_reply(sender, copy, message)
             elif message.after == copy.after and not copy.missing:
                 self._compare(sender, copy, message)
 
@@ -120,14 +130,14 @@ class RegisterHandover(HandoverState):
         copy.missing = {key: None for key, stamp in message.stamps if stamp > stamp_of(key)}
         self._advance(sender, copy, message.frozen)
 
-    def _fetched(self, sender: ReplicaId, copy: _CopyProgress, message: FetchReply) -> None:
-        news = False
+    def _on_fetch_reply(self, sender: ReplicaId, copy: _CopyProgress, message: FetchReply) -> None:
+        progressed = False
         for key, stamp, record in message.registers:
             if key in copy.missing:
                 del copy.missing[key]
                 self._holder.take(key, stamp, record)
-                news = True
-        if news:
+                progressed = True
+        if progressed:
             self._advance(sender, copy, message.frozen)
 
     def _advance(self, sender: ReplicaId, copy: _CopyProgress, frozen: bool) -> None:
@@ -137,40 +147,39 @@ class RegisterHandover(HandoverState):
             self.copy(sender, frozen=frozen)
 
     def _send(self, to: ReplicaId, message: Fetch) -> None:
-        """Answer with as much as fits a message, and one register at least."""
+        """Reply with as many registers as fit a message, and at least one."""
         found: list[tuple[bytes, Stamp, bytes]] = []
         size = 0
         for key in message.keys:
-            register = self._turn.stable.get(TABLE, key)
+            register = self._state.stable.get(TABLE, key)
             if isinstance(register, Register):
                 size += len(key) + len(register.record)
                 if found and size > self._chunk_bytes_max:
                     break
                 found.append((key, register.stamp, register.record))
-        self._turn.send(to, FetchReply(message.frozen, tuple(found)))
+        self._state.send(to, FetchReply(message.frozen, tuple(found)))
 
-    def wrote(self, keys: Iterable[bytes]) -> None:
-        """These are being written, while somebody copies."""
+    def track_writes(self, keys: Iterable[bytes]) -> None:
+        """Track keys that are written while peers pre-copy."""
         for replica, written in list(self.written.items()):
             written.update(keys)
             if len(written) > WRITTEN_MAX:
                 del self.written[replica]
 
-    def settle(self) -> None:
-        """The turn's writes are together: answer surveys with them. What is told of is durable first, and so is the
-        decree that froze this replica."""
-        turn = self._turn
+    def answer_requests(self) -> None:
+        """Answer `ListStamps` requests, once the step's writes and the decree that froze this replica are durable."""
+        state = self._state
         asked, self.asked = self.asked, {}
-        for (sender, frozen), survey in asked.items():
-            if survey.since and sender in self.written:
-                keys = nsmallest(LISTED_KEYS_MAX, (key for key in self.written[sender] if key > survey.after))
+        for (sender, frozen), request in asked.items():
+            if request.since and sender in self.written:
+                keys = nsmallest(LISTED_KEYS_MAX, (key for key in self.written[sender] if key > request.after))
                 stamps = tuple((key, self._holder.stamp_of(key)) for key in keys)
             else:
-                found = turn.scan(TABLE, survey.after + b"\x00" if survey.after else b"", _LAST)
+                found = state.scan(TABLE, request.after + b"\x00" if request.after else b"", _LAST)
                 stamps = tuple((key, _stamp(record)) for key, record in islice(found, LISTED_KEYS_MAX))
             ends = len(stamps) < LISTED_KEYS_MAX
-            last = stamps[-1][0] if stamps else survey.after
-            turn.send(sender, StampList(frozen, survey.after, last, ends, stamps), turn.written)
+            last = stamps[-1][0] if stamps else request.after
+            state.send(sender, StampList(frozen, request.after, last, ends, stamps), state.written)
 
 
 def _stamp(record: Record) -> Stamp:

@@ -1,5 +1,4 @@
-"""What replicas say to each other, and what they keep. Everything travels in lists: one message for a whole turn, or
-several where one would be too large for a frame."""
+"""ABD's messages and durable records. A message batches a whole step's items, split to fit a frame."""
 
 from __future__ import annotations
 
@@ -14,11 +13,11 @@ TABLE: Final = "registers"
 
 
 class Stamp(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False):
-    """Orders the writes of one key. ``run`` is the writer's incarnation, so that no two writes ever share a stamp."""
+    """The timestamp that orders the writes of a key. The incarnation keeps it unique across restarts."""
 
     counter: int
     writer: int
-    run: int
+    incarnation: int
 
 
 NEVER: Final = Stamp(0, 0, 0)
@@ -26,14 +25,14 @@ NEVER: Final = Stamp(0, 0, 0)
 
 
 class Register(Record, frozen=True, gc=False, tag=1):
-    """What a replica holds under a key."""
+    """The record stored under a key, with its stamp."""
 
     stamp: Stamp
     record: bytes
 
 
 class QueryItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One key that is asked for: its record, or (to write it) its stamp alone."""
+    """A query for one key: for its record if ``reads``, otherwise only for its stamp."""
 
     request: int
     key: bytes
@@ -41,7 +40,7 @@ class QueryItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class QueryResult(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What the sender holds, with the record for whoever asked in order to read."""
+    """The sender's stamp for a key, and the record if the query asked for it."""
 
     request: int
     stamp: Stamp
@@ -49,7 +48,7 @@ class QueryResult(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StoreItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A record to be held unless a later one is."""
+    """A record to store unless a later one is stored."""
 
     request: int
     key: bytes
@@ -58,32 +57,35 @@ class StoreItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Query(Message, frozen=True, tag=1):
-    """What do you hold?"""
+    """Phase 1: a request for stamps and records."""
 
     wanted: tuple[QueryItem, ...]
 
 
 class QueryReply(Message, frozen=True, tag=2):
-    """The answer to a `Query`: durable."""
+    """The reply to a `Query`. What it reports is durable."""
 
     found: tuple[QueryResult, ...]
 
 
 class Store(Message, frozen=True, tag=3):
-    """Hold this."""
+    """Phase 2: a request to store records."""
 
     kept: tuple[StoreItem, ...]
 
 
 class StoreAck(Message, frozen=True, tag=4):
-    """The answer to a `Store`: this, or something later, is durable here."""
+    """The reply to a `Store`: these records, or later ones, are durable at the sender."""
 
     requests: tuple[int, ...]
 
 
 class ListStamps(Message, frozen=True, tag=5):
-    """Which keys behind ``after`` do you hold, and under which stamps? With ``frozen``: since you froze. With ``since``
-    only those are asked for that were written since the sender began its copy without ``frozen``."""
+    """Handover: a request for the keys after ``after``, with their stamps.
+
+    With ``frozen``, only a frozen replica answers. With ``since``, it lists only keys written since the sender began
+    its pre-copy.
+    """
 
     frozen: bool
     after: bytes
@@ -91,7 +93,7 @@ class ListStamps(Message, frozen=True, tag=5):
 
 
 class StampList(Message, frozen=True, tag=6):
-    """These, up to and including ``last``; with ``ends`` there are no more."""
+    """The keys and stamps up to and including ``last``; ``ends`` marks the last page."""
 
     frozen: bool
     after: bytes
@@ -101,14 +103,14 @@ class StampList(Message, frozen=True, tag=6):
 
 
 class Fetch(Message, frozen=True, tag=7):
-    """Send what you hold under these keys."""
+    """Handover: a request for the registers under these keys."""
 
     frozen: bool
     keys: tuple[bytes, ...]
 
 
 class FetchReply(Message, frozen=True, tag=8):
-    """Some of it, or all."""
+    """Some or all of the requested registers."""
 
     frozen: bool
     registers: tuple[tuple[bytes, Stamp, bytes], ...]

@@ -1,4 +1,4 @@
-"""Operations of this replica's clients that are under way, and how many there may be. Shared as the registers are."""
+"""In-flight client operations of ABD and Dynamo, with admission control and draining at the end of an epoch."""
 
 from __future__ import annotations
 
@@ -15,53 +15,53 @@ from replica.consensus.step import StepState
 from .messages import NEVER, Stamp
 
 DRAIN_INTERVALS: Final = 3
-"""When the epoch ends, a write that is being stored has so many times ``repeat_s`` to end."""
+"""When the epoch ends, a write in its store phase has this many times ``repeat_s`` to finish."""
 
 
 class Phase(Enum):
-    """How far an operation has come."""
+    """The phase of an operation."""
 
     QUERY = 1
     STORE = 2
 
 
 class Operation(msgspec.Struct):
-    """An operation of a client of this replica."""
+    """A client operation that this replica coordinates."""
 
     request: int
     command: Command
     key: bytes
     reads: bool
-    looks: bool
-    """It has to know the record: it reads, or its answer tells what was there."""
+    needs_record: bool
+    """True if it needs the current record: it is a read, or returns the previous value."""
     asked: float
     phase: Phase = Phase.QUERY
     found: dict[ReplicaId, Stamp] = {}
-    """Who has answered the query, and with which stamp."""
+    """The stamp that each replica returned to the query."""
     stamp: Stamp = NEVER
     record: bytes | None = None
-    """The highest stamp found, with its record; then what is being stored."""
+    """The record with the highest stamp found; in the store phase, the record being stored."""
     results: bytes = b""
     stored: set[ReplicaId] = set()
 
 
 class OperationTable:
-    """All of them."""
+    """The bounded set of operations in flight."""
 
-    def __init__(self, turn: StepState, queue_max: int, queue_bytes_max: int) -> None:
-        self._turn = turn
+    def __init__(self, state: StepState, queue_max: int, queue_bytes_max: int) -> None:
+        self._state = state
         self._queue_max = queue_max
         self._queue_bytes_max = queue_bytes_max
         self._bytes = 0
-        """What their commands come to."""
-        self._next_request = turn.incarnation << 32
+        """Total size of their commands."""
+        self._next_request = state.incarnation << 32
         self._ending_by: float | None = None
-        """Until then what is being stored may end; None unless the epoch ends."""
-        self.under_way: dict[int, Operation] = {}
-        """By request, which no other life of this replica uses; the oldest first."""
+        """The deadline for draining; None until the epoch ends."""
+        self.in_flight: dict[int, Operation] = {}
+        """By request id, oldest first. No other incarnation of this replica uses the same ids."""
 
     def take(self, command: Command, closed: str = "") -> Operation | None:
-        """Take on what a client asks for. None if it is refused, for the reason ``closed`` if that is given."""
+        """Admit a command, or reject it and return None. A non-empty ``closed`` rejects it with that reason."""
         touched = command.footprint
         keys = () if touched is None else touched.reads + touched.writes
         reason = closed
@@ -70,57 +70,60 @@ class OperationTable:
         elif not closed:
             weight = _weight(command)
             over = self._bytes > 0 and self._bytes + weight > self._queue_bytes_max
-            if not over and len(self.under_way) < self._queue_max:
+            if not over and len(self.in_flight) < self._queue_max:
                 self._bytes += weight
-                request = self.number()
+                request = self.next_request()
                 key = bounded_key(keys[0])
-                work = Operation(request, command, key, touched.read_only, bool(touched.reads), self._turn.now)
-                self.under_way[request] = work
-                return work
+                operation = Operation(request, command, key, touched.read_only, bool(touched.reads), self._state.now)
+                self.in_flight[request] = operation
+                return operation
             reason = Reason.OVERLOADED
-        self._turn.effects.rejections.append(Reject(command, reason, True))
+        self._state.effects.rejections.append(Reject(command, reason, True))
         return None
 
-    def number(self) -> int:
-        """A request that nothing else has."""
+    def next_request(self) -> int:
+        """Return an unused request id."""
         self._next_request += 1
         return self._next_request
 
-    def forget(self, work: Operation) -> None:
-        """It is over."""
-        del self.under_way[work.request]
-        self._bytes -= _weight(work.command)
+    def forget(self, operation: Operation) -> None:
+        """Remove a finished operation."""
+        del self.in_flight[operation.request]
+        self._bytes -= _weight(operation.command)
 
     @property
     def ending(self) -> bool:
-        """Is nothing more taken on, because the epoch ends?"""
+        """True once the epoch is ending and no more operations are admitted."""
         return self._ending_by is not None
 
     def end(self, repeat_s: float, forget: Callable[[Operation], None]) -> bool:
-        """The epoch ends: take on nothing more, and give what is being stored some time: clients never repeat a write.
+        """Drain at the end of the epoch. Writes in their store phase get time to finish, since clients never retry
+        them.
 
-        What only asked has changed nothing, and is refused for certain. True once nothing is left here, and others have
-        had time to end theirs. ``forget`` is told what is given up.
+        Reads and queries have changed nothing and are rejected definitely. ``forget`` receives each abandoned
+        operation. Return True once none is left and peers have had time to drain too.
         """
-        now = self._turn.now
+        now = self._state.now
         if self._ending_by is None:
             self._ending_by = now + DRAIN_INTERVALS * repeat_s
         over = now >= self._ending_by
-        for work in list(self.under_way.values()):
-            harmless = work.phase is Phase.QUERY or work.reads
+        for operation in list(self.in_flight.values()):
+            harmless = operation.phase is Phase.QUERY or operation.reads
             if harmless or over:
-                forget(work)
+                forget(operation)
                 reason = Reason.SEALED if harmless else Reason.LOST
-                self._turn.effects.rejections.append(Reject(work.command, reason, harmless))
-        return not self.under_way and now >= self._ending_by - (DRAIN_INTERVALS - 1) * repeat_s
+                self._state.effects.rejections.append(Reject(operation.command, reason, harmless))
+        return not self.in_flight and now >= self._ending_by - (DRAIN_INTERVALS - 1) * repeat_s
 
     def check(self) -> None:
-        """What must hold between two steps."""
-        assert len(self.under_way) <= self._queue_max
-        assert self._bytes == sum(_weight(work.command) for work in self.under_way.values())
-        assert all(work.record is not None or work.phase is Phase.QUERY for work in self.under_way.values())
+        """Assert the invariants that hold between steps."""
+        assert len(self.in_flight) <= self._queue_max
+        assert self._bytes == sum(_weight(operation.command) for operation in self.in_flight.values())
+        assert all(
+            operation.record is not None or operation.phase is Phase.QUERY for operation in self.in_flight.values()
+        )
 
 
 def _weight(command: Command) -> int:
-    """What an operation under way counts, in bytes."""
+    """Return the bytes that a command counts against ``queue_bytes_max``."""
     return len(command.payload) + COMMAND_OVERHEAD_BYTES

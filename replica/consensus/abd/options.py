@@ -1,4 +1,4 @@
-"""Options of ABD, and what they make of the members."""
+"""ABD's options, their validation and the quorum system that they define."""
 
 from __future__ import annotations
 
@@ -6,34 +6,36 @@ import msgspec
 
 from replica.consensus.interface import Configuration, ConfigurationError, Options
 from replica.consensus.membership import refit
+from replica.consensus.option_checks import options_of, require_chunk_size
 from replica.consensus.options import COMMAND_BYTES_MAX
 from replica.consensus.quorums import Flexible, Majority, Quorums
 
 
 class AbdOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Sizes of quorums, patience, bounds."""
+    """Quorum sizes, timeouts and limits of ABD."""
 
     q1: int = 0
-    """Replicas that are queried, at least. 0: the least that meets every q2, or a majority."""
+    """Size of a query quorum. 0: the smallest that intersects every store quorum, or a majority."""
     q2: int = 0
-    """Replicas that hold a write, at least. 0: the least that meets every q1, or a majority."""
+    """Size of a store quorum. 0: the smallest that intersects every query quorum, or a majority."""
     repeat_s: float = 0.2
-    """What was not answered for so long is asked for again."""
+    """Retransmission interval for unanswered requests."""
     repeat_max: int = 512
-    """Requests that are repeated at once."""
+    """Maximum number of requests retransmitted at once."""
     queue_max: int = 16384
-    """Operations under way at a replica; more are refused, definitely."""
+    """Maximum number of operations in flight at a replica; more are rejected without effect."""
     queue_bytes_max: int = 64 << 20
-    """Bytes of the commands that are under way at a replica."""
+    """Maximum bytes of commands in flight at a replica."""
     chunk_bytes_max: int = 1 << 20
-    """Records in one message are cut about here, except that one record always travels whole."""
+    """Approximate maximum bytes of records in one message. A single record is never split."""
     handover: int = 0
-    """1 once the members have been changed, which sets it. Releases that do not know how registers are handed to the
-    next epoch do not know this either, and refuse to serve there."""
+    """Set to 1 by the first reconfiguration. Releases without state handover reject this option, and so refuse to serve
+    in the new epoch.
+    """
 
 
 def quorums_of(configuration: Configuration, options: AbdOptions) -> Quorums:
-    """The quorum system over the members. Raises `ConfigurationError`."""
+    """Return the quorum system over the members. Raises `ConfigurationError`."""
     replicas = configuration.replicas
     if not options.q1 and not options.q2:
         return Majority(replicas)
@@ -50,15 +52,12 @@ def quorums_of(configuration: Configuration, options: AbdOptions) -> Quorums:
 
 
 def parse_quorums(configuration: Configuration) -> Quorums:
-    """The quorum system of any configuration. Raises `ConfigurationError`."""
-    try:
-        return quorums_of(configuration, msgspec.convert(configuration.options, AbdOptions))
-    except msgspec.ValidationError as error:
-        raise ConfigurationError(f"protocol.options: {error}") from None
+    """Return the quorum system that a configuration's own options define. Raises `ConfigurationError`."""
+    return quorums_of(configuration, options_of(configuration, AbdOptions))
 
 
 def refit_options(before: Configuration, after: Configuration, chosen: frozenset[str]) -> Options:
-    """The options for other members: quorums that are counted still meet, and registers have been handed over."""
+    """Return the options for new members: resize explicit quorums so that they intersect, and set ``handover``."""
     return {**refit(before, after, chosen), "handover": 1}
 
 
@@ -71,8 +70,5 @@ def validate(configuration: Configuration, options: AbdOptions) -> None:
             raise ConfigurationError(f"protocol.options.{name}: {getattr(options, name)} is not at least 1")
     if options.handover not in {0, 1}:
         raise ConfigurationError(f"protocol.options.handover: {options.handover} is neither 0 nor 1; leave it out")
-    if not 1 <= options.chunk_bytes_max <= COMMAND_BYTES_MAX:
-        raise ConfigurationError(
-            f"protocol.options.chunk_bytes_max: must be 1 to {COMMAND_BYTES_MAX}, or a message exceeds a frame"
-        )
+    require_chunk_size(options.chunk_bytes_max, COMMAND_BYTES_MAX)
     quorums_of(configuration, options)

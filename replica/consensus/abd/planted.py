@@ -1,36 +1,62 @@
-"""Mistakes that implementations of ABD have made, to be planted and found. Nothing but tests imports this."""
+"""Planted bugs of ABD: faulty overrides that the tests must catch. No option enables them."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from replica.consensus.handover.planted import BUGS as HANDOVER_BUGS
-from replica.consensus.interface import Context, Protocol, ProtocolSpec
+from replica.consensus.interface import NO_TICKET, ProtocolSpec, Ticket
+from replica.consensus.planting import bug, with_bugs
 
+from .messages import Stamp, StoreItem
+from .operations import Operation
 from .protocol import PROTOCOL, Abd
+from .registers import RegisterStore
 
-BUGS: Final = {
-    "versions without writer id": "two writers choose the same version, and replicas differ under it",
-    "reader without write-back": "a read returns what a later one does not find any more",
-    "acknowledged before its sync": "a write that was answered is gone after a power cut",
-    "a stamp shared by two writes": "two writes through one replica at once choose the same stamp",
-    "stamps used again after a crash": "a replica that restarted gives another value a stamp that is on its way",
+BUGS: Final[dict[str, str]] = {
+    "versions without writer id": "two writers choose the same version for different values",
+    "reader without write-back": "a read returns a value that a later read does not find",
+    "acknowledged before its sync": "an acknowledged write is lost in a power failure",
+    "a stamp shared by two writes": "two concurrent writes through one replica choose the same stamp",
+    "stamps used again after a crash": "a restarted replica reuses the stamp of a write that is still in flight",
 }
-"""The bugs by name, with what comes of them; those of changing members are in `succession.planted`."""
+"""The consequence of each bug, by name. `replica.consensus.handover.planted` has those of reconfiguration."""
 
 
 def planted(*names: str) -> ProtocolSpec:
-    """ABD with the bugs of these names. Raises `ValueError` for an unknown name."""
-    unknown = sorted(set(names) - BUGS.keys() - HANDOVER_BUGS.keys())
-    if unknown:
-        raise ValueError(f"no bug of the name {', '.join(map(repr, unknown))} (there are: {', '.join(sorted(BUGS))})")
-    bugs = frozenset(names)
+    """Return the protocol with the named bugs. Raises `ValueError` for an unknown name."""
+    return with_bugs(PROTOCOL, Abd, BUGS | HANDOVER_BUGS, names)
 
-    def create(context: Context, options: Any) -> Protocol:
-        return Abd(context, options, bugs=bugs)
 
-    return replace(
-        PROTOCOL, summary=f"{PROTOCOL.summary}. With planted bugs: {', '.join(sorted(bugs))}.", create=create
-    )
+@bug("versions without writer id")
+class _AnonymousStamps(Abd):
+    def _mint(self, key: bytes, highest: Stamp) -> Stamp:
+        return Stamp(super()._mint(key, highest).counter, 0, 0)
+
+
+@bug("reader without write-back")
+class _NoWriteBack(Abd):
+    def _needs_write_back(self, operation: Operation) -> bool:
+        return False
+
+
+@bug("acknowledged before its sync")
+class _EarlyAck(RegisterStore):
+    def hold(self, item: StoreItem) -> Ticket:
+        super().hold(item)
+        return NO_TICKET
+
+
+@bug("a stamp shared by two writes")
+class _SharedStamps(Abd):
+    def _mint(self, key: bytes, highest: Stamp) -> Stamp:
+        self._counters_in_use[key] = (0, self._counters_in_use[key][1])
+        return super()._mint(key, highest)
+
+
+@bug("stamps used again after a crash")
+class _ReusedStamps(Abd):
+    def _mint(self, key: bytes, highest: Stamp) -> Stamp:
+        return replace(super()._mint(key, highest), incarnation=0)

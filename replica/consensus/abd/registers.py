@@ -1,8 +1,7 @@
-"""The registers of one replica: what it holds for everybody, and what it answers about that. Shared by the protocols
-that keep a stamped record a key (ABD, Dynamo).
+"""Durable register storage of ABD and Dynamo: one stamped record per key, with query and store handling.
 
-Whoever is told "this is what I hold" or "stored" may count on it: an answer waits for the ticket of the write that it
-tells of, and the replica's own answer counts no earlier.
+Replies report only durable state: each waits for the ticket of the write that it reports, and the replica's own reply
+counts no earlier.
 """
 
 from __future__ import annotations
@@ -32,114 +31,110 @@ from .messages import (
 T = TypeVar("T")
 
 ITEM_BYTES: Final = 64
-"""What an item of a message counts beside its key and record."""
+"""Estimated size of a message item, without its key and record."""
 
 RETRANSMIT_BYTES_MAX: Final = 8 << 20
-"""Bytes of records that are repeated at once, or one record more: what a link would drop is not worth its encoding."""
+"""Bytes of records retransmitted at once, plus at most one record. The link would drop more."""
 
 RECENT_MAX: Final = 8192
 RECENT_RECORD_BYTES_MAX: Final = 1024
-"""So many registers that were written lately stay in memory, with records of up to this size."""
+"""Bounds of the cache of recently written registers: their number, and the size of a record."""
 
 
 class RegisterStore:
-    """Holds records, answers others, and counts the own answers when they are durable."""
+    """Stores records, answers peers, and counts this replica's own replies once they are durable."""
 
     def __init__(
         self,
-        turn: StepState,
+        state: StepState,
         chunk_bytes_max: int,
         heard: Callable[[ReplicaId, QueryResult], None],
         stored: Callable[[ReplicaId, int], None],
-        *,
-        hasty: bool = False,
     ) -> None:
-        """``heard`` and ``stored`` are told of the own answers. ``hasty`` is a planted mistake: a record passes for
-        durable before it is."""
-        self._turn = turn
+        """``heard`` and ``stored`` receive this replica's own replies to queries and stores."""
+        self._state = state
         self._chunk_bytes_max = chunk_bytes_max
-        self._heard = heard
+        self._on_result = heard
         self._stored = stored
-        self._hasty = hasty
         self.fresh: dict[bytes, Register] = {}
-        """What this step writes, under the turn's next ticket."""
+        """This step's writes, which use the next ticket."""
         self._undurable: dict[bytes, tuple[Ticket, Register]] = {}
-        """What was written and is not known to be durable, by key."""
+        """Writes that are not yet known to be durable, by key."""
         self._recent: dict[bytes, Register] = {}
-        """Some of what is durable: a write looks its key up in both of its rounds."""
+        """Cache of durable registers: a write looks its key up in both phases."""
         self._votes: dict[Ticket, list[tuple[int, QueryResult | None]]] = {}
-        """The own answers that wait for a ticket: to a query, or (None) to a store."""
+        """This replica's replies that wait for a ticket: to a query, or (None) to a store."""
         self._outgoing: dict[tuple[ReplicaId, Ticket], tuple[list[QueryResult], list[int]]] = defaultdict(
             lambda: ([], [])
         )
 
-    # --------------------------------------------------------------------------------------------------------- holding
+    # ---------------------------------------------------------------------------------------------------------- storage
 
     def held(self, key: bytes) -> tuple[Ticket, Register | None]:
-        """What this replica holds under a key, and the ticket that must be durable before anybody is told."""
+        """Return the ticket that must be durable before a key's register is reported, and the register."""
         fresh = self.fresh.get(key)
         if fresh is not None:
-            return self._turn.next_ticket, fresh
+            return self._state.next_ticket, fresh
         if key in self._undurable:
             return self._undurable[key]
         if key in self._recent:
             return NO_TICKET, self._recent[key]
-        register = self._turn.stable.get(TABLE, key)
+        register = self._state.stable.get(TABLE, key)
         assert register is None or isinstance(register, Register)
         return NO_TICKET, register
 
     def stamp_of(self, key: bytes) -> Stamp:
-        """The stamp of what is held under a key."""
+        """Return the stamp stored under a key."""
         held = self.held(key)[1]
         return NEVER if held is None else held.stamp
 
-    def find(self, wanted: QueryItem) -> tuple[Ticket, QueryResult]:
-        """The answer to a query, and the ticket that it has to wait for."""
-        ticket, register = self.held(wanted.key)
+    def find(self, query: QueryItem) -> tuple[Ticket, QueryResult]:
+        """Return the ticket that the reply to a query must wait for, and the reply."""
+        ticket, register = self.held(query.key)
         if register is None:
-            return ticket, QueryResult(wanted.request, NEVER)
-        return ticket, QueryResult(wanted.request, register.stamp, register.record if wanted.reads else None)
+            return ticket, QueryResult(query.request, NEVER)
+        return ticket, QueryResult(query.request, register.stamp, register.record if query.reads else None)
 
-    def hold(self, kept: StoreItem) -> Ticket:
-        """Hold a record unless a later one is held already; the ticket after which this is durable."""
-        ticket, held = self.held(kept.key)
-        if held is None or kept.stamp > held.stamp:
-            self.fresh[kept.key] = Register(kept.stamp, kept.record)
-            ticket = self._turn.next_ticket
-        return NO_TICKET if self._hasty else ticket
+    def hold(self, item: StoreItem) -> Ticket:
+        """Store a record unless a later one is stored. Return the ticket that makes the register durable."""
+        ticket, held = self.held(item.key)
+        if held is None or item.stamp > held.stamp:
+            self.fresh[item.key] = Register(item.stamp, item.record)
+            ticket = self._state.next_ticket
+        return ticket
 
     def drop(self, key: bytes, stamp: Stamp) -> None:
-        """Hold nothing under a key any more, unless it is later than ``stamp``."""
+        """Delete a key's register unless it is later than ``stamp``."""
         held = self.held(key)[1]
         if held is not None and held.stamp <= stamp and key not in self.fresh:
             self._undurable.pop(key, None)
             self._recent.pop(key, None)
-            self._turn.writes.append(Discard(TABLE, key, key + b"\x00"))
+            self._state.writes.append(Discard(TABLE, key, key + b"\x00"))
 
-    # --------------------------------------------------------------------------------------------------------- answers
+    # ---------------------------------------------------------------------------------------------------------- replies
 
-    def queried(self, sender: ReplicaId, wanted: Iterable[QueryItem]) -> None:
-        """Somebody asks what is held."""
+    def on_query(self, sender: ReplicaId, wanted: Iterable[QueryItem]) -> None:
+        """Queue replies to a peer's queries."""
         for ticket, found in map(self.find, wanted):
             self._outgoing[sender, ticket][0].append(found)
 
-    def asked_to_store(self, sender: ReplicaId, kept: Iterable[StoreItem]) -> None:
-        """Somebody has records held here."""
+    def on_store(self, sender: ReplicaId, kept: Iterable[StoreItem]) -> None:
+        """Store a peer's records and queue the acknowledgements."""
         for each in kept:
             self._outgoing[sender, self.hold(each)][1].append(each.request)
 
-    def vote(self, ticket: Ticket, found: QueryResult | None, request: int) -> None:
-        """Count the own answer, once what it tells is durable."""
-        if ticket > self._turn.durable:
+    def count_own(self, ticket: Ticket, found: QueryResult | None, request: int) -> None:
+        """Count this replica's own reply once ``ticket`` is durable."""
+        if ticket > self._state.durable:
             self._votes.setdefault(ticket, []).append((request, found))
         elif found is not None:
-            self._heard(self._turn.replica, found)
+            self._on_result(self._state.replica, found)
         else:
-            self._stored(self._turn.replica, request)
+            self._stored(self._state.replica, request)
 
     def persisted(self, ticket: Ticket) -> None:
-        """What was written up to this ticket is durable."""
-        self._turn.durable = ticket
+        """Record that all writes up to ``ticket`` are durable."""
+        self._state.durable = ticket
         recent = self._recent
         if len(recent) > RECENT_MAX:
             recent.clear()
@@ -148,50 +143,50 @@ class RegisterStore:
             if len(register.record) > RECENT_RECORD_BYTES_MAX:
                 del recent[key]
         for request, found in self._votes.pop(ticket, ()):
-            self.vote(ticket, found, request)
+            self.count_own(ticket, found, request)
 
-    # --------------------------------------------------------------------------------------------- the end of a turn
+    # ---------------------------------------------------------------------------------------------------- end of a step
 
     def write(self) -> None:
-        """Have written what this step holds anew."""
-        turn = self._turn
-        turn.writes += map(Put, repeat(TABLE), self.fresh, self.fresh.values())
-        self._undurable.update(zip(self.fresh, zip(repeat(turn.next_ticket), self.fresh.values()), strict=False))
+        """Add this step's registers to its writes."""
+        state = self._state
+        state.writes += map(Put, repeat(TABLE), self.fresh, self.fresh.values())
+        self._undurable.update(zip(self.fresh, zip(repeat(state.next_ticket), self.fresh.values()), strict=False))
         self.fresh = {}
 
-    def answer(self) -> None:
-        """Send the answers that have gathered."""
-        sends, chunk = self._turn.effects.sends, self._chunk_bytes_max
+    def send_replies(self) -> None:
+        """Send the queued replies."""
+        sends, chunk = self._state.effects.sends, self._chunk_bytes_max
         for (peer, after), (found, requests) in self._outgoing.items():
-            for some_found in split_by_size(found, _found_bytes, chunk):
+            for some_found in split_by_size(found, _result_bytes, chunk):
                 sends.append(Send((peer,), QueryReply(some_found), after))
             for some_requests in split_by_size(requests, _request_bytes, chunk):
                 sends.append(Send((peer,), StoreAck(some_requests), after))
         self._outgoing.clear()
 
-    def ask(
+    def send_requests(
         self,
         peers: tuple[ReplicaId, ...],
         wanted: Iterable[QueryItem],
         kept: Iterable[StoreItem],
         after: Ticket = NO_TICKET,
     ) -> None:
-        """Send questions, and records once ``after`` is durable."""
-        sends, chunk = self._turn.effects.sends, self._chunk_bytes_max
-        for some_wanted in split_by_size(wanted, _wanted_bytes, chunk):
+        """Send queries at once, and stores once ``after`` is durable."""
+        sends, chunk = self._state.effects.sends, self._chunk_bytes_max
+        for some_wanted in split_by_size(wanted, _query_bytes, chunk):
             sends.append(Send(peers, Query(some_wanted)))
-        for some_kept in split_by_size(kept, _kept_bytes, chunk):
+        for some_kept in split_by_size(kept, _store_bytes, chunk):
             sends.append(Send(peers, Store(some_kept), after))
 
     def check(self) -> None:
-        """What must hold between two steps."""
+        """Assert the invariants that hold between steps."""
         assert not self.fresh
         assert not self._outgoing
-        assert all(ticket > self._turn.durable for ticket, _ in self._undurable.values())
+        assert all(ticket > self._state.durable for ticket, _ in self._undurable.values())
 
 
 def split_by_size(items: Iterable[T], size_of: Callable[[T], int], bytes_max: int) -> Iterator[tuple[T, ...]]:
-    """The items in order, in pieces of so many bytes, or of one item each where that alone has more."""
+    """Yield the items in order, in chunks of at most ``bytes_max``. A larger item forms a chunk of its own."""
     piece: list[T] = []
     total = 0
     for item in items:
@@ -205,16 +200,16 @@ def split_by_size(items: Iterable[T], size_of: Callable[[T], int], bytes_max: in
         yield tuple(piece)
 
 
-def _wanted_bytes(wanted: QueryItem) -> int:
-    return ITEM_BYTES + len(wanted.key)
+def _query_bytes(query: QueryItem) -> int:
+    return ITEM_BYTES + len(query.key)
 
 
-def _found_bytes(found: QueryResult) -> int:
+def _result_bytes(found: QueryResult) -> int:
     return ITEM_BYTES + len(found.record or b"")
 
 
-def _kept_bytes(kept: StoreItem) -> int:
-    return ITEM_BYTES + len(kept.key) + len(kept.record)
+def _store_bytes(item: StoreItem) -> int:
+    return ITEM_BYTES + len(item.key) + len(item.record)
 
 
 def _request_bytes(_: int) -> int:

@@ -1,36 +1,34 @@
-"""CASPaxos: a register a key that is changed by functions of what it holds, without a log and without a leader.
+"""CASPaxos: one register per key, updated by change functions, without a log or a leader.
 
-Theory of operation
--------------------
 **Reference.** Rystsov, *CASPaxos: Replicated State Machines without logs* (2018, arXiv 1802.07000).
 
-**Roles.** Every replica holds a register for each key (acceptor), and carries out the commands of its own clients
-(proposer). Nobody leads.
+**Roles.** Every replica is an acceptor, with a register for each key, and the proposer for its own clients.
 
-**Flow.** A command is a function of the record. To apply it a replica
+**Flow.** A command is a function of the record. To apply it, a proposer:
 
-1. chooses a ballot above all that it has seen for the key, and asks everybody to *promise* to accept nothing below it
-   and to say what they have accepted;
-2. with a majority's promises takes the record of the highest ballot, applies the command, and asks everybody to
-   *accept* the new record at its ballot. With a majority's votes the record is decided, and the command answered.
+1. chooses a ballot above all that it has seen for the key, and asks all acceptors to *promise* to accept nothing below
+   it and to report what they have accepted;
+2. with promises from a majority, applies the command to the record with the highest ballot, and asks all acceptors to
+   *accept* the result at its ballot. With votes from a majority the record is decided and the command is answered.
 
-Who meets a higher ballot tries again above it, after a pause that is drawn and grows, so that two do not keep each
-other from working. A replica that has just promised another's ballot lets that one propose before it prepares itself.
-Commands on one key that wait at a replica are applied together: one record, one round.
+A proposer that meets a higher ballot retries above it after a randomised exponential backoff, which prevents livelock.
+A replica that has just promised a rival's ballot lets the rival propose before it prepares. Commands on one key that
+wait at a replica are batched into one record and one round.
 
-**Reads** ask a majority what it has accepted. If all name one ballot the record is decided, and answered after one
-round without a write. Otherwise a read is a change that changes nothing.
+**Reads** ask a majority what it has accepted. If all report the same ballot, the record is decided and the read takes
+one round without a write. Otherwise the read runs as an identity change.
 
-**Once, however often tried.** The change function may run more than once: a record that was accepted by a few is found
-by the next proposer, or not. What makes a command take effect once is in the record itself, with what was answered then
-(`replica.kv.objects.record`). So whoever finds its command applied already answers what was answered then.
+**Exactly-once.** The change function may run more than once, because the next proposer may or may not find a record
+that a minority accepted. The record itself contains the client sessions and their results (`replica.kv.objects`), so a
+proposer that finds its command already applied returns the original result.
 
-**Invariants.** A ballot is used by one proposer for one record: it carries the replica and its incarnation. A promise
-and a vote are durable before anybody hears of them, the own ones included. An acceptor accepts nothing below its
-promise.
+**Invariants.** A ballot is used by one proposer for one record: it contains the replica and its incarnation. Promises
+and votes are durable before they are sent or counted, including the proposer's own. An acceptor accepts nothing below
+its promise.
 
-**What it can't do.** Give an order over keys, so no transactions over several; hand over a log that it does not have,
-so members are not changed. A deleted key leaves a record that says so, for ever."""
+**Limits.** There is no order across keys, and so no multi-key transactions. There is no log to hand over, and members
+cannot be changed. A deleted key leaves a tombstone for ever.
+"""
 
 from .options import CasPaxosOptions
 from .specification import PROTOCOL

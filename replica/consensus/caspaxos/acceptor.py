@@ -1,4 +1,4 @@
-"""A replica's registers: promises and votes, by key."""
+"""The CASPaxos acceptor: a durable promise and accepted record for each key."""
 
 from __future__ import annotations
 
@@ -11,50 +11,52 @@ EMPTY = Register(NEVER, NEVER, b"")
 
 
 class Acceptor:
-    """What it answers may leave once everything that this turn writes is durable."""
+    """Answers prepares and proposals. A reply may be sent once the step's writes are durable."""
 
-    def __init__(self, core: StepState, bugs: frozenset[str]) -> None:
-        self._core = core
-        self._bugs = bugs
+    def __init__(self, state: StepState) -> None:
+        self._state = state
         self._fresh: dict[bytes, Register] = {}
-        """What this turn has written."""
+        """This step's writes."""
 
     def begin(self) -> None:
-        """A turn starts: what the last one wrote can be read."""
+        """Start a step. The previous step's writes are now readable from storage."""
         self._fresh = {}
 
     def held(self, key: bytes) -> Register:
-        """The register of a key."""
+        """Return the register of a key."""
         fresh = self._fresh.get(key)
         if fresh is not None:
             return fresh
-        stored = self._core.stable.get(TABLE, key)
+        stored = self._state.stable.get(TABLE, key)
         assert stored is None or isinstance(stored, Register)
         return stored or EMPTY
 
     def promised(self, key: bytes) -> Ballot:
-        """The highest ballot that was promised for a key."""
+        """Return the highest ballot promised for a key."""
         return self.held(key).promised
 
-    def _hold(self, key: bytes, register: Register) -> None:
+    def _write(self, key: bytes, register: Register) -> None:
         self._fresh[key] = register
-        self._core.writes.append(Put(TABLE, key, register))
+        self._state.writes.append(Put(TABLE, key, register))
 
-    def ask(self, asked: PrepareItem) -> Promise:
-        """1a: promise, unless something higher was promised. Asked again, the answer is the same."""
-        register = self.held(asked.key)
-        if asked.ballot != NEVER:
-            if asked.ballot < register.promised:
-                return Promise(asked.request, NEVER, b"", register.promised)
-            if asked.ballot > register.promised and "promises nothing" not in self._bugs:
-                self._hold(asked.key, Register(asked.ballot, register.accepted, register.record))
-        return Promise(asked.request, register.accepted, register.record)
+    def prepare(self, item: PrepareItem) -> Promise:
+        """Phase 1: promise unless a higher ballot was promised. Idempotent."""
+        register = self.held(item.key)
+        if item.ballot != NEVER:
+            if item.ballot < register.promised:
+                return Promise(item.request, NEVER, b"", register.promised)
+            if item.ballot > register.promised:
+                self._promise(item, register)
+        return Promise(item.request, register.accepted, register.record)
+
+    def _promise(self, item: PrepareItem, register: Register) -> None:
+        self._write(item.key, Register(item.ballot, register.accepted, register.record))
 
     def accept(self, proposal: Proposal) -> Vote:
-        """2a: accept, unless something higher was promised."""
+        """Phase 2: accept unless a higher ballot was promised."""
         register = self.held(proposal.key)
         if proposal.ballot < register.promised:
             return Vote(proposal.request, register.promised)
         if proposal.ballot != register.accepted:
-            self._hold(proposal.key, Register(proposal.ballot, proposal.ballot, proposal.record))
+            self._write(proposal.key, Register(proposal.ballot, proposal.ballot, proposal.record))
         return Vote(proposal.request)

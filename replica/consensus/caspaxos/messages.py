@@ -1,4 +1,4 @@
-"""What replicas say to each other, in lists: one message for a whole turn. And what they write down."""
+"""CASPaxos's messages and durable records. A message batches a whole step's items."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from replica.consensus.interface import Message, Record
 
 
 class Ballot(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """Ordered by counter; no two proposers, and no two lives of one, share any."""
+    """Ordered by counter, and unique to one incarnation of one proposer."""
 
     counter: int
     replica: int
@@ -21,7 +21,7 @@ NEVER: Final = Ballot(0, 0, 0)
 
 
 class Register(Record, frozen=True, tag=1):
-    """What a replica holds under a key: the record that it accepted at ``accepted``, and below what it accepts none."""
+    """An acceptor's state for a key: its promise, and the record that it accepted at ballot ``accepted``."""
 
     promised: Ballot
     accepted: Ballot
@@ -29,7 +29,7 @@ class Register(Record, frozen=True, tag=1):
 
 
 class PrepareItem(msgspec.Struct, frozen=True, array_like=True):
-    """A key that is asked for: to promise ``ballot``, or (`NEVER`) to say what it holds and promise nothing."""
+    """A request to promise ``ballot`` for a key. With `NEVER`, a read that promises nothing."""
 
     request: int
     key: bytes
@@ -37,7 +37,7 @@ class PrepareItem(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True):
-    """The answer. ``higher``: nothing was promised, for this ballot was before."""
+    """The reply to a `PrepareItem`. If ``higher`` is set, it is a rejection: that ballot was already promised."""
 
     request: int
     accepted: Ballot
@@ -55,32 +55,32 @@ class Proposal(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True):
-    """Accepted, or refused because ``higher`` was promised."""
+    """The reply to a `Proposal`. If ``higher`` is set, it is a rejection: that ballot was already promised."""
 
     request: int
     higher: Ballot = NEVER
 
 
 class Prepare(Message, frozen=True, tag=1):
-    """1a, or a question."""
+    """Phase 1a, or a read."""
 
     asked: tuple[PrepareItem, ...]
 
 
 class Promised(Message, frozen=True, tag=2):
-    """1b: durable at the sender."""
+    """Phase 1b; durable at the sender."""
 
     held: tuple[Promise, ...]
 
 
 class Accept(Message, frozen=True, tag=3):
-    """2a."""
+    """Phase 2a."""
 
     proposals: tuple[Proposal, ...]
 
 
 class Accepted(Message, frozen=True, tag=4):
-    """2b: durable at the sender."""
+    """Phase 2b; durable at the sender."""
 
     votes: tuple[Vote, ...]
 

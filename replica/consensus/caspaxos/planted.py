@@ -1,33 +1,44 @@
-"""Bugs, planted on purpose: for tests of the tests. Neither an option nor the registry reaches them."""
+"""Planted bugs of CASPaxos: faulty overrides that the tests must catch. No option enables them."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
-from msgspec.structs import replace
+from replica.consensus.interface import NO_TICKET, ProtocolSpec, Ticket
+from replica.consensus.planting import bug, with_bugs
 
-from replica.consensus.interface import Context, Protocol, ProtocolSpec
-
+from .acceptor import Acceptor
+from .messages import PrepareItem, Register
+from .proposer import Proposer, Round
 from .protocol import CasPaxos
 from .specification import PROTOCOL
 
 BUGS: Final[dict[str, str]] = {
     "promises nothing": "an older proposer overwrites what a newer one has decided",
     "own vote counted before its sync": "a record is decided with a vote that a crash undoes",
-    "a read believes the highest": "a read shows a record that the next one does not find",
+    "a read believes the highest": "a read returns a record that the next read does not find",
 }
-"""The bugs by name, with what comes of them."""
+"""The consequence of each bug, by name."""
 
 
 def planted(*names: str) -> ProtocolSpec:
-    """The protocol with the bugs of these names. Raises `ValueError` for an unknown name."""
-    unknown = sorted(set(names) - BUGS.keys())
-    if unknown:
-        raise ValueError(f"no bug of the name {', '.join(map(repr, unknown))} (there are: {', '.join(sorted(BUGS))})")
+    """Return the protocol with the named bugs. Raises `ValueError` for an unknown name."""
+    return with_bugs(PROTOCOL, CasPaxos, BUGS, names)
 
-    def create(context: Context, options: Any) -> Protocol:
-        return CasPaxos(context, options, bugs=frozenset(names))
 
-    return replace(
-        PROTOCOL, summary=f"{PROTOCOL.summary} With planted bugs: {', '.join(sorted(names))}.", create=create
-    )
+@bug("promises nothing")
+class _NoPromises(Acceptor):
+    def _promise(self, item: PrepareItem, register: Register) -> None:
+        pass
+
+
+@bug("own vote counted before its sync")
+class _EarlyOwnVote(CasPaxos):
+    def _own_reply_ticket(self) -> Ticket:
+        return NO_TICKET
+
+
+@bug("a read believes the highest")
+class _UnconfirmedRead(Proposer):
+    def _is_unanimous(self, round_: Round) -> bool:
+        return True

@@ -1,4 +1,4 @@
-"""Commands of this replica's clients: one round at a time for each key, with all that waits for it."""
+"""The CASPaxos proposer: runs one round at a time for each key, batching the commands that wait for it."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ from .messages import NEVER, Ballot, PrepareItem, Promise, Proposal, Vote
 from .options import CasPaxosOptions
 
 BATCH_MAX = 256
-"""Commands that are applied in one round."""
+"""Commands applied in one round."""
 
 BACKOFF_INTERVALS_MAX = 4
-"""No pause is longer, and no rival is waited for longer, than so many times ``repeat_s``."""
+"""The longest backoff, and the longest wait for a rival, in multiples of ``repeat_s``."""
 
 DOUBLINGS_MAX = 16
-"""After so many tries a pause grows no more."""
+"""The backoff stops growing after this many attempts."""
 
 
 class Round(msgspec.Struct):
-    """What is under way for a key."""
+    """The round in progress for a key."""
 
     request: int
     key: bytes
     commands: tuple[Command, ...]
     reads: bool
-    """All of them only read."""
+    """True if all its commands are reads."""
     ballot: Ballot = NEVER
-    """`NEVER`: nothing is proposed, the question is whether a majority agrees."""
-    held: dict[ReplicaId, Ballot] = {}
+    """`NEVER` for a one-round read, which proposes nothing and only checks that a majority agrees."""
+    promises: dict[ReplicaId, Ballot] = {}
     best: Ballot = NEVER
     record: bytes = b""
     results: tuple[bytes, ...] = ()
@@ -41,57 +41,54 @@ class Round(msgspec.Struct):
     votes: set[ReplicaId] = set()
     tries: int = 0
     tried_at: float = 0.0
-    """When the last try began."""
+    """When the last attempt began."""
     due: float = 0.0
-    """When it is asked again, or tried anew."""
-    waits: bool = False
-    """It was outbid or gives way, and pauses."""
-    gave_way: bool = False
-    """It has waited for a rival since its last try."""
+    """When to retransmit or retry."""
+    backing_off: bool = False
+    """True while it backs off, after being preempted or to yield to a rival."""
+    yielded: bool = False
+    """True if it has yielded to a rival since its last attempt."""
 
 
 class Proposer:
-    """All keys that are being worked on from here."""
+    """The rounds of all keys that this replica is working on."""
 
     def __init__(
         self,
-        core: StepState,
+        state: StepState,
         options: CasPaxosOptions,
         registers: Registers,
         promised: Callable[[bytes], Ballot],
         *,
         counters: Counter[str],
-        bugs: frozenset[str],
     ) -> None:
-        """``promised`` says what the own acceptor has promised for a key."""
-        self._core = core
+        """``promised`` returns the local acceptor's promise for a key."""
+        self._state = state
         self._promised = promised
         self._options = options
         self._registers = registers
         self._counters = counters
-        self._bugs = bugs
-        self._majority = (len(core.others) + 1) // 2 + 1
+        self._majority = (len(state.others) + 1) // 2 + 1
         self._waiting: dict[bytes, deque[Command]] = {}
         self._rounds: dict[int, Round] = {}
         self._by_key: dict[bytes, Round] = {}
-        self._next_request = core.incarnation << 32
+        self._next_request = state.incarnation << 32
         self._minted = 0
-        """The last counter of a ballot of this replica's, for whatever key: none is used twice."""
+        """The last ballot counter that this replica used, for any key. None is used twice."""
         self._seen: dict[bytes, int] = {}
-        """The highest counter that was heard of, by key that is being worked on."""
+        """The highest counter seen for each active key."""
         self._longest_s = BACKOFF_INTERVALS_MAX * options.repeat_s
         self._rivals: dict[bytes, tuple[Ballot, float]] = {}
-        """By key, another replica's round that has prepared here and not proposed, and when it did so;
-        the oldest first."""
+        """By key, oldest first: the ballot and time of a rival's prepare that no proposal has followed yet."""
         self.operations = 0
-        self.asked: list[PrepareItem] = []
+        self.prepares: list[PrepareItem] = []
         self.proposals: list[Proposal] = []
-        """What goes to everybody at the end of the turn, this replica included."""
+        """The items to send to all acceptors, including the local one, at the end of the step."""
 
     def take(self, key: bytes, command: Command) -> None:
-        """A client asks for a command."""
+        """Enqueue a client's command, or reject it if the queue is full."""
         if self.operations >= self._options.queue_max:
-            self._core.effects.rejections.append(Reject(command, Reason.OVERLOADED, True))
+            self._state.effects.rejections.append(Reject(command, Reason.OVERLOADED, True))
             return
         self.operations += command.count
         self._waiting.setdefault(key, deque()).append(command)
@@ -99,7 +96,7 @@ class Proposer:
             self._begin(key)
 
     def _begin(self, key: bytes) -> None:
-        """The next round of a key, with all that waits: reads first among themselves, if they come first."""
+        """Start a key's next round with the waiting commands. Reads at the front get a round of their own."""
         queue = self._waiting[key]
         reads = _only_reads(queue[0])
         commands: list[Command] = []
@@ -108,7 +105,7 @@ class Proposer:
         if not queue:
             del self._waiting[key]
         self._next_request += 1
-        round_ = Round(self._next_request, key, tuple(commands), reads, held={}, votes=set())
+        round_ = Round(self._next_request, key, tuple(commands), reads, promises={}, votes=set())
         self._rounds[round_.request] = self._by_key[key] = round_
         if reads:
             self._ask(round_)
@@ -116,61 +113,66 @@ class Proposer:
             self._try(round_)
 
     def _try(self, round_: Round) -> None:
-        """Prepare, unless that would undo the work of a rival who is about to propose. A try gives way once."""
+        """Prepare, unless that would preempt a rival that is about to propose. An attempt yields only once."""
         rival = self._rivals.get(round_.key)
-        if rival is not None and not round_.gave_way and self._core.now < (until := rival[1] + self._longest_s):
+        if rival is not None and not round_.yielded and self._state.now < (until := rival[1] + self._longest_s):
             self._counters["gave_way"] += 1
-            round_.waits, round_.gave_way, round_.due = True, True, until
+            round_.backing_off, round_.yielded, round_.due = True, True, until
         else:
             self._prepare(round_)
 
     def _prepare(self, round_: Round) -> None:
-        """Phase 1, at a ballot above all that were heard of. A name of its own keeps late answers away."""
+        """Start phase 1 above every known ballot. A new request id filters out late replies."""
         del self._rounds[round_.request]
         self._next_request += 1
         round_.request = self._next_request
         self._rounds[round_.request] = round_
         highest = max(self._seen.get(round_.key, 0), self._promised(round_.key).counter, self._minted)
-        self._minted = counter = highest + 1 + round_.tries  # of those who begin together, who has lost most wins
-        core = self._core
-        round_.ballot = Ballot(counter, core.replica, core.incarnation)
-        round_.held, round_.votes, round_.best, round_.record = {}, set(), NEVER, b""
-        round_.proposed = round_.waits = round_.gave_way = False
+        self._minted = counter = (
+            highest + 1 + round_.tries
+        )  # among simultaneous rivals, the one that lost most often wins
+        state = self._state
+        round_.ballot = Ballot(counter, state.replica, state.incarnation)
+        round_.promises, round_.votes, round_.best, round_.record = {}, set(), NEVER, b""
+        round_.proposed = round_.backing_off = round_.yielded = False
         round_.tries += 1
-        round_.tried_at = core.now
+        round_.tried_at = state.now
         self._ask(round_)
 
     def _ask(self, round_: Round) -> None:
-        round_.due = self._core.now + self._options.repeat_s
-        self.asked.append(PrepareItem(round_.request, round_.key, round_.ballot))
+        round_.due = self._state.now + self._options.repeat_s
+        self.prepares.append(PrepareItem(round_.request, round_.key, round_.ballot))
 
-    # --------------------------------------------------------------------------------------------------------- answers
+    # ---------------------------------------------------------------------------------------------------------- replies
 
-    def on_held(self, sender: ReplicaId, held: Promise) -> None:
-        """1b, or what somebody holds."""
-        round_ = self._rounds.get(held.request)
-        if round_ is None or round_.proposed or round_.waits:
+    def on_promise(self, sender: ReplicaId, promise: Promise) -> None:
+        """Handle a promise, or the reply to a read."""
+        round_ = self._rounds.get(promise.request)
+        if round_ is None or round_.proposed or round_.backing_off:
             return
-        if held.higher != NEVER:
-            self._outbid(round_, held.higher)
+        if promise.higher != NEVER:
+            self._back_off(round_, promise.higher)
             return
-        round_.held[sender] = held.accepted
-        self._seen[round_.key] = max(self._seen.get(round_.key, 0), held.accepted.counter)
-        if held.accepted > round_.best:
-            round_.best, round_.record = held.accepted, held.record
-        if len(round_.held) < self._majority:
+        round_.promises[sender] = promise.accepted
+        self._seen[round_.key] = max(self._seen.get(round_.key, 0), promise.accepted.counter)
+        if promise.accepted > round_.best:
+            round_.best, round_.record = promise.accepted, promise.record
+        if len(round_.promises) < self._majority:
             return
         if round_.ballot != NEVER:
             self._propose(round_)
-        elif len(set(round_.held.values())) == 1 or "a read believes the highest" in self._bugs:
+        elif self._is_unanimous(round_):
             self._counters["reads_in_one_round"] += 1
             record = round_.record or None
             self._finish(round_, tuple(self._registers.read(record, command) for command in round_.commands))
         else:
             self._try(round_)
 
+    def _is_unanimous(self, round_: Round) -> bool:
+        return len(set(round_.promises.values())) == 1
+
     def _propose(self, round_: Round) -> None:
-        """Phase 2: apply the commands to what was found."""
+        """Start phase 2 with the result of applying the commands to the record found."""
         record: bytes | None = round_.record or None
         results = []
         for command in round_.commands:
@@ -179,35 +181,35 @@ class Proposer:
             results.append(answer)
         round_.results, round_.record = tuple(results), record or b""
         round_.proposed = True
-        round_.due = self._core.now + self._options.repeat_s
+        round_.due = self._state.now + self._options.repeat_s
         self.proposals.append(Proposal(round_.request, round_.key, round_.ballot, round_.record))
 
     def on_vote(self, sender: ReplicaId, vote: Vote) -> None:
-        """2b."""
+        """Handle a vote."""
         round_ = self._rounds.get(vote.request)
-        if round_ is None or not round_.proposed or round_.waits:
+        if round_ is None or not round_.proposed or round_.backing_off:
             return
         if vote.higher != NEVER:
-            self._outbid(round_, vote.higher)
+            self._back_off(round_, vote.higher)
             return
         round_.votes.add(sender)
         if len(round_.votes) >= self._majority:
             self._counters["changes"] += 1
             self._finish(round_, round_.results)
 
-    def _outbid(self, round_: Round, higher: Ballot) -> None:
-        """Pause, so that the other can finish. That takes as long as disks and links do, and so did the own try."""
+    def _back_off(self, round_: Round, higher: Ballot) -> None:
+        """Back off so that the rival can finish. This replica's own attempt is the estimate of how long that takes."""
         self._counters["outbid"] += 1
         self._seen[round_.key] = max(self._seen.get(round_.key, 0), higher.counter)
-        round_.waits = True
-        unit = max(self._options.pause_s, self._core.now - round_.tried_at)
-        longest = min(unit * 2 ** min(round_.tries, DOUBLINGS_MAX), self._longest_s)
-        round_.due = self._core.now + self._core.randomness.uniform(0.0, longest)
+        round_.backing_off = True
+        base_s = max(self._options.pause_s, self._state.now - round_.tried_at)
+        longest = min(base_s * 2 ** min(round_.tries, DOUBLINGS_MAX), self._longest_s)
+        round_.due = self._state.now + self._state.randomness.uniform(0.0, longest)
 
     def _finish(self, round_: Round, results: tuple[bytes, ...]) -> None:
         for command, result in zip(round_.commands, results, strict=True):
             self.operations -= command.count
-            self._core.effects.answers.append(Answer(command, result))
+            self._state.effects.answers.append(Answer(command, result))
         del self._rounds[round_.request]
         del self._by_key[round_.key]
         if round_.key in self._waiting:
@@ -218,39 +220,38 @@ class Proposer:
     # ----------------------------------------------------------------------------------------------------------- rivals
 
     def rival_prepares(self, asked: PrepareItem) -> None:
-        """Another replica asks for a promise; to be told before the own acceptor is."""
+        """Record another replica's prepare. Call before the local acceptor handles it."""
         if asked.ballot == NEVER or asked.ballot <= self._promised(asked.key):
             return
-        now, rivals = self._core.now, self._rivals
+        now, rivals = self._state.now, self._rivals
         rivals.pop(asked.key, None)
         rivals[asked.key] = (asked.ballot, now)
         while rivals[oldest := next(iter(rivals))][1] + self._longest_s <= now:
             del rivals[oldest]
 
     def rival_proposes(self, proposal: Proposal) -> None:
-        """Another replica's record is on its way to everybody: whoever waited for that may go on soon. The rival
-        takes about as long for its votes as it took for its promises."""
+        """Resume soon after a rival proposes: its phase 2 takes about as long as its phase 1 did."""
         rival = self._rivals.get(proposal.key)
         if rival is None or proposal.ballot < rival[0]:
             return
         del self._rivals[proposal.key]
         round_ = self._by_key.get(proposal.key)
-        if round_ is not None and round_.waits:
-            now = self._core.now
-            round_.due = now + self._core.randomness.uniform(0.0, min(now - rival[1], self._longest_s))
+        if round_ is not None and round_.backing_off:
+            now = self._state.now
+            round_.due = now + self._state.randomness.uniform(0.0, min(now - rival[1], self._longest_s))
 
-    # ---------------------------------------------------------------------------------------------------------- repeats
+    # --------------------------------------------------------------------------------------------------- retransmission
 
     def due(self) -> Iterator[tuple[tuple[ReplicaId, ...], PrepareItem | Proposal]]:
-        """Try anew what was outbid; yields what has to be asked again, and whom."""
-        now = self._core.now
+        """Retry the rounds whose backoff is over, and yield the items to retransmit with their recipients."""
+        now = self._state.now
         for round_ in [each for each in self._rounds.values() if each.due <= now]:
-            if round_.waits:
+            if round_.backing_off:
                 self._try(round_)
                 continue
             round_.due = now + self._options.repeat_s
-            answered = round_.votes if round_.proposed else round_.held.keys()
-            missing = tuple(each for each in self._core.others if each not in answered)
+            answered = round_.votes if round_.proposed else round_.promises.keys()
+            missing = tuple(each for each in self._state.others if each not in answered)
             if missing and round_.proposed:
                 yield missing, Proposal(round_.request, round_.key, round_.ballot, round_.record)
             elif missing:
@@ -258,15 +259,15 @@ class Proposer:
 
     @property
     def next_due(self) -> float | None:
-        """When `due` is to be asked next."""
+        """When `due` must be called next."""
         return min((each.due for each in self._rounds.values()), default=None)
 
     def check(self) -> None:
-        """Assert that every key has one round at most, and that the sum is right."""
+        """Assert that each key has at most one round, and that the operation count is right."""
         assert {each.request for each in self._by_key.values()} == set(self._rounds)
         waiting = [command for queue in self._waiting.values() for command in queue]
-        under_way = [command for each in self._rounds.values() for command in each.commands]
-        assert self.operations == sum(command.count for command in waiting + under_way)
+        in_flight = [command for each in self._rounds.values() for command in each.commands]
+        assert self.operations == sum(command.count for command in waiting + in_flight)
         assert self._waiting.keys() <= self._by_key.keys()
 
 

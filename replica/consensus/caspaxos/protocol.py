@@ -1,4 +1,4 @@
-"""One replica: what it is asked, what it asks, and what it tells itself."""
+"""The CASPaxos replica: dispatches events to its proposer and acceptor, and batches their messages."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from replica.consensus.abd.registers import split_by_size
 from replica.consensus.interface import (
     Admitted,
     Command,
@@ -29,6 +30,7 @@ from replica.consensus.interface import (
     TimerFired,
     bounded_key,
 )
+from replica.consensus.planting import plant
 from replica.consensus.step import StepState
 
 from .acceptor import Acceptor
@@ -38,50 +40,48 @@ from .proposer import Proposer
 
 REPEAT_TIMER = "repeat"
 ITEM_BYTES = 96
-"""What an item of a message counts beside its record."""
+"""Estimated size of a message item, without its key and record."""
 
 
 class CasPaxos(Protocol):
-    """The package's docstring tells the theory."""
+    """One CASPaxos replica. The package docstring describes the protocol."""
 
     def __init__(self, context: Context, options: CasPaxosOptions, *, bugs: frozenset[str] = frozenset()) -> None:
-        """``bugs`` plants known mistakes for tests (see `planted`); no option reaches them."""
+        """``bugs`` is for tests only (see `planted`)."""
         if context.registers is None:
-            raise ValueError("CASPaxos needs to be told what records mean: the driver gave it no registers")
+            raise ValueError("CASPaxos needs context.registers to interpret records, but the driver provided none")
         self._options = options
-        self._core = core = StepState(context)
+        self._state = state = StepState(context)
         self._counters: Counter[str] = Counter()
-        self._acceptor = Acceptor(core, bugs)
-        self._proposer = Proposer(
-            core, options, context.registers, self._acceptor.promised, counters=self._counters, bugs=bugs
-        )
+        self._acceptor = Acceptor(state)
+        self._proposer = Proposer(state, options, context.registers, self._acceptor.promised, counters=self._counters)
         self._own: deque[tuple[Ticket, Promise | Vote]] = deque()
-        """The own answers, which count when they are durable."""
-        self._bugs = bugs
+        """The local acceptor's replies, which count once they are durable."""
+        plant(self, bugs, __package__)
 
     def start(self, now: float) -> Effects:
-        """Nothing is under way, and registers are read when they are needed."""
-        self._core.begin(now)
-        return self._core.finish()
+        """Start with no operations in flight. Registers are read on demand."""
+        self._state.begin(now)
+        return self._state.finish()
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """One turn."""
-        core, proposer = self._core, self._proposer
-        core.begin(now)
+        """Handle events and return their effects, batched."""
+        state, proposer = self._state, self._proposer
+        state.begin(now)
         self._acceptor.begin()
         for event in events:
             match event:
-                case Received(sender, Prepare(asked)) if core.voting:
-                    for question in asked:
+                case Received(sender, Prepare(prepares)) if state.voting:
+                    for question in prepares:
                         proposer.rival_prepares(question)
-                    self._reply(sender, [self._acceptor.ask(each) for each in asked])
-                case Received(sender, Accept(proposals)) if core.voting:
+                    self._reply(sender, [self._acceptor.prepare(each) for each in prepares])
+                case Received(sender, Accept(proposals)) if state.voting:
                     for proposal in proposals:
                         proposer.rival_proposes(proposal)
                     self._reply(sender, [self._acceptor.accept(each) for each in proposals])
-                case Received(sender, Promised(held)):
-                    for each in held:
-                        proposer.on_held(sender, each)
+                case Received(sender, Promised(promises)):
+                    for each in promises:
+                        proposer.on_promise(sender, each)
                 case Received(sender, Accepted(votes)):
                     for vote in votes:
                         proposer.on_vote(sender, vote)
@@ -89,102 +89,98 @@ class CasPaxos(Protocol):
                     for command in commands:
                         self._take(command)
                 case Persisted(ticket):
-                    core.durable = ticket
+                    state.durable = ticket
                 case TimerFired():
                     for to, item in proposer.due():
                         self._ask(to, [item])
                 case Admitted():
-                    core.voting = True
+                    state.voting = True
                 case ReadRequested(token) | Reconfigure(token):
-                    core.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+                    state.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
                 case _:
                     pass
-        self._settle()
+        self._send_requests()
         due = proposer.next_due
-        core.timer(REPEAT_TIMER, None if due is None else max(due, now))
-        return core.finish()
+        state.timer(REPEAT_TIMER, None if due is None else max(due, now))
+        return state.finish()
 
     def _take(self, command: Command) -> None:
         touched = command.footprint
         keys = {*touched.reads, *touched.writes} if touched is not None else set()
         if len(keys) != 1 or touched is None or touched.ranges or touched.written_ranges:
-            self._core.effects.rejections.append(Reject(command, Reason.UNSUPPORTED, True))
-        elif not self._core.voting:
-            self._core.effects.rejections.append(Reject(command, Reason.NOT_LEADER, True))
+            self._state.effects.rejections.append(Reject(command, Reason.UNSUPPORTED, True))
+        elif not self._state.voting:
+            self._state.effects.rejections.append(Reject(command, Reason.NOT_LEADER, True))
         else:
             self._proposer.take(bounded_key(keys.pop()), command)
 
-    def _settle(self) -> None:
-        """Ask what has gathered, of this replica as well, as long as its own answers lead to further questions."""
-        core, proposer = self._core, self._proposer
+    def _send_requests(self) -> None:
+        """Send the proposer's requests to all acceptors, repeating while local replies lead to further requests."""
+        state, proposer = self._state, self._proposer
         while True:
-            asked, proposer.asked = proposer.asked, []
+            prepares, proposer.prepares = proposer.prepares, []
             proposals, proposer.proposals = proposer.proposals, []
-            self._ask(core.others, asked)
-            self._ask(core.others, proposals)
-            own: list[Promise | Vote] = [self._acceptor.ask(each) for each in asked]
+            self._ask(state.others, prepares)
+            self._ask(state.others, proposals)
+            own: list[Promise | Vote] = [self._acceptor.prepare(each) for each in prepares]
             own += [self._acceptor.accept(each) for each in proposals]
-            early = "own vote counted before its sync" in self._bugs
-            self._own.extend((0 if early else core.written, each) for each in own)
-            if not (self._own and self._own[0][0] <= core.durable):
+            self._own.extend((self._own_reply_ticket(), each) for each in own)
+            if not (self._own and self._own[0][0] <= state.durable):
                 return
-            while self._own and self._own[0][0] <= core.durable:
+            while self._own and self._own[0][0] <= state.durable:
                 answer = self._own.popleft()[1]
                 if isinstance(answer, Promise):
-                    proposer.on_held(core.replica, answer)
+                    proposer.on_promise(state.replica, answer)
                 else:
-                    proposer.on_vote(core.replica, answer)
+                    proposer.on_vote(state.replica, answer)
+
+    def _own_reply_ticket(self) -> Ticket:
+        return self._state.written
 
     def _ask(self, to: tuple[ReplicaId, ...], items: Sequence[PrepareItem | Proposal]) -> None:
         if to:
-            for message in self._packed(items):
-                self._core.effects.sends.append(Send(to, message))
+            for message in self._pack(items):
+                self._state.effects.sends.append(Send(to, message))
 
     def _reply(self, to: ReplicaId, answers: Sequence[Promise | Vote]) -> None:
-        for message in self._packed(answers):
-            self._core.send(to, message, self._core.written)
+        for message in self._pack(answers):
+            self._state.send(to, message, self._state.written)
 
-    def _packed(self, items: Sequence[Any]) -> Iterable[Message]:
-        """The items in messages of a bounded size."""
-        chunk: list[Any] = []
-        size = 0
-        for item in items:
-            bytes_ = ITEM_BYTES + len(getattr(item, "key", b"")) + len(getattr(item, "record", b""))
-            if chunk and size + bytes_ > self._options.chunk_bytes_max:
-                yield _message(chunk)
-                chunk, size = [], 0
-            chunk.append(item)
-            size += bytes_
-        if chunk:
-            yield _message(chunk)
+    def _pack(self, items: Sequence[Any]) -> Iterable[Message]:
+        """Return the items in messages of bounded size."""
+        return map(_message, split_by_size(items, _item_bytes, self._options.chunk_bytes_max))
 
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
-        """Every replica is like every other."""
+        """Return this replica's status. All replicas have the same role."""
         return Status(
-            role="replica" if self._core.voting else "learner",
+            role="replica" if self._state.voting else "learner",
             leader=None,
             ballot="",
             decided={},
             delivered={},
-            accepting=self._core.voting,
+            accepting=self._state.voting,
             in_flight=self._proposer.operations,
             counters=dict(self._counters),
         )
 
     def check(self) -> None:
-        """Assert the invariants of what is under way."""
+        """Assert the proposer's invariants."""
         self._proposer.check()
 
 
-def _message(items: list[Any]) -> Message:
+def _item_bytes(item: object) -> int:
+    return ITEM_BYTES + len(getattr(item, "key", b"")) + len(getattr(item, "record", b""))
+
+
+def _message(items: tuple[Any, ...]) -> Message:
     match items[0]:
         case PrepareItem():
-            return Prepare(tuple(items))
+            return Prepare(items)
         case Proposal():
-            return Accept(tuple(items))
+            return Accept(items)
         case Promise():
-            return Promised(tuple(items))
+            return Promised(items)
         case _:
-            return Accepted(tuple(items))
+            return Accepted(items)

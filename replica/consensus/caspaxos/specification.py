@@ -1,4 +1,4 @@
-"""How CASPaxos presents itself."""
+"""CASPaxos's `ProtocolSpec`: its name, capabilities, messages and tables."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .protocol import CasPaxos
 
 PROTOCOL: Final = ProtocolSpec(
     name="caspaxos",
-    summary="CASPaxos: a register a key, changed by functions of what it holds, without a log and without a leader.",
+    summary="CASPaxos: one register per key, updated by change functions, without a log or a leader.",
     capabilities=Capabilities(
         total_order=False,
         transactions=False,

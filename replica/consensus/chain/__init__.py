@@ -1,50 +1,47 @@
-"""Chain replication, and CRAQ: writes pass down a chain of replicas, and are decided when they reach its end.
+"""Chain replication and CRAQ: writes pass down a chain of replicas and are decided at its tail.
 
-Theory of operation
--------------------
 **References.** van Renesse, Schneider, *Chain Replication for Supporting High Throughput and Availability* (OSDI 2004);
 Terrace, Freedman, *Object Storage on CRAQ* (USENIX ATC 2009).
 
-**Roles.** The members stand in a chain. The *head* gives each command a position. Every member writes what it gets
-down, and passes it on when it is durable. What is durable at the *tail* is durable at all, and so decided; the tail
-tells everybody. Any replica takes commands of clients on and passes them to the head. Those outside the chain learn
-what is decided, and try to get back in.
+**Roles.** The members form a chain. The *head* assigns each command a position. Each member persists what it receives
+and passes it on once it is durable. An entry that is durable at the *tail* is durable at every member, and so decided;
+the tail announces that. Any replica accepts client commands and forwards them to the head. Replicas outside the chain
+learn the decisions and try to rejoin.
 
-**Orders.** Who stands in the chain is an *order*, with a number. Orders are decided by a master that is replicated
-itself: a MultiPaxos among all members of the cluster (`master`). Every message carries the number of its order, and
-nobody listens to another. So a tail that was cut off decides nothing that counts: its order has ended.
+**Views.** A *view* is a numbered list of the chain's members. Views are decided by a replicated master: a MultiPaxos
+group of all cluster members (`master`). Every message carries its view number, and messages of other views are ignored.
+So a partitioned tail decides nothing that counts: its view has ended.
 
-**Who is complete.** Everybody in an order holds all that was ever decided, and each member's log is the beginning of
-that of the member before it. So no member ever has to take anything back, and that must stay so:
+**Invariant.** Every member of a view holds everything that was ever decided, and its log is a prefix of its
+predecessor's. No member ever has to undo an entry. These rules preserve that:
 
-- A member that the master's leader does not reach is left out, as long as a majority stands in the chain. The others
-  have all that it had. No order is shorter than a majority, so decided writes outlive the loss of any minority of
-  disks, and among any majority there is somebody to copy from.
-- A replica joins right behind the member that it has copied from, once it has exactly what this one holds. For that
-  moment both *freeze*: in this order their logs stay as they are, and the member neither passes on nor decides anything
-  any more, durably. So nothing can be decided that the newcomer lacks. If nothing comes of it, an order with the same
-  members sets them free.
-- When an order begins, each member passes on again what it doesn't know to be decided, and the tail decides what it
+- A member that the master's leader cannot reach is removed, provided that a majority remains in the chain. The others
+  have everything that it had. No view is shorter than a majority, so decided writes survive the loss of any minority of
+  disks, and every majority contains a member to copy from.
+- A replica joins directly behind the member that it copied from, once their logs are equal. For that, both durably
+  *freeze*: their logs stay unchanged in this view, and the member neither passes on nor decides entries. So nothing can
+  be decided that the newcomer lacks. If the join fails, a new view with the same members unfreezes them.
+- When a view begins, each member passes on again what it does not know to be decided, and the tail decides what it
   holds.
-- A snapshot names the order in which it was taken, and whoever installs it leaves any earlier one.
+- A snapshot names the view in which it was taken, and a replica that installs it leaves any earlier view.
 
-**A head that has just started** gives no position before its successor has answered that it holds no more than the
-head. On a disk that went back it would give positions anew and take the tail's word that they are decided; and over a
-detour it is answered even by who would refuse it.
+**A restarted head** assigns no position until its successor confirms that it holds no more than the head. With a
+rolled-back disk, the head would otherwise reuse positions and believe the tail that they are decided; over a detour it
+even gets replies from replicas that would refuse its connection.
 
-**Broken links.** Between two replicas that don't hear each other, messages take a detour over a third (`links`). So the
-chain works wherever the master does: while some replica reaches a majority.
+**Broken links.** Messages between two replicas that cannot reach each other take a *detour* through a third (`links`).
+So the chain works whenever the master does: while some replica reaches a majority.
 
-**Reads.** In *chain* they take their place among the writes. In *CRAQ* any replica answers, from its own state: it asks
-all who stand in the order how far it is decided. If each of them answers in that order, no later one had begun to
-decide anything when the read arrived: its tail would be one of them, or one of them would have frozen, and neither
-answers. Reads of one turn share the question.
+**Reads.** In `chain`, reads go through the log like writes. In `craq`, any replica answers from its own state, after
+asking every member of the view how far the log is decided. If all reply in that view, no later view had begun to decide
+when the read arrived: either its tail would be one of them, or one of them would have frozen, and neither replies. The
+reads of one step share one query.
 
-**Durable before sent.** An entry, before it is passed on; being frozen, before anybody is told; an order, before its
-tail decides in it and before the master's log may forget it.
+**Durability.** An entry is durable before it is passed on, a freeze before it is announced, and a view before its tail
+decides in it and before the master's log may discard it.
 
-**What it can't do.** Decide anything while a member is silent and not yet left out: every write waits for the slowest.
-Change the members of the cluster.
+**Limits.** Nothing is decided while a member is silent and not yet removed: every write waits for the slowest member.
+The cluster's members cannot be changed.
 """
 
 from .options import ChainOptions

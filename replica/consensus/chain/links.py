@@ -1,7 +1,8 @@
-"""Whom a replica reaches, and by which way.
+"""Link monitoring for chain replication, with detours around broken links.
 
-A link counts when both ends hear each other. Where it does not, a message takes a *detour* over somebody who reaches
-both ends. So two replicas that the master's leader reaches always reach each other, in whatever order they stand.
+A link is up when both ends receive each other's messages. If it is down, messages take a *detour* through a replica
+that reaches both ends. So any two replicas that the master's leader reaches can communicate, wherever they are in the
+chain.
 """
 
 from __future__ import annotations
@@ -15,73 +16,76 @@ from .messages import Detour, DetourPayload, Heartbeat
 
 
 class Links:
-    """What one replica knows of its own links and of those of its neighbours."""
+    """One replica's knowledge of its own links and of its neighbours' links."""
 
-    def __init__(self, core: StepState, suspicion_s: float) -> None:
-        self._core = core
+    def __init__(self, state: StepState, suspicion_s: float) -> None:
+        self._state = state
         self._suspicion_s = suspicion_s
         self._heard_at: dict[ReplicaId, float] = {}
-        self._heeded_at: dict[ReplicaId, float] = {}
-        """When each of the others last said that it hears this replica."""
+        self._acknowledged_at: dict[ReplicaId, float] = {}
+        """When each peer last reported that it receives this replica's messages."""
         self._reaches: dict[ReplicaId, tuple[ReplicaId, ...]] = {}
-        """The neighbours of each of the others, as it has named them last."""
-        self._neighbours = core.others
+        """Each peer's neighbours, as it last reported them."""
+        self._neighbours = state.others
         self._detours: dict[ReplicaId, ReplicaId] = {}
-        """For those who are no neighbours, a neighbour of both."""
+        """For each peer that is not a neighbour, a common neighbour."""
 
     def start(self) -> None:
-        """Everybody is given the time to be heard."""
-        core = self._core
-        self._heard_at, self._heeded_at = dict.fromkeys(core.others, core.now), dict.fromkeys(core.others, core.now)
+        """Give every peer one timeout to make contact."""
+        state = self._state
+        self._heard_at, self._acknowledged_at = (
+            dict.fromkeys(state.others, state.now),
+            dict.fromkeys(state.others, state.now),
+        )
 
     def heard(self, sender: ReplicaId) -> None:
-        """A message has come over the link."""
-        self._heard_at[sender] = self._core.now
+        """Record that a message arrived directly from a peer."""
+        self._heard_at[sender] = self._state.now
 
-    def on_alive(self, sender: ReplicaId, message: Heartbeat) -> None:
-        """What somebody says of its links."""
+    def on_heartbeat(self, sender: ReplicaId, message: Heartbeat) -> None:
+        """Record what a peer reports about its links."""
         self._reaches[sender] = message.hears if message.reaches is None else message.reaches
-        if self._core.replica in message.hears:
-            self._heeded_at[sender] = self._core.now
+        if self._state.replica in message.hears:
+            self._acknowledged_at[sender] = self._state.now
 
     def review(self, number: int, decided: int) -> Heartbeat:
-        """With each heartbeat: judge the links anew. The sign of life that tells of them."""
-        core = self._core
-        oldest, recent = core.now - self._suspicion_s, core.now - self._suspicion_s / 2
-        near = tuple(each for each in core.others if min(self._heard_at[each], self._heeded_at[each]) >= oldest)
+        """Re-evaluate the links, and return the heartbeat that reports them."""
+        state = self._state
+        oldest, recent = state.now - self._suspicion_s, state.now - self._suspicion_s / 2
+        near = tuple(each for each in state.others if min(self._heard_at[each], self._acknowledged_at[each]) >= oldest)
         self._neighbours = near
         self._detours = {
-            far: over for far in core.others if far not in near for over in near if far in self._reaches.get(over, ())
+            far: over for far in state.others if far not in near for over in near if far in self._reaches.get(over, ())
         }
-        return Heartbeat(number, decided, tuple(each for each in core.others if self._heard_at[each] > recent), near)
+        return Heartbeat(number, decided, tuple(each for each in state.others if self._heard_at[each] > recent), near)
 
     def around(self, center: ReplicaId | None) -> tuple[ReplicaId, ...]:
-        """``center`` and its neighbours, if this replica is among them; else nobody."""
-        if center == self._core.replica:
+        """Return ``center`` and its neighbours if this replica is among them, and otherwise nothing."""
+        if center == self._state.replica:
             return (center, *self._neighbours)
         if center in self._neighbours:
             return (center, *self._reaches.get(center, ()))
         return ()
 
     def reaches(self, other: ReplicaId) -> bool:
-        """Is there a way to it, straight or not?"""
+        """Return True if a peer is reachable, directly or by a detour."""
         return other in self._neighbours or other in self._detours
 
     def divert(self) -> None:
-        """The turn ends: what it sends over a broken link takes its detour."""
+        """At the end of a step, reroute the messages that would use a broken link."""
         if not self._detours:
             return
-        core = self._core
+        state = self._state
         sends: list[Send] = []
-        for send in core.effects.sends:
+        for send in state.effects.sends:
             if not isinstance(send.message, DetourPayload):
                 sends.append(send)
                 continue
             if straight := tuple(to for to in send.to if to not in self._detours):
                 sends.append(replace(send, to=straight))
             sends.extend(
-                Send((self._detours[to],), Detour(core.replica, to, send.message), send.after)
+                Send((self._detours[to],), Detour(state.replica, to, send.message), send.after)
                 for to in send.to
                 if to in self._detours
             )
-        core.effects.sends = sends
+        state.effects.sends = sends

@@ -1,8 +1,7 @@
-"""A member's log: positions that it was passed, how far it may rely on them, and how far they are decided.
+"""The replicated log of a chain member, with its delivered, decided and matched positions.
 
-Four marks, in this order: ``delivered``, ``decided``, ``sure``, ``last``. Up to ``sure`` the log is that of the
-present order's head. A member is sure of all that it holds; outside the chain, what stands behind ``sure`` may be left
-over from an earlier order, and is replaced.
+``delivered <= decided <= matched <= last``. Up to ``matched`` the log equals that of the current view's head. For a
+member that is the whole log. Outside the chain, later entries may be left from an earlier view, and are replaced.
 """
 
 from __future__ import annotations
@@ -19,29 +18,29 @@ from replica.consensus.step import StepState
 from .messages import CHAIN_TABLE, MARKS_KEY, STATE_TABLE, Entry, Marks
 
 DELIVER_SLOTS_MAX: Final = 1024
-"""Positions delivered in one turn."""
+"""Positions delivered by one call."""
 
 
 class Log:
-    """The positions of one replica."""
+    """One replica's log."""
 
-    def __init__(self, core: StepState, tail_slots: int) -> None:
-        self._core = core
+    def __init__(self, state: StepState, tail_slots: int) -> None:
+        self._state = state
         self._tail_slots = tail_slots
         self._held: dict[int, tuple[bytes, Ticket]] = {}
-        """What has not been delivered: value, and the ticket that makes it durable."""
-        self.floor = self.delivered = self.decided = self.sure = self.last = 0
+        """The undelivered entries: each value, and the ticket that makes it durable."""
+        self.floor = self.delivered = self.decided = self.matched = self.last = 0
         self._recorded = Marks(0, 0)
 
     def restore(self, applied: int, snapshot: int) -> None:
         """Rebuild from stable storage. Raises `CorruptRecord`."""
-        stable = self._core.stable
+        stable = self._state.stable
         marks = stable.get(STATE_TABLE, MARKS_KEY)
         if isinstance(marks, Marks):
             self._recorded = marks
             self.decided, self.floor = marks.decided, marks.floor
         if snapshot > self.decided:
-            self.floor = snapshot  # it was installed: what stands beneath it may never have been decided
+            self.floor = snapshot  # an installed snapshot: local entries below it may never have been decided
         self.delivered = applied
         self.decided = max(self.decided, applied, snapshot)
         self.last = self.decided
@@ -53,65 +52,65 @@ class Log:
         self.last = max(self.last, applied + len(self._held))
         if self.last > applied + len(self._held) and self.last > snapshot:
             raise CorruptRecord(CHAIN_TABLE, slot_key(self.last), "decided, but there is no record of it")
-        self.sure = self.decided
+        self.matched = self.decided
 
     # --------------------------------------------------------------------------------------------------------- writing
 
     def append(self, value: bytes) -> None:
-        """The head gives a value the next position."""
-        assert self.sure == self.last
+        """At the head, assign the next position to a value."""
+        assert self.matched == self.last
         self._write(self.last + 1, value)
-        self.sure = self.last
+        self.matched = self.last
 
     def take(self, first: int, values: tuple[bytes, ...], decided: int) -> None:
-        """What a member holds from ``first`` on."""
-        if first > self.sure + 1:
-            return  # something was lost on the way, and comes again
+        """Store a member's values from position ``first`` on, replacing conflicting entries."""
+        if first > self.matched + 1:
+            return  # an earlier message was lost and will be retransmitted
         for position, value in enumerate(values, first):
-            if position > self.sure:
+            if position > self.matched:
                 if position > self.last or self._held[position][0] != value:
                     self.cut(position - 1)
                     self._write(position, value)
-                self.sure = position
+                self.matched = position
         self.decide(decided)
 
     def decide(self, decided: int) -> None:
-        """Everything up to there is decided."""
-        self.decided = max(self.decided, min(decided, self.sure))
+        """Mark the positions up to ``decided`` as decided, as far as they are matched."""
+        self.decided = max(self.decided, min(decided, self.matched))
 
     def cut(self, last: int) -> None:
-        """Forget what stands behind a position."""
+        """Discard the entries after position ``last``."""
         if last < self.last:
-            assert last >= self.decided, "decided positions are not forgotten"
-            self._core.writes.append(Discard(CHAIN_TABLE, slot_key(last + 1), slot_key(SLOT_MAX)))
+            assert last >= self.decided, "decided positions must not be discarded"
+            self._state.writes.append(Discard(CHAIN_TABLE, slot_key(last + 1), slot_key(SLOT_MAX)))
             for position in range(last + 1, self.last + 1):
                 self._held.pop(position, None)
             self.last = last
-            self.sure = min(self.sure, last)
+            self.matched = min(self.matched, last)
 
     def _write(self, position: int, value: bytes) -> None:
         assert position == self.last + 1
-        self._core.writes.append(Put(CHAIN_TABLE, slot_key(position), Entry(value)))
-        self._held[position] = (value, self._core.next_ticket)
+        self._state.writes.append(Put(CHAIN_TABLE, slot_key(position), Entry(value)))
+        self._held[position] = (value, self._state.next_ticket)
         self.last = position
 
     # --------------------------------------------------------------------------------------------------------- reading
 
     @property
-    def firm(self) -> int:
-        """Up to where the log is sure, and durable."""
-        position, durable = max(self.decided, self.delivered), self._core.durable
-        while position < self.sure and self._held[position + 1][1] <= durable:
+    def last_durable(self) -> int:
+        """The last position that is both matched and durable."""
+        position, durable = max(self.decided, self.delivered), self._state.durable
+        while position < self.matched and self._held[position + 1][1] <= durable:
             position += 1
         return position
 
     def values(self, first: int, last: int, bytes_max: int) -> tuple[bytes, ...]:
-        """Values from ``first`` to ``last`` or as many as the bytes allow, one at least. Raises `CorruptRecord`."""
+        """Return the values from ``first`` to ``last`` that fit ``bytes_max``, at least one. Raises `CorruptRecord`."""
         assert first > self.floor
         found: list[bytes] = []
         size = 0
         for position, (key, record) in enumerate(
-            self._core.scan(CHAIN_TABLE, slot_key(first), slot_key(last + 1)), first
+            self._state.scan(CHAIN_TABLE, slot_key(first), slot_key(last + 1)), first
         ):
             assert isinstance(record, Entry)
             if slot_of(key) != position:
@@ -123,19 +122,19 @@ class Log:
         return tuple(found)
 
     def deliver(self) -> tuple[Command, ...]:
-        """Hand what is decided and durable to the state, some positions at a time; the commands in them."""
-        core = self._core
+        """Deliver a bounded number of decided, durable positions, and return their commands."""
+        state = self._state
         commands: list[Command] = []
         for position in range(self.delivered + 1, min(self.decided, self.delivered + DELIVER_SLOTS_MAX) + 1):
             value, ticket = self._held[position]
-            if ticket > core.durable:
+            if ticket > state.durable:
                 break
             try:
                 content = decode_value(value)
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 raise CorruptRecord(CHAIN_TABLE, slot_key(position), f"the value is malformed: {error}") from None
             assert isinstance(content, Batch)
-            core.effects.deliveries.append(Deliver(position, content.commands))
+            state.effects.deliveries.append(Deliver(position, content.commands))
             commands += content.commands
             del self._held[position]
             self.delivered = position
@@ -144,34 +143,34 @@ class Log:
     # ------------------------------------------------------------------------------------------------------- snapshots
 
     def truncate(self, frontier: int) -> None:
-        """A snapshot of the own state covers ``frontier``."""
+        """Discard old entries that a local snapshot at ``frontier`` covers."""
         self._discard(frontier - self._tail_slots)
 
     def install(self, frontier: int) -> None:
-        """The state stands at ``frontier`` now, by a snapshot from elsewhere. Raises `CorruptRecord`."""
+        """Skip to ``frontier`` after a peer's snapshot was installed. Raises `CorruptRecord`."""
         if frontier <= self.delivered:
             return
         for position in range(self.delivered + 1, frontier + 1):
             self._held.pop(position, None)
         self.delivered = frontier
-        self.decided, self.sure = max(self.decided, frontier), max(self.sure, frontier)
+        self.decided, self.matched = max(self.decided, frontier), max(self.matched, frontier)
         self.last = max(self.last, frontier)
         self._discard(frontier)
 
     def _discard(self, floor: int) -> None:
         if floor > self.floor:
             self.floor = floor
-            self._core.writes.append(Discard(CHAIN_TABLE, slot_key(0), slot_key(floor + 1)))
+            self._state.writes.append(Discard(CHAIN_TABLE, slot_key(0), slot_key(floor + 1)))
             self.record()
 
     def record(self) -> None:
-        """Write the marks down if they have moved."""
+        """Persist the marks if they have changed."""
         marks = Marks(self.decided, self.floor)
         if marks != self._recorded:
             self._recorded = marks
-            self._core.writes.append(Put(STATE_TABLE, MARKS_KEY, marks))
+            self._state.writes.append(Put(STATE_TABLE, MARKS_KEY, marks))
 
     def check(self) -> None:
         """Assert the order of the marks."""
-        assert self.floor <= self.delivered <= self.decided <= self.sure <= self.last
+        assert self.floor <= self.delivered <= self.decided <= self.matched <= self.last
         assert sorted(self._held) == list(range(self.delivered + 1, self.last + 1))

@@ -1,7 +1,7 @@
-"""The master: who stands in the chain is decided by all members of the cluster, by a MultiPaxos of their own.
+"""The chain's configuration master: an embedded MultiPaxos group of all cluster members that decides views.
 
-Its log holds proposed orders. One takes effect if its number follows that of the order before; so of rival proposals
-the first wins, and the others are void. What has taken effect is written down beside the log, which may then forget it.
+Its log holds proposed views. A view takes effect if its number follows that of the current view, so the first of
+several rival proposals wins. The current view is persisted separately, and the log may then discard it.
 """
 
 from __future__ import annotations
@@ -30,87 +30,84 @@ from replica.consensus.interface import (
 from replica.consensus.multipaxos.protocol import MultiPaxos
 from replica.consensus.step import StepState
 
-from .messages import STATE_TABLE, VIEW_KEY, CurrentView, ProposeView, View, ViewRecord, ViewRequest
-from .messages import MasterMessage as Wrapped
+from .messages import STATE_TABLE, VIEW_KEY, CurrentView, MasterMessage, ProposeView, View, ViewRecord, ViewRequest
 from .options import ChainOptions
 
 PART: Final = 0
 
-_orders = msgspec.msgpack.Decoder(View)
+_views = msgspec.msgpack.Decoder(View)
 
 
 class Master:
-    """One replica's part in it."""
+    """One replica's part of the master."""
 
-    def __init__(self, core: StepState, context: Context, options: ChainOptions, bugs: frozenset[str]) -> None:
-        self._core = core
+    def __init__(self, state: StepState, context: Context, options: ChainOptions, bugs: frozenset[str]) -> None:
+        self._state = state
         self._recorded: deque[tuple[Ticket, int]] = deque()
-        """The slots of orders that the log has not been told of as written down, each with its ticket."""
-        standing = core.stable.get(STATE_TABLE, VIEW_KEY)
-        if isinstance(standing, ViewRecord):
-            self.order, self._slot = standing.order, standing.slot
+        """The ticket and slot of each persisted view that has not yet been reported to the log as a snapshot."""
+        record = state.stable.get(STATE_TABLE, VIEW_KEY)
+        if isinstance(record, ViewRecord):
+            self.view, self._slot = record.view, record.slot
         else:
-            self.order, self._slot = View(0, context.configuration.replicas), 0
-        own = replace(context, applied=self._slot, snapshot=self._slot, base=0, snapshot_mark=b"", voting=core.voting)
-        self._part = EmbeddedProtocol(
-            core, PART, lambda context: MultiPaxos(context, options, bugs=bugs), own, _wrapped
-        )
+            self.view, self._slot = View(0, context.configuration.replicas), 0
+        own = replace(context, applied=self._slot, snapshot=self._slot, base=0, snapshot_mark=b"", voting=state.voting)
+        self._part = EmbeddedProtocol(state, PART, lambda context: MultiPaxos(context, options, bugs=bugs), own, _wrap)
 
     def start(self) -> None:
-        """Begin to take part, in a turn of the host. Raises `CorruptRecord`."""
-        self._digest(self._part.start())
+        """Start the embedded log, within a step of the host. Raises `CorruptRecord`."""
+        self._apply_effects(self._part.start())
 
     @property
     def leader(self) -> ReplicaId | None:
-        """Who leads the master, as far as is known here."""
+        """The master's leader, if this replica knows it."""
         return self._part.status().leader
 
     @property
-    def standing(self) -> CurrentView:
-        """The last order that is known here."""
-        return CurrentView(self._slot, self.order)
+    def current(self) -> CurrentView:
+        """The latest view known here."""
+        return CurrentView(self._slot, self.view)
 
     # --------------------------------------------------------------------------------------------------------- events
 
-    def hear(self, event: Event) -> None:
-        """An event for the log."""
+    def enqueue(self, event: Event) -> None:
+        """Queue an event for the embedded log."""
         self._part.events.append(event)
 
     def timer_fired(self, name: str) -> bool:
-        """Is this timer the log's?"""
+        """Pass a timer to the embedded log. Return False if it is not one of its timers."""
         return self._part.timer_fired(name)
 
     def persisted(self, ticket: Ticket) -> None:
-        """The host's tickets up to this one are durable."""
+        """Record that the host's tickets up to ``ticket`` are durable."""
         self._part.persisted(ticket)
 
     def propose(self, members: tuple[ReplicaId, ...]) -> None:
-        """Have these follow the present order. Nothing may come of it."""
-        order = View(self.order.number + 1, members)
+        """Propose ``members`` as the next view. The proposal may be lost."""
+        view = View(self.view.number + 1, members)
         leader = self.leader
-        if leader == self._core.replica:
-            self.on_propose(ProposeView(order))
+        if leader == self._state.replica:
+            self.on_propose(ProposeView(view))
         elif leader is not None:
-            self._core.send(leader, ProposeView(order))
+            self._state.send(leader, ProposeView(view))
 
     def on_propose(self, message: ProposeView) -> None:
-        """Somebody wants another order."""
-        if message.order.number == self.order.number + 1:
-            self._part.events.append(Proposed((Command(msgspec.msgpack.encode(message.order)),)))
+        """Propose a peer's view if it follows the current one."""
+        if message.view.number == self.view.number + 1:
+            self._part.events.append(Proposed((Command(msgspec.msgpack.encode(message.view)),)))
 
-    def on_behind(self, sender: ReplicaId) -> None:
-        """Tell which order stands, once that is durable here."""
-        self._core.send(sender, self.standing, self._core.written)
+    def send_view(self, sender: ReplicaId) -> None:
+        """Send the current view to a peer, once it is durable here."""
+        self._state.send(sender, self.current, self._state.written)
 
-    def on_stands(self, message: CurrentView) -> None:
-        """An order that the log here has not led to, and perhaps does not any more."""
+    def on_current_view(self, message: CurrentView) -> None:
+        """Adopt a later view that the local log has not delivered, and perhaps never will."""
         if message.slot > self._slot:
-            self._stand(message.slot, message.order)
+            self._adopt(message.slot, message.view)
 
-    def settle(self) -> None:
-        """The log's turn. An order that is durable is a snapshot to it: its own, if it has come that far by now."""
+    def advance(self) -> None:
+        """Step the embedded log. A durable view is its snapshot: taken if the log has reached it, else installed."""
         slot = 0
-        while self._recorded and self._recorded[0][0] <= self._core.durable:
+        while self._recorded and self._recorded[0][0] <= self._state.durable:
             slot = self._recorded.popleft()[1]
         if slot:
             delivered = self._part.status().delivered
@@ -118,30 +115,30 @@ class Master:
             self._part.events.insert(0, SnapshotTaken(slot) if slot <= delivered else SnapshotInstalled(slot))
         effects = self._part.step()
         if effects is not None:
-            self._digest(effects)
+            self._apply_effects(effects)
 
-    def _digest(self, effects: Effects) -> None:
+    def _apply_effects(self, effects: Effects) -> None:
         for delivery in effects.deliveries:
-            self._take(delivery)
+            self._apply_delivery(delivery)
         if effects.snapshot_wish is not None:
-            self._core.send(effects.snapshot_wish.peer, ViewRequest())
+            self._state.send(effects.snapshot_wish.peer, ViewRequest())
 
-    def _take(self, delivery: Deliver) -> None:
+    def _apply_delivery(self, delivery: Deliver) -> None:
         for command in delivery.commands:
-            order = _orders.decode(command.payload)
-            if order.number == self.order.number + 1:
-                self._stand(delivery.position, order)
+            view = _views.decode(command.payload)
+            if view.number == self.view.number + 1:
+                self._adopt(delivery.position, view)
 
-    def _stand(self, slot: int, order: View) -> None:
-        core = self._core
-        self._slot, self.order = slot, order
-        core.writes.append(Put(STATE_TABLE, VIEW_KEY, ViewRecord(slot, order)))
-        self._recorded.append((core.written, slot))
+    def _adopt(self, slot: int, view: View) -> None:
+        state = self._state
+        self._slot, self.view = slot, view
+        state.writes.append(Put(STATE_TABLE, VIEW_KEY, ViewRecord(slot, view)))
+        self._recorded.append((state.written, slot))
 
     def check(self) -> None:
         """Assert the log's invariants."""
         self._part.check()
 
 
-def _wrapped(part: int, message: Message) -> Message:
-    return Wrapped(part, message)  # type: ignore[arg-type]  # what MultiPaxos sends
+def _wrap(part: int, message: Message) -> Message:
+    return MasterMessage(part, message)  # type: ignore[arg-type]  # what MultiPaxos sends

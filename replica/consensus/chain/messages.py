@@ -1,4 +1,4 @@
-"""What replicas say to each other and what they write down. ``number`` is always that of the sender's order."""
+"""Chain replication's messages and durable records. ``number`` is always the sender's view number."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from replica.consensus.multipaxos.messages import AnyMessage
 
 
 class View(msgspec.Struct, frozen=True, array_like=True):
-    """Who stands in the chain, from the head to the tail."""
+    """The members of the chain, from head to tail."""
 
     number: int
     members: tuple[ReplicaId, ...]
@@ -26,14 +26,14 @@ class MasterMessage(Message, frozen=True, tag=1):
 
 
 class Forward(Message, frozen=True, tag=2):
-    """Clients of the sender ask for these commands; to the head."""
+    """Commands of the sender's clients, forwarded to the head."""
 
     log: int
     commands: tuple[Command, ...]
 
 
 class Pass(Message, frozen=True, tag=3):
-    """Down the chain: these are the values from position ``first`` on, and up to ``decided`` everything is decided."""
+    """The values from position ``first`` on, passed down the chain, and the last decided position."""
 
     number: int
     first: int
@@ -42,15 +42,18 @@ class Pass(Message, frozen=True, tag=3):
 
 
 class Decided(Message, frozen=True, tag=4):
-    """From the tail to everybody."""
+    """The last decided position, broadcast by the tail."""
 
     number: int
     decided: int
 
 
 class Heartbeat(Message, frozen=True, tag=5):
-    """A sign of life, with how far the order is decided, and whom the sender has heard of late. ``reaches``: those
-    whom it hears and who hear it; None: not said."""
+    """A heartbeat with the last decided position and the state of the sender's links.
+
+    ``hears`` lists the peers that it recently received from; ``reaches`` those linked both ways, or None if not
+    reported.
+    """
 
     number: int
     decided: int
@@ -59,7 +62,7 @@ class Heartbeat(Message, frozen=True, tag=5):
 
 
 class CopyRequest(Message, frozen=True, tag=6):
-    """The sender holds nothing it can rely on from ``first`` on. ``joins``: and would stand in the chain."""
+    """A request for the entries from ``first`` on; with ``joins``, also to join the chain."""
 
     number: int
     first: int
@@ -67,8 +70,10 @@ class CopyRequest(Message, frozen=True, tag=6):
 
 
 class CopyReply(Message, frozen=True, tag=7):
-    """Values from ``first`` on, of which those up to ``decided`` are decided. ``floor``: what lies at or before it is
-    gone. ``frozen``: these are the last that the sender will hold in this order. ``more``: the next follow unasked."""
+    """The values from ``first`` on, decided up to ``decided``. Entries up to ``floor`` have been discarded.
+
+    ``frozen``: the sender will hold no later entries in this view. ``more``: another reply follows without a request.
+    """
 
     number: int
     first: int
@@ -80,28 +85,30 @@ class CopyReply(Message, frozen=True, tag=7):
 
 
 class JoinReady(Message, frozen=True, tag=8):
-    """The sender has durably all that a frozen member holds, which ends at ``last``, and is frozen itself."""
+    """The sender is frozen and durably holds a frozen member's whole log, which ends at ``last``."""
 
     number: int
     last: int
 
 
 class ProposeView(Message, frozen=True, tag=9):
-    """To whoever leads the master: this order should follow."""
+    """A proposal for the next view, sent to the master's leader."""
 
-    order: View
+    view: View
 
 
 class CommitQuery(Message, frozen=True, tag=10):
-    """How far is this order decided?"""
+    """A request for the last decided position of a view."""
 
     number: int
     round: int
 
 
 class CommitReply(Message, frozen=True, tag=11):
-    """The answer: everything decided before lies at or before ``decided``. To a head that has just started, whose
-    round is negative: so does everything that the sender holds."""
+    """An upper bound on every position decided so far.
+
+    For a restarted head, whose ``round`` is negative, it bounds every position that the sender holds.
+    """
 
     number: int
     round: int
@@ -109,18 +116,18 @@ class CommitReply(Message, frozen=True, tag=11):
 
 
 class ViewRequest(Message, frozen=True, tag=12):
-    """What the sender lacks of the master's log is gone: which order is it?"""
+    """A request for the current view, because the entries of the master's log that the sender lacks are gone."""
 
 
 class CurrentView(Message, frozen=True, tag=13):
-    """This order was decided at that slot of the master's log: to whoever is behind, and the mark of a snapshot."""
+    """A view and its slot in the master's log. Sent to lagging replicas, and used as the mark of a snapshot."""
 
     slot: int
-    order: View
+    view: View
 
 
 DetourPayload: TypeAlias = Forward | Pass | Decided | CopyRequest | CopyReply | JoinReady | CommitQuery | CommitReply
-"""What may take a detour."""
+"""The messages that may take a detour."""
 
 
 class Detour(Message, frozen=True, tag=14):
@@ -156,21 +163,21 @@ class Entry(Record, frozen=True, tag=1):
 
 
 class Marks(Record, frozen=True, tag=1):
-    """Everything at or before ``decided`` is decided; what lies at or before ``floor`` is gone."""
+    """The last decided position, and the last discarded one."""
 
     decided: int
     floor: int
 
 
 class ViewRecord(Record, frozen=True, tag=2):
-    """The last order that was heard of, and where in the master's log it stands."""
+    """The latest known view, and its slot in the master's log."""
 
     slot: int
-    order: View
+    view: View
 
 
 class FreezeRecord(Record, frozen=True, tag=3):
-    """In the order of this number the log here stays as it is, and nothing is passed on or decided."""
+    """In view ``number`` this replica's log is frozen: it neither passes on nor decides entries."""
 
     number: int
 

@@ -1,27 +1,27 @@
-"""Options: those of a leader with a log, for the head as for the master."""
+"""Chain replication's options and their validation. The MultiPaxos options apply to the head and the master."""
 
 from __future__ import annotations
 
 from replica.consensus.interface import Configuration, ConfigurationError
 from replica.consensus.multipaxos import MultiPaxosOptions
 from replica.consensus.multipaxos.options import validate as validate_multipaxos
+from replica.consensus.option_checks import require_positive
 
 
 class ChainOptions(MultiPaxosOptions, frozen=True, kw_only=True):
-    """Those of MultiPaxos, and patience with silent members."""
+    """The options of MultiPaxos, plus the chain's window and failure detection."""
 
     passing_max: int = 1024
-    """Positions that may be on their way down the chain."""
+    """Maximum number of positions in flight down the chain."""
     suspicion_s: float = 0.6
-    """Who has been silent for so long is left out of the chain."""
+    """A member that is silent for this long is removed from the chain."""
 
 
 def validate(configuration: Configuration, options: ChainOptions) -> None:
     """Raises `ConfigurationError` naming the option."""
     validate_multipaxos(configuration, options)
-    if options.passing_max < 1:
-        raise ConfigurationError("protocol.options.passing_max: must be at least 1")
+    require_positive(options, "passing_max")
     if options.suspicion_s < 2 * options.heartbeat_s:
         raise ConfigurationError(
-            "protocol.options.suspicion_s: must be at least two heartbeats, or one that is lost arouses it"
+            "protocol.options.suspicion_s: must be at least two heartbeats, or one lost heartbeat triggers it"
         )

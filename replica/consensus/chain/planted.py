@@ -1,31 +1,45 @@
-"""Bugs, planted on purpose: for tests of the tests. Neither an option nor the registry reaches them."""
+"""Planted bugs of chain replication: faulty overrides that the tests must catch. No option enables them."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
-from msgspec.structs import replace
+from replica.consensus.interface import ProtocolSpec
+from replica.consensus.planting import bug, with_bugs
 
-from replica.consensus.interface import Context, Protocol, ProtocolSpec
-
+from .messages import CommitQuery, JoinReady
 from .protocol import Chain
 from .specification import CRAQ
 
 BUGS: Final[dict[str, str]] = {
-    "passed on before its sync": "the tail decides what the members before it can still lose",
-    "a newcomer is let in without a freeze": "it lacks what was decided meanwhile, and the chain stands still",
-    "a deposed tail answers": "a replica that is cut off with an old chain reads from the past",
+    "passed on before its sync": "the tail decides entries that its predecessors can still lose",
+    "a newcomer is let in without a freeze": "it lacks what was decided in the meantime, and the chain stalls",
+    "a deposed tail answers": "a replica that is partitioned in an old view serves stale reads",
 }
-"""The bugs by name, with what comes of them."""
+"""The consequence of each bug, by name."""
 
 
 def planted(*names: str, base: ProtocolSpec = CRAQ) -> ProtocolSpec:
-    """``base`` with the bugs of these names. Raises `ValueError` for an unknown name."""
-    unknown = sorted(set(names) - BUGS.keys())
-    if unknown:
-        raise ValueError(f"no bug of the name {', '.join(map(repr, unknown))} (there are: {', '.join(sorted(BUGS))})")
+    """Return the protocol with the named bugs. Raises `ValueError` for an unknown name."""
+    return with_bugs(base, Chain, BUGS, names)
 
-    def create(context: Context, options: Any) -> Protocol:
-        return Chain(context, options, bugs=frozenset(names))
 
-    return replace(base, summary=f"{base.summary} With planted bugs: {', '.join(sorted(names))}.", create=create)
+@bug("passed on before its sync")
+class _EarlyPass(Chain):
+    def _last_passable(self) -> int:
+        return self._log.matched
+
+
+@bug("a newcomer is let in without a freeze")
+class _NoFreeze(Chain):
+    def _freeze_for_join(self) -> bool:
+        return True
+
+    def _may_admit(self, message: JoinReady) -> bool:
+        return True
+
+
+@bug("a deposed tail answers")
+class _StaleView(Chain):
+    def _may_answer(self, message: CommitQuery) -> bool:
+        return True

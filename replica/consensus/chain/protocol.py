@@ -1,4 +1,4 @@
-"""One replica: its place in the chain, what it passes on, and how it gets back in."""
+"""The chain replica: passes entries down the chain, follows view changes and rejoins after removal."""
 
 from __future__ import annotations
 
@@ -39,6 +39,7 @@ from replica.consensus.interface import (
     Yield,
 )
 from replica.consensus.leader.batching import CommandQueue
+from replica.consensus.planting import plant
 from replica.consensus.slots.snapshot_requests import SnapshotRequester
 from replica.consensus.slots.values import encode_batch
 from replica.consensus.step import StepState
@@ -60,101 +61,101 @@ from .messages import (
     FreezeRecord,
     Heartbeat,
     JoinReady,
+    MasterMessage,
     Pass,
     ProposeView,
     ViewRequest,
 )
-from .messages import MasterMessage as Wrapped
 from .options import ChainOptions
 from .reads import Reads
 
 TICK_TIMER: Final = "tick"
 THAW_TIMEOUTS: Final = 4
-"""Who has frozen is set free after so many times ``suspicion_s``."""
+"""A frozen replica proposes a new view, which unfreezes it, after this many times ``suspicion_s``."""
 
 COPY_CHUNKS: Final = 4
-"""Chunks in answer to one request of a replica outside the chain: with one a round trip, it may never catch up."""
+"""Chunks sent per `CopyRequest`. With one per round trip, a replica might never catch up."""
 
 _marks = msgspec.msgpack.Decoder(CurrentView)
 
 
 class Chain(Protocol):
-    """The package's docstring tells the theory."""
+    """One replica of chain replication or CRAQ. The package docstring describes the protocol."""
 
     def __init__(self, context: Context, options: ChainOptions, *, bugs: frozenset[str] = frozenset()) -> None:
-        """``bugs`` plants known mistakes for tests (see `planted`); no option reaches them."""
+        """``bugs`` is for tests only (see `planted`)."""
         self._context = context
         self._options = options
-        self._bugs = bugs
-        self._core = core = StepState(context)
+        self._state = state = StepState(context)
         self._majority = len(context.configuration.replicas) // 2 + 1
         self._counters: Counter[str] = Counter()
-        self._forwarding = Forwarder(core, options, self._counters, Forward)
-        self._intake = CommandQueue(core, options)
-        self._under_way: set[tuple[int, int, int]] = set()
-        """What the head has taken on and not delivered: session, sequence, count."""
-        self._links = Links(core, options.suspicion_s)
-        self._log = Log(core, options.tail_slots)
-        self._master = Master(core, context, options, bugs)
-        self._reads = Reads(core, options.reads_max)
-        self._wishes = SnapshotRequester(core)
+        self._forwarding = Forwarder(state, options, self._counters, Forward)
+        self._intake = CommandQueue(state, options)
+        self._in_flight: set[tuple[int, int, int]] = set()
+        """The commands that the head has accepted and not delivered, as (session, sequence, count)."""
+        self._links = Links(state, options.suspicion_s)
+        self._log = Log(state, options.tail_slots)
+        self._master = Master(state, context, options, bugs)
+        self._reads = Reads(state, options.reads_max)
+        self._snapshot_requests = SnapshotRequester(state)
         self._number = -1
-        """The order that this replica acts in."""
-        self._begun = NO_TICKET
-        """The ticket under which that is durable."""
+        """The number of the view that this replica acts in."""
+        self._view_ticket = NO_TICKET
+        """The ticket under which that view is durable."""
         self._passed = 0
-        """What has been passed on in it."""
+        """The last position passed on in that view."""
         self._passed_at = 0.0
-        """When the oldest of what is under way was passed on, or the last of it was decided."""
+        """When the oldest entry in flight was passed on, or the last one was decided."""
         self._decided = 0
-        """How far everything was decided at the last look."""
+        """The last decided position at the previous tick."""
         self._early: dict[int, bytes] = {}
-        """By position, what has overtaken something on its way here."""
-        self._roll_call = 0
-        """The round of a question that no other start of this replica has asked."""
-        self._listened_to = not core.others
-        """Has somebody answered it who holds no more than this replica?"""
+        """Values that arrived out of order, by position."""
+        self._startup_round = 0
+        """The round of the head's start-up query, unique to this start of the replica."""
+        self._head_confirmed = not state.others
+        """True once a successor that holds no more than this replica has answered that query."""
         self._frozen: int | None = None
         self._frozen_at = 0.0
-        self._frozen_under = NO_TICKET
+        self._freeze_ticket = NO_TICKET
         """The ticket under which the freeze is durable, and with it the log."""
-        self._rested_at = 0.0
-        """From when on this member would freeze for another newcomer."""
+        self._may_freeze_at = 0.0
+        """The earliest time at which this member freezes for another newcomer."""
         self._source: ReplicaId | None = None
         """Outside the chain: the member that this replica copies from."""
         self._copied_at = 0.0
         self._handlers: dict[type[Message], Callable[[ReplicaId, Any], None]] = {
-            Wrapped: lambda sender, message: self._master.hear(Received(sender, message.message)),
+            MasterMessage: lambda sender, message: self._master.enqueue(Received(sender, message.message)),
             Forward: self._on_forward,
             Pass: self._on_pass,
             Decided: self._on_decided,
-            Heartbeat: self._on_alive,
+            Heartbeat: self._on_heartbeat,
             CopyRequest: self._on_copy,
-            CopyReply: self._on_copied,
+            CopyReply: self._on_copy_reply,
             JoinReady: self._on_ready,
             ProposeView: lambda _, message: self._master.on_propose(message),
-            CommitQuery: self._on_ask,
-            CommitReply: self._on_told,
-            ViewRequest: lambda sender, _: self._master.on_behind(sender),
-            CurrentView: lambda _, message: self._learn(message),
+            CommitQuery: self._on_commit_query,
+            CommitReply: self._on_commit_reply,
+            ViewRequest: lambda sender, _: self._master.send_view(sender),
+            CurrentView: lambda _, message: self._adopt_view(message),
             Detour: self._on_detour,
         }
+        plant(self, bugs, __package__)
 
-    # ----------------------------------------------------------------------------------------------------------- place
+    # --------------------------------------------------------------------------------------------------------- position
 
     @property
     def _members(self) -> tuple[ReplicaId, ...]:
-        return self._master.order.members
+        return self._master.view.members
 
     @property
-    def _place(self) -> int | None:
-        """Where this replica stands, counted from the head; None: outside."""
+    def _index(self) -> int | None:
+        """This replica's index in the chain, from the head; None if it is outside."""
         members = self._members
-        return members.index(self._core.replica) if self._core.replica in members else None
+        return members.index(self._state.replica) if self._state.replica in members else None
 
     @property
     def _is_head(self) -> bool:
-        return self._members[0] == self._core.replica
+        return self._members[0] == self._state.replica
 
     @property
     def _is_frozen(self) -> bool:
@@ -164,27 +165,28 @@ class Chain(Protocol):
 
     def start(self, now: float) -> Effects:
         """Rebuild from stable storage. Raises `CorruptRecord`."""
-        core, context = self._core, self._context
-        core.begin(now)
+        state, context = self._state, self._context
+        state.begin(now)
         self._links.start()
-        # Below the rounds of reads. A disk that went back repeats an incarnation, so that can't name a start.
-        self._roll_call = -1 - (core.randomness.randrange(0, 1 << 60) ^ int(now * 1e6))
-        frozen = core.stable.get(STATE_TABLE, FROZEN_KEY)
+        # Negative, unlike the rounds of reads. A rolled-back disk repeats an incarnation, so that cannot serve as the
+        # id.
+        self._startup_round = -1 - (state.randomness.randrange(0, 1 << 60) ^ int(now * 1e6))
+        frozen = state.stable.get(STATE_TABLE, FROZEN_KEY)
         if isinstance(frozen, FreezeRecord):
             self._frozen, self._frozen_at = frozen.number, now
         assert isinstance(context.applied, int)
         assert isinstance(context.snapshot, int)
         self._log.restore(context.applied, context.snapshot)
         self._master.start()
-        self._heed(context.snapshot_mark)
-        core.timer(TICK_TIMER, now + self._options.heartbeat_s)
-        self._settle()
-        return core.finish()
+        self._adopt_snapshot_view(context.snapshot_mark)
+        state.timer(TICK_TIMER, now + self._options.heartbeat_s)
+        self._finish_step()
+        return state.finish()
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """One turn."""
-        core = self._core
-        core.begin(now)
+        """Handle events and return their effects."""
+        state = self._state
+        state.begin(now)
         for event in events:
             match event:
                 case Received(sender, message):
@@ -193,113 +195,119 @@ class Chain(Protocol):
                 case Proposed():
                     self._propose(event)
                 case Persisted(ticket):
-                    core.durable = ticket
+                    state.durable = ticket
                     self._master.persisted(ticket)
                 case TimerFired(name) if name == TICK_TIMER:
                     self._tick()
                 case TimerFired(name):
-                    assert self._master.timer_fired(name), f"a timer {name!r} that nobody set"
-                case ReadRequested(token) if core.voting:
+                    assert self._master.timer_fired(name), f"unknown timer {name!r}"
+                case ReadRequested(token) if state.voting:
                     self._reads.on_read(token)
                 case ReadRequested(token) | Reconfigure(token):
-                    core.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+                    state.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
                 case SnapshotTaken(frontier):
                     assert isinstance(frontier, int)
                     self._log.truncate(frontier)
                 case SnapshotInstalled(frontier, mark):
                     assert isinstance(frontier, int)
-                    self._heed(mark)
+                    self._adopt_snapshot_view(mark)
                     self._log.install(frontier)
-                    self._under_way.clear()
-                    self._wishes.forget()
+                    self._in_flight.clear()
+                    self._snapshot_requests.forget()
                 case SnapshotUnavailable():
-                    self._wishes.forget()
+                    self._snapshot_requests.forget()
                 case _:
-                    self._on_rare(event)
-        self._settle()
-        return core.finish()
+                    self._on_other_event(event)
+        self._finish_step()
+        return state.finish()
 
     def _receive(self, sender: ReplicaId, message: Message) -> None:
-        if self._core.voting or isinstance(message, Wrapped | Decided | CopyReply | CurrentView | Detour):
+        if self._state.voting or isinstance(message, MasterMessage | Decided | CopyReply | CurrentView | Detour):
             self._handlers[type(message)](sender, message)
 
     def _on_detour(self, _over: ReplicaId, detour: Detour) -> None:
-        core = self._core
-        if detour.to in core.others:
-            core.send(detour.to, detour)
-        elif detour.to == core.replica and detour.sender in core.others:
+        state = self._state
+        if detour.to in state.others:
+            state.send(detour.to, detour)
+        elif detour.to == state.replica and detour.sender in state.others:
             self._receive(detour.sender, detour.message)
 
-    def _on_rare(self, event: Event) -> None:
+    def _on_other_event(self, event: Event) -> None:
         if isinstance(event, Admitted):
-            self._core.voting = True
+            self._state.voting = True
         elif not isinstance(event, PeerReset | Yield):
-            raise TypeError(f"{type(event).__name__} is no event")
-        self._master.hear(event)
+            raise TypeError(f"{type(event).__name__} is not an event")
+        self._master.enqueue(event)
         if isinstance(event, PeerReset):
             self._passed_at = 0.0
 
-    def _settle(self) -> None:
-        """What follows from the events of a turn."""
-        core, log = self._core, self._log
-        self._master.settle()
-        self._follow()
-        place = self._place
-        if place is not None and core.voting and not self._is_frozen:
-            if place == 0 and self._listened_to:
-                self._take_on()
-            if place + 1 < len(self._members):
-                self._pass_on(self._members[place + 1])
-            elif len(self._members) >= self._majority and core.durable >= self._begun and log.firm > log.decided:
-                log.decide(log.firm)
-                core.broadcast(Decided(self._number, log.decided))
+    def _finish_step(self) -> None:
+        """Append, pass on, decide and deliver what this step's events allow."""
+        state, log = self._state, self._log
+        self._master.advance()
+        self._enter_view()
+        index = self._index
+        if index is not None and state.voting and not self._is_frozen:
+            if index == 0 and self._head_confirmed:
+                self._assign_positions()
+            if index + 1 < len(self._members):
+                self._pass_on(self._members[index + 1])
+            elif (
+                len(self._members) >= self._majority
+                and state.durable >= self._view_ticket
+                and log.last_durable > log.decided
+            ):
+                log.decide(log.last_durable)
+                state.broadcast(Decided(self._number, log.decided))
         while commands := log.deliver():
             self._forwarding.delivered(commands)
-            if self._under_way:
-                self._under_way.difference_update(map(_name, commands))
-        self._reads.settle(self._master.order, self._own_answer(), self._options.retransmit_s)
-        if core.writes:
+            if self._in_flight:
+                self._in_flight.difference_update(map(_command_id, commands))
+        self._reads.advance(self._master.view, self._own_read_index(), self._options.retransmit_s)
+        if state.writes:
             log.record()
         self._links.divert()
 
-    # ---------------------------------------------------------------------------------------------------------- orders
+    # ------------------------------------------------------------------------------------------------------------ views
 
     def snapshot_mark(self, frontier: Frontier) -> bytes:
-        """The order: what a snapshot holds was decided in this one or before."""
-        return msgspec.msgpack.encode(self._master.standing)
+        """Return the current view: everything in a snapshot was decided in it or earlier."""
+        return msgspec.msgpack.encode(self._master.current)
 
-    def _heed(self, mark: bytes) -> None:
-        """Nobody stays in an order with a state from a later one: it would tell its fellows there that positions are
-        decided at which they hold something else."""
+    def _adopt_snapshot_view(self, mark: bytes) -> None:
+        """Adopt the view of a snapshot.
+
+        A replica that stayed in an earlier view would report positions as decided at which its peers hold other values.
+        """
         if mark:
-            self._learn(_marks.decode(mark))
+            self._adopt_view(_marks.decode(mark))
 
-    def _learn(self, standing: CurrentView) -> None:
-        self._master.on_stands(standing)
-        self._follow()
+    def _adopt_view(self, current: CurrentView) -> None:
+        self._master.on_current_view(current)
+        self._enter_view()
 
-    def _follow(self) -> None:
-        """Act in the last order that is known."""
-        core, log = self._core, self._log
-        if self._number == self._master.order.number:
+    def _enter_view(self) -> None:
+        """Switch to the latest known view."""
+        state, log = self._state, self._log
+        if self._number == self._master.view.number:
             return
-        self._number, self._begun = self._master.order.number, core.written
+        self._number, self._view_ticket = self._master.view.number, state.written
         self._counters["orders"] += 1
         self._source = None
         self._early.clear()
-        log.sure = log.last if self._place is not None or self._is_frozen else log.decided
-        self._passed, self._passed_at = log.decided, core.now
+        log.matched = log.last if self._index is not None or self._is_frozen else log.decided
+        self._passed, self._passed_at = log.decided, state.now
         if not self._is_head:
-            # Those who wait here ask the new head; those who wait elsewhere do so themselves.
-            self._intake = CommandQueue(core, self._options)
-            self._under_way.clear()
+            # The replica at which a client waits forwards its command to the new head.
+            self._intake = CommandQueue(state, self._options)
+            self._in_flight.clear()
 
     # ------------------------------------------------------------------------------------------------------- the chain
 
     def _propose(self, event: Proposed) -> None:
-        core = self._core
-        if not core.voting:
-            core.effects.rejections.extend(Reject(command, Reason.NOT_LEADER, True) for command in event.commands)
+        state = self._state
+        if not state.voting:
+            state.effects.rejections.extend(Reject(command, Reason.NOT_LEADER, True) for command in event.commands)
             return
         taken = tuple(command for command in event.commands if self._forwarding.take(command, 0))
         if self._is_head:
@@ -315,44 +323,48 @@ class Chain(Protocol):
             self._forwarding.forward(0, message.commands, head)
 
     def _forward(self, commands: tuple[Command, ...]) -> None:
-        """To the head, or to somebody who may reach it."""
+        """Forward commands to the head, or to a member that may reach it."""
         reachable = [each for each in self._members if self._links.reaches(each)]
         if reachable:
             self._forwarding.forward(0, commands, reachable[0])
 
     def _enqueue(self, commands: tuple[Command, ...]) -> None:
-        """The head has commands wait for their turn, but for those that are under way: who is slow is asked more than
-        once. What there is no room for is not refused, since whoever passed it on will do so again."""
-        rejections = self._core.effects.rejections
+        """At the head, enqueue the commands that are not already in flight; a slow head receives duplicates.
+
+        Commands that do not fit are dropped without a rejection, since the replica that forwarded them will retry.
+        """
+        rejections = self._state.effects.rejections
         refused = len(rejections)
-        fresh = [command for command in commands if _name(command) not in self._under_way]
-        self._under_way.update(_name(command) for command in fresh if command.session)
+        fresh = [command for command in commands if _command_id(command) not in self._in_flight]
+        self._in_flight.update(_command_id(command) for command in fresh if command.session)
         self._intake.offer(fresh)
-        self._under_way.difference_update(_name(reject.command) for reject in rejections[refused:])
+        self._in_flight.difference_update(_command_id(reject.command) for reject in rejections[refused:])
         del rejections[refused:]
 
-    def _take_on(self) -> None:
-        """The head gives what waits its positions."""
+    def _assign_positions(self) -> None:
+        """At the head, assign positions to the queued commands."""
         log = self._log
         while self._intake and log.last - log.decided < self._options.passing_max:
             log.append(encode_batch(self._intake.take()))
 
+    def _last_passable(self) -> int:
+        return self._log.last_durable
+
     def _pass_on(self, successor: ReplicaId) -> None:
-        core, log = self._core, self._log
-        early = "passed on before its sync" in self._bugs
-        firm = log.sure if early else log.firm
+        state, log = self._state, self._log
+        last_durable = self._last_passable()
         self._passed = max(self._passed, log.decided)
         if self._passed == log.decided:
-            self._passed_at = core.now
-        while self._passed < firm:
+            self._passed_at = state.now
+        while self._passed < last_durable:
             first = self._passed + 1
-            values = log.values(first, firm, self._options.chunk_bytes_max)
-            core.send(successor, Pass(self._number, first, values, log.decided))
+            values = log.values(first, last_durable, self._options.chunk_bytes_max)
+            state.send(successor, Pass(self._number, first, values, log.decided))
             self._passed += len(values)
 
     def _on_pass(self, sender: ReplicaId, message: Pass) -> None:
-        place = self._place
-        if message.number == self._number and place and self._members[place - 1] == sender and not self._is_frozen:
+        index = self._index
+        if message.number == self._number and index and self._members[index - 1] == sender and not self._is_frozen:
             log, early = self._log, self._early
             if log.last + 1 < message.first <= log.last + self._options.passing_max:
                 early.update(enumerate(message.values, message.first))
@@ -362,181 +374,186 @@ class Chain(Protocol):
                     log.take(log.last + 1, (early.pop(log.last + 1),), message.decided)
                 self._early = {position: value for position, value in early.items() if position > log.last}
 
-    def _on_alive(self, sender: ReplicaId, message: Heartbeat) -> None:
-        self._links.on_alive(sender, message)
+    def _on_heartbeat(self, sender: ReplicaId, message: Heartbeat) -> None:
+        self._links.on_heartbeat(sender, message)
         if message.number < self._number and sender != self._master.leader:
-            self._master.on_behind(sender)
-        elif message.number == self._number and self._place is not None:
+            self._master.send_view(sender)
+        elif message.number == self._number and self._index is not None:
             self._log.decide(message.decided)
 
     def _on_decided(self, _sender: ReplicaId, message: Decided) -> None:
-        if message.number == self._number and self._place is not None:
+        if message.number == self._number and self._index is not None:
             self._log.decide(message.decided)
 
     # ------------------------------------------------------------------------------------------------ leaving, joining
 
     def _tick(self) -> None:
-        core, log, options = self._core, self._log, self._options
-        core.timer(TICK_TIMER, core.now + options.heartbeat_s)
-        core.broadcast(self._links.review(self._number, log.decided))
+        state, log, options = self._state, self._log, self._options
+        state.timer(TICK_TIMER, state.now + options.heartbeat_s)
+        state.broadcast(self._links.review(self._number, log.decided))
         for commands in self._forwarding.due().values():
             if self._is_head:
                 self._enqueue(commands)
             else:
                 self._forward(commands)
-        if not core.voting:
+        if not state.voting:
             return
-        self._mend()
-        place = self._place
-        if place is None:
+        self._repair_view()
+        index = self._index
+        if index is None:
             self._copy()
             return
-        if place == 0 and not self._listened_to:
-            core.effects.sends.append(Send(self._members[1:2], CommitQuery(self._number, self._roll_call)))
+        if index == 0 and not self._head_confirmed:
+            state.effects.sends.append(Send(self._members[1:2], CommitQuery(self._number, self._startup_round)))
         if log.decided > self._decided:
-            self._decided, self._passed_at = log.decided, core.now
-        elif core.now >= self._passed_at + options.retransmit_s:
-            self._passed, self._passed_at = log.decided, core.now
-        if place + 1 == len(self._members) and not self._is_frozen:
-            core.broadcast(Decided(self._number, log.decided))
+            self._decided, self._passed_at = log.decided, state.now
+        elif state.now >= self._passed_at + options.retransmit_s:
+            self._passed, self._passed_at = log.decided, state.now
+        if index + 1 == len(self._members) and not self._is_frozen:
+            state.broadcast(Decided(self._number, log.decided))
 
-    def _present(self) -> tuple[ReplicaId, ...]:
-        """The members that the master's leader reaches; nobody, if it does not reach this replica."""
+    def _reachable(self) -> tuple[ReplicaId, ...]:
+        """Return the members that the master's leader reaches, or none if it does not reach this replica."""
         around = self._links.around(self._master.leader)
         return tuple(member for member in self._members if member in around)
 
-    def _mend(self) -> None:
-        """Have an order end in which a member is silent, or somebody has been frozen for long."""
-        core = self._core
-        if self._master.leader == core.replica and self._majority <= len(self._present()) < len(self._members):
-            self._master.propose(self._present())
-        elif self._is_frozen and core.now >= self._frozen_at + THAW_TIMEOUTS * self._options.suspicion_s:
+    def _repair_view(self) -> None:
+        """Propose a new view if a member is silent or this replica has been frozen for too long."""
+        state = self._state
+        if self._master.leader == state.replica and self._majority <= len(self._reachable()) < len(self._members):
+            self._master.propose(self._reachable())
+        elif self._is_frozen and state.now >= self._frozen_at + THAW_TIMEOUTS * self._options.suspicion_s:
             self._master.propose(self._members)
 
     def _copy(self) -> None:
-        """Outside the chain: ask the last member that is there for what it has, and to be let in."""
-        core, log = self._core, self._log
+        """From outside the chain, ask the last reachable member for its entries and to be admitted."""
+        state, log = self._state, self._log
         if self._is_frozen:
-            core.effects.sends.append(Send(self._members, JoinReady(self._number, log.last), core.written))
+            state.effects.sends.append(Send(self._members, JoinReady(self._number, log.last), state.written))
             return
-        present = self._present()
+        present = self._reachable()
         sources = [member for member in present or self._members if self._links.reaches(member)]
-        if not sources or self._wishes.is_pending(log.decided):
+        if not sources or self._snapshot_requests.is_pending(log.decided):
             return
         if sources[-1] != self._source:
-            # Further down the chain less is held.
-            self._source, log.sure = sources[-1], log.decided
-        if core.now >= self._copied_at + self._options.heartbeat_s:
-            self._copied_at = core.now
-            core.send(sources[-1], CopyRequest(self._number, log.sure + 1, bool(present)))
+            # A member further down the chain holds fewer entries.
+            self._source, log.matched = sources[-1], log.decided
+        if state.now >= self._copied_at + self._options.heartbeat_s:
+            self._copied_at = state.now
+            state.send(sources[-1], CopyRequest(self._number, log.matched + 1, bool(present)))
 
     def _on_copy(self, sender: ReplicaId, message: CopyRequest) -> None:
-        core, log = self._core, self._log
-        if message.number != self._number or self._place is None or message.first > log.last + 1:
+        state, log = self._state, self._log
+        if message.number != self._number or self._index is None or message.first > log.last + 1:
             return
         if message.first <= log.floor:
-            core.send(sender, CopyReply(self._number, message.first, (), log.decided, log.floor, False))
+            state.send(sender, CopyReply(self._number, message.first, (), log.decided, log.floor, False))
             return
         first = message.first
         values = log.values(first, log.last, self._options.chunk_bytes_max)
         for _ in range(COPY_CHUNKS - 1):
             if first + len(values) > log.last:
                 break
-            core.send(sender, CopyReply(self._number, first, values, log.decided, log.floor, False, True), core.written)
+            state.send(
+                sender, CopyReply(self._number, first, values, log.decided, log.floor, False, True), state.written
+            )
             first += len(values)
             values = log.values(first, log.last, self._options.chunk_bytes_max)
         joins = message.joins and first + len(values) - 1 == log.last
-        if joins and not self._is_frozen and self._may_freeze():
-            self._counters["frozen"] += 1
-            self._rested_at = core.now + 2 * THAW_TIMEOUTS * self._options.suspicion_s
-            if not self._careless:
-                self._freeze()
-        frozen = joins and (self._is_frozen or self._careless)
-        core.send(sender, CopyReply(self._number, first, values, log.decided, log.floor, frozen), core.written)
+        frozen = joins and self._freeze_for_join()
+        state.send(sender, CopyReply(self._number, first, values, log.decided, log.floor, frozen), state.written)
 
-    @property
-    def _careless(self) -> bool:
-        return "a newcomer is let in without a freeze" in self._bugs
+    def _freeze_for_join(self) -> bool:
+        """Freeze for a newcomer if that is allowed now. Return True if this replica is frozen."""
+        if not self._is_frozen and self._may_freeze():
+            self._counters["frozen"] += 1
+            self._may_freeze_at = self._state.now + 2 * THAW_TIMEOUTS * self._options.suspicion_s
+            self._freeze()
+        return self._is_frozen
 
     def _may_freeze(self) -> bool:
-        """Some time after the last, so that a newcomer that comes and goes does not hold up the chain for good; at once
-        where the chain can't go on without."""
-        present = self._present()
-        return self._core.replica in present and (len(present) < self._majority or self._core.now >= self._rested_at)
+        """Rate-limit freezes, so that a flapping newcomer cannot stall the chain, unless the chain needs it."""
+        present = self._reachable()
+        return self._state.replica in present and (
+            len(present) < self._majority or self._state.now >= self._may_freeze_at
+        )
 
     def _freeze(self) -> None:
-        self._frozen, self._frozen_at = self._number, self._core.now
-        self._core.writes.append(Put(STATE_TABLE, FROZEN_KEY, FreezeRecord(self._number)))
-        self._frozen_under = self._core.written
+        self._frozen, self._frozen_at = self._number, self._state.now
+        self._state.writes.append(Put(STATE_TABLE, FROZEN_KEY, FreezeRecord(self._number)))
+        self._freeze_ticket = self._state.written
 
-    def _on_copied(self, sender: ReplicaId, message: CopyReply) -> None:
+    def _on_copy_reply(self, sender: ReplicaId, message: CopyReply) -> None:
         log = self._log
         if message.number != self._number or sender != self._source or self._is_frozen:
             return
         if message.floor >= message.first and not message.values:
-            if message.floor > log.decided and not self._wishes.is_pending(log.decided):
-                self._wishes.request(sender, message.floor)
+            if message.floor > log.decided and not self._snapshot_requests.is_pending(log.decided):
+                self._snapshot_requests.request(sender, message.floor)
             return
-        if message.first != log.sure + 1:
+        if message.first != log.matched + 1:
             return
         log.take(message.first, message.values, message.decided)
         if message.frozen:
-            log.cut(log.sure)
+            log.cut(log.matched)
             self._freeze()
         if message.more:
-            self._copied_at = self._core.now
+            self._copied_at = self._state.now
         elif message.values or message.frozen:
             self._copied_at = 0.0
             self._copy()
 
     def _on_ready(self, sender: ReplicaId, message: JoinReady) -> None:
-        place, members = self._place, self._members
-        if message.number != self._number or place is None or sender in members:
-            return
-        # The sender may have frozen with another member, so its word does not show that the freeze here is durable.
-        frozen = self._is_frozen and self._core.durable >= self._frozen_under
-        if (frozen and message.last == self._log.last) or self._careless:
-            self._master.propose((*members[: place + 1], sender, *members[place + 1 :]))
+        index, members = self._index, self._members
+        if message.number == self._number and index is not None and sender not in members and self._may_admit(message):
+            self._master.propose((*members[: index + 1], sender, *members[index + 1 :]))
+
+    def _may_admit(self, message: JoinReady) -> bool:
+        # The sender may have frozen with another member, so its message does not prove that this freeze is durable.
+        return self._is_frozen and self._state.durable >= self._freeze_ticket and message.last == self._log.last
 
     # ----------------------------------------------------------------------------------------------------------- reads
 
-    def _own_answer(self) -> int | None:
-        """How far everything is decided that was decided before now, as far as this replica can tell; None: it can't.
+    def _own_read_index(self) -> int | None:
+        """Return this replica's bound on the positions decided so far, or None if it cannot give one.
 
-        A tail that has just become one may hold what was decided before, and not know it. Behind a frozen member a
-        newcomer may be deciding already.
+        A new tail may hold decided entries without knowing it. Behind a frozen member, a newcomer may already be
+        deciding.
         """
-        if self._is_frozen and self._place is not None:
+        if self._is_frozen and self._index is not None:
             return None
-        return self._log.firm if self._members[-1] == self._core.replica else self._log.decided
+        return self._log.last_durable if self._members[-1] == self._state.replica else self._log.decided
 
-    def _on_told(self, sender: ReplicaId, message: CommitReply) -> None:
-        if message.round == self._roll_call:
-            self._listened_to |= message.decided <= self._log.last
+    def _on_commit_reply(self, sender: ReplicaId, message: CommitReply) -> None:
+        if message.round == self._startup_round:
+            self._head_confirmed |= message.decided <= self._log.last
         else:
-            self._reads.on_told(sender, message)
+            self._reads.on_commit_reply(sender, message)
 
-    def _on_ask(self, sender: ReplicaId, message: CommitQuery) -> None:
-        own = self._own_answer()
-        if own is not None and (message.number == self._number or "a deposed tail answers" in self._bugs):
-            self._core.send(
+    def _may_answer(self, message: CommitQuery) -> bool:
+        return message.number == self._number
+
+    def _on_commit_query(self, sender: ReplicaId, message: CommitQuery) -> None:
+        own = self._own_read_index()
+        if own is not None and self._may_answer(message):
+            self._state.send(
                 sender, CommitReply(message.number, message.round, self._log.last if message.round < 0 else own)
             )
 
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
-        """The replica's own view."""
-        place, log = self._place, self._log
+        """Return this replica's status."""
+        index, log = self._index, self._log
         last = len(self._members) - 1
-        role = "spare" if place is None else "head" if place == 0 else "tail" if place == last else "middle"
+        role = "spare" if index is None else "head" if index == 0 else "tail" if index == last else "middle"
         return Status(
-            role=role if self._core.voting else "learner",
+            role=role if self._state.voting else "learner",
             leader=None,
             ballot=str(self._number),
             decided=log.decided,
             delivered=log.delivered,
-            accepting=self._core.voting and not self._forwarding.full,
+            accepting=self._state.voting and not self._forwarding.full,
             log_first=log.floor + 1,
             queued=self._forwarding.operations,
             in_flight=log.last - log.decided,
@@ -546,11 +563,11 @@ class Chain(Protocol):
     def check(self) -> None:
         """Assert the invariants of this replica."""
         self._log.check()
-        assert self._place is None or self._log.sure == self._log.last, "a member holds what it is not sure of"
+        assert self._index is None or self._log.matched == self._log.last, "a member holds unmatched entries"
         self._master.check()
         self._forwarding.check()
         self._intake.check()
 
 
-def _name(command: Command) -> tuple[int, int, int]:
+def _command_id(command: Command) -> tuple[int, int, int]:
     return command.session, command.sequence, command.count

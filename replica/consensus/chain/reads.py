@@ -1,4 +1,4 @@
-"""Reads at any replica: how far is the chain decided, and is it still the chain?"""
+"""CRAQ's linearizable reads at any replica: confirm the view and obtain a read index from all its members."""
 
 from __future__ import annotations
 
@@ -9,57 +9,52 @@ from .messages import CommitQuery, CommitReply, View
 
 
 class Reads:
-    """Reads that wait here. One question is under way at a time, for all that had arrived when it was asked."""
+    """The reads waiting here. One query is in flight at a time, for all reads that arrived before it was sent."""
 
-    def __init__(self, core: StepState, reads_max: int) -> None:
-        self._core = core
+    def __init__(self, state: StepState, reads_max: int) -> None:
+        self._state = state
         self._reads_max = reads_max
         self._arrived: list[int] = []
         self._asked: list[int] = []
-        self._round = core.incarnation << 32
+        self._round = state.incarnation << 32
         self._number = -1
         self._missing: set[ReplicaId] = set()
         self._index = 0
         self._asked_at = 0.0
 
     def on_read(self, token: int) -> None:
-        """A read has arrived."""
+        """Enqueue a read, or reject it if too many are waiting."""
         if len(self._arrived) + len(self._asked) >= self._reads_max:
-            self._core.effects.refused_reads.append(RejectRead(token, Reason.OVERLOADED))
+            self._state.effects.refused_reads.append(RejectRead(token, Reason.OVERLOADED))
         else:
             self._arrived.append(token)
 
-    def on_told(self, sender: ReplicaId, message: CommitReply) -> None:
-        """A member has answered."""
+    def on_commit_reply(self, sender: ReplicaId, message: CommitReply) -> None:
+        """Count a member's reply."""
         if message.round == self._round and message.number == self._number:
             self._missing.discard(sender)
             self._index = max(self._index, message.decided)
 
-    def settle(self, order: View, own: int | None, patience_s: float) -> None:
-        """Grant what is certain, and ask for the rest. ``own`` is this replica's answer to itself; None: not yet."""
-        core = self._core
-        if self._asked and self._number == order.number and own is not None and not self._missing:
+    def advance(self, view: View, own: int | None, timeout_s: float) -> None:
+        """Grant the confirmed reads and query for the rest. ``own`` is this replica's own reply, if it has one yet."""
+        state = self._state
+        if self._asked and self._number == view.number and own is not None and not self._missing:
             index = max(self._index, own)
-            core.effects.reads.extend(GrantRead(token, index) for token in self._asked)
+            state.effects.reads.extend(GrantRead(token, index) for token in self._asked)
             self._asked = []
-        if (self._asked and self._number != order.number) or (self._arrived and not self._asked):
+        if (self._asked and self._number != view.number) or (self._arrived and not self._asked):
             self._asked += self._arrived
             self._arrived = []
             self._round += 1
-            self._number, self._index = order.number, 0
-            self._missing = set(order.members) - {core.replica}
+            self._number, self._index = view.number, 0
+            self._missing = set(view.members) - {state.replica}
             self._ask()
             if not self._missing and own is not None:
-                self.settle(order, own, patience_s)
-        elif self._asked and core.now >= self._asked_at + patience_s:
-            self._ask()  # the same question, so that answers count however slow they are
+                self.advance(view, own, timeout_s)
+        elif self._asked and state.now >= self._asked_at + timeout_s:
+            self._ask()  # keep the round, so that slow replies still count
 
     def _ask(self) -> None:
-        self._asked_at = self._core.now
+        self._asked_at = self._state.now
         for member in sorted(self._missing):
-            self._core.send(member, CommitQuery(self._number, self._round))
-
-    @property
-    def waiting(self) -> int:
-        """Reads that wait."""
-        return len(self._arrived) + len(self._asked)
+            self._state.send(member, CommitQuery(self._number, self._round))

@@ -1,4 +1,4 @@
-"""How chain replication and CRAQ present themselves."""
+"""The `ProtocolSpec` of chain replication and of CRAQ: names, capabilities, messages and tables."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CAPABILITIES: Final = Capabilities(
 
 PROTOCOL: Final = ProtocolSpec(
     name="chain",
-    summary="Chain replication: writes pass down a chain of replicas, and are decided at its end.",
+    summary="Chain replication: writes pass down a chain of replicas and are decided at its tail.",
     capabilities=CAPABILITIES,
     messages=MESSAGES,
     tables=TABLES,

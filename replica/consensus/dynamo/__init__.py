@@ -1,47 +1,46 @@
-"""Dynamo: a register a key that is always writable, and whose replicas agree in the end.
+"""Dynamo: one always-writable, eventually consistent register per key.
 
-Theory of operation
--------------------
 **Reference.** DeCandia et al., *Dynamo: Amazon's Highly Available Key-value Store* (SOSP 2007).
 
-**It is not linearizable.** A read may miss what was acknowledged before, and of two writes on both sides of a partition
-one is lost, although both were acknowledged. What it promises is less: once the network is whole and nobody writes, all
-replicas hold the same, and an acknowledged write is among that unless another replaced it.
+**It is not linearizable.** A read may miss an acknowledged write, and of two acknowledged writes on different sides of
+a partition, one is lost. It guarantees convergence: once the network has healed and writes stop, all replicas hold the
+same records, including every acknowledged write that no other write replaced.
 
-**Roles.** Every key has *homes*: ``n`` replicas, all of them by default. Any replica takes commands on.
+**Roles.** Each key has `n` *home* replicas (its preference list), by default all members. Any replica coordinates
+commands.
 
-    write   stamp it above what is held here, have the homes store it; answer when ``w`` replicas have it on disk
-    read    ask ``r`` homes; the highest stamp wins
+    write   choose a stamp above the local one and send to the homes; reply when w replicas have it on disk
+    read    query r homes; the highest stamp wins
 
-With ``r + w`` above ``n`` a read meets the last acknowledged write as long as homes are up. With the default of one and
-one, a home answers reads without asking anybody, and writes after its own sync.
+With `r + w > n`, a read sees the last acknowledged write as long as the homes are up. With the default `r = w = 1`, a
+home answers reads locally, and writes after its own sync.
 
-**Which write wins.** The one with the higher stamp: (counter, writer, request). The counter lies above that of the
-record which the writer held, so a write replaces whatever its replica knew of; who is no home of the key asks ``r``
-homes first. Stamps are unique: a request has a number that no other life of its replica uses. The paper keeps rivals
-beside each other for the client to merge; the store has one value a key, so the last writer wins. A client that turns
-to another replica, which has not heard of its last write, may lose the next one to that.
+**Conflict resolution** is last-writer-wins by stamp: (counter, writer, request). The counter exceeds that of the
+writer's record, so a write replaces whatever its coordinator knew; a coordinator that is not a home queries `r` homes
+first. Stamps are unique because no other incarnation of a replica uses the same request id. The paper keeps concurrent
+versions for the client to merge, but this store has one value per key. A client that switches to a replica that has not
+seen its last write may lose its next write to that one.
 
-**How replicas come to agree.**
+**Convergence.**
 
-- *Hinted hand-off* (`handover`). What a home has not confirmed is sent again once that home is heard of. If too few
-  homes answer, other replicas keep the record for them, hand it over later and forget it.
-- *Read repair.* Who answered a read with an older record is sent the one that won.
-- *Anti-entropy* (`exchange`). All the time each replica compares what it holds with one other after the other.
+- *Hinted handoff* (`hinted_handoff`). A write that a home has not acknowledged is sent again when that home is
+  reachable. If too few homes reply, other replicas store the record for them, hand it off later and delete it.
+- *Read repair.* A replica that answered a read with an older record is sent the winning one.
+- *Anti-entropy* (`anti_entropy`). Each replica continuously compares its records with one peer after another.
 
-**Durable before sent.** "Stored" leaves when the record is on disk. A home has a write on its own disk before it sends
-it to others or answers it: so after a crash it goes on above all the stamps that it gave, and what it acknowledged is
-replaced by nothing older. With ``w`` above 1 that is two syncs in a row.
+**Durability.** A store is acknowledged once the record is on disk. A home has a write on its own disk before it
+replicates or acknowledges it. After a crash it therefore continues above every stamp that it issued, and no older write
+replaces one that it acknowledged. With `w > 1` that takes two syncs in sequence.
 
-**Members** change by `replica.consensus.handover`, as those of ABD do; `present` says what differs. For that a
-majority has to be up, and for a moment nothing is written. Whoever leaves hands over what it alone has, if it is there.
+**Reconfiguration** uses `replica.consensus.hints`, as in ABD; `quorums` describes the difference. It needs a
+majority, and pauses writes briefly. A leaving member that is reachable hands over the records that only it has.
 
-**What it can't do.** Everything that depends on what is there: conditions, additions, transactions. Take a write back:
-one of unknown outcome may surface later, and a repeated one gets a new stamp, so clients never repeat any. A lost disk
-takes along what was stored there alone: raise ``w``, which is 1 by default.
+**Limits.** No operation can depend on the current value: no conditions, additions or transactions. A write with an
+unknown outcome may surface later, and a retry would get a new stamp, so clients never retry writes. A lost disk loses
+the writes that only it stored: raise `w`, which is 1 by default.
 
-**The files.** `messages`, `options`, `homes`, `handover`, `exchange`, `present`, `protocol`, `specification`;
-registers, what is under way, and most messages are those of `replica.consensus.abd`. `planted` is for tests."""
+The register store, the operation table and most messages are those of `replica.consensus.abd`.
+"""
 
 from .options import DynamoOptions
 from .specification import PROTOCOL

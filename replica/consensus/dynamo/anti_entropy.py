@@ -1,8 +1,8 @@
-"""Anti-entropy: replicas compare what they hold, two at a time, a stretch of keys after the other.
+"""Dynamo's anti-entropy: pairs of replicas compare their records, one key range at a time.
 
-One says which stretch and what its digest is. The other has the same digest, or answers with the stamps that it holds
-there. Then each is sent what the other has later. It is a hash tree of one level: a stretch is as many keys as are
-worth a message, so nothing has to be kept up to date while keys are written.
+One replica sends a range and its digest. The other confirms it or replies with its stamps in that range, and each is
+then sent the records that are newer at the other. This is a Merkle tree of one level: a range is as large as one
+message, so no tree has to be maintained on writes.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from .options import DynamoOptions
 from .ring import Ring
 
 RANGE_KEYS: Final = 1024
-"""Keys that are compared at once, and with each ``exchange_s`` as long as nothing differs."""
+"""Keys compared in one message, and per ``exchange_s`` as long as nothing differs."""
 
 TIMEOUT_INTERVALS: Final = 4
-"""Who has not answered after so many times ``exchange_s`` is passed over."""
+"""A peer that has not replied after this many times ``exchange_s`` is skipped."""
 
 END: Final = b"\xff" * 251
-"""After every register's key (`replica.consensus.interface.bounded_key`)."""
+"""Sorts after every register's key (`replica.consensus.interface.bounded_key`)."""
 
 Stamps: TypeAlias = tuple[tuple[bytes, Stamp], ...]
 
@@ -39,55 +39,55 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class AntiEntropy:
-    """What one replica compares with others, and answers them."""
+    """Starts comparisons with peers and answers theirs."""
 
     def __init__(
         self,
-        turn: StepState,
-        keeper: RegisterStore,
+        state: StepState,
+        storage: RegisterStore,
         homes: Ring,
-        handover: HintedHandoff,
+        hints: HintedHandoff,
         options: DynamoOptions,
         *,
         counters: Counter[str],
     ) -> None:
-        self._turn = turn
-        self._keeper = keeper
-        self._homes = homes
-        self._handover = handover
+        self._state = state
+        self._storage = storage
+        self._ring = homes
+        self._hints = hints
         self._options = options
         self._counters = counters
-        self._place = 0
-        """Of the peer whose turn it is."""
+        self._peer_index = 0
+        """Index of the current peer."""
         self._after = b""
-        """Everything up to this key has been compared with it."""
+        """Every key up to this one has been compared with that peer."""
         self._asked_at: float | None = None
-        """When it was asked; None while no answer is due."""
+        """When the pending request was sent; None if there is none."""
         self._due_at = 0.0
-        self._left = 0
-        """So many keys may be compared before the next pause."""
-        self._goes_on = False
+        self._budget = 0
+        """Keys that may still be compared in this interval."""
+        self._continues = False
         self._inbox: list[tuple[ReplicaId, RangeDigest | RangeMatch | RangeMismatch | RecordRequest]] = []
 
     def tick(self) -> None:
-        """Some time has passed: is it time for more?"""
-        now, pause = self._turn.now, self._options.exchange_s
+        """Schedule the next comparison if one is due."""
+        now, pause = self._state.now, self._options.exchange_s
         if now < self._due_at:
             return
         self._due_at = now + pause
         if self._asked_at is not None:
             if now < self._asked_at + TIMEOUT_INTERVALS * pause:
                 return
-            self._turn_to_next()
-        self._left = RANGE_KEYS
-        self._goes_on = True
+            self._next_peer()
+        self._budget = RANGE_KEYS
+        self._continues = True
 
-    def hear(self, sender: ReplicaId, message: RangeDigest | RangeMatch | RangeMismatch | RecordRequest) -> None:
-        """A message, which is looked at when everything that this turn writes is together."""
+    def on_message(self, sender: ReplicaId, message: RangeDigest | RangeMatch | RangeMismatch | RecordRequest) -> None:
+        """Queue a message until this step's writes are collected."""
         self._inbox.append((sender, message))
 
-    def settle(self) -> None:
-        """The turn's writes are together."""
+    def advance(self) -> None:
+        """Handle the queued messages and send the next digest. Call after the step's writes are collected."""
         inbox, self._inbox = self._inbox, []
         for sender, message in inbox:
             match message:
@@ -98,46 +98,49 @@ class AntiEntropy:
                 case RangeMatch(after, last) if self._awaits(sender, after):
                     self._advance(last)
                 case RangeMismatch() if self._awaits(sender, message.after):
-                    self._even_out(sender, message)
+                    self._reconcile(sender, message)
                 case _:
                     pass  # late
-        if self._goes_on:
-            self._goes_on = False
-            stamps, last = self._stretch(self._turn.others[self._place], self._after, END)
-            self._asked_at = self._turn.now
-            peer = self._turn.others[self._place]
-            self._turn.send(peer, RangeDigest(self._after, last, _digest(stamps)), self._turn.written)
+        if self._continues:
+            self._continues = False
+            stamps, last = self._scan_range(self._state.others[self._peer_index], self._after, END)
+            self._asked_at = self._state.now
+            peer = self._state.others[self._peer_index]
+            self._state.send(peer, RangeDigest(self._after, last, _digest(stamps)), self._state.written)
 
     # ----------------------------------------------------------------------------------------------------- comparing
 
     def _awaits(self, sender: ReplicaId, after: bytes) -> bool:
-        return self._asked_at is not None and sender == self._turn.others[self._place] and after == self._after
+        return self._asked_at is not None and sender == self._state.others[self._peer_index] and after == self._after
 
     def _advance(self, last: bytes) -> None:
-        """Up to there nothing differs any more, once what was sent has arrived."""
+        """Move past ``last``: the replicas agree up to there once the records in flight arrive."""
         self._asked_at = None
         if last == END:
             self._counters["comparisons"] += 1
-            self._turn_to_next()
+            self._next_peer()
         else:
             self._after = last
-            self._goes_on = self._left > 0
+            self._continues = self._budget > 0
 
-    def _turn_to_next(self) -> None:
-        self._place = (self._place + 1) % len(self._turn.others)
+    def _next_peer(self) -> None:
+        self._peer_index = (self._peer_index + 1) % len(self._state.others)
         self._after = b""
         self._asked_at = None
 
-    def _stretch(self, peer: ReplicaId, after: bytes, last: bytes) -> tuple[Stamps, bytes]:
-        """The stamps of keys that both have to hold, behind ``after`` and up to ``last`` or where it becomes too much.
-        What is held here for others is remembered on the way."""
+    def _scan_range(self, peer: ReplicaId, after: bytes, last: bytes) -> tuple[Stamps, bytes]:
+        """Return the stamps of the keys that both replicas are homes of, in ``(after, last]``, and where the scan
+        ended.
+
+        The scan stops early at the size limits. It also creates hints for records that are stored here for other homes.
+        """
         found: list[tuple[bytes, Stamp]] = []
         seen = size = 0
-        for key, record in self._turn.scan(TABLE, after + b"\x00" if after else b"", last + b"\x00"):
+        for key, record in self._state.scan(TABLE, after + b"\x00" if after else b"", last + b"\x00"):
             assert isinstance(record, Register)
-            homes = self._homes.of(key)
-            if not self._homes.own(key):
-                self._handover.owe(key, record.stamp, homes)
+            homes = self._ring.of(key)
+            if not self._ring.is_home(key):
+                self._hints.add(key, record.stamp, homes)
             elif peer in homes:
                 found.append((key, record.stamp))
             seen += 1
@@ -145,33 +148,33 @@ class AntiEntropy:
             if seen == RANGE_KEYS or size > self._options.chunk_bytes_max:
                 last = key
                 break
-        self._left -= seen
+        self._budget -= seen
         return tuple(found), last
 
     def _answer(self, sender: ReplicaId, message: RangeDigest) -> None:
-        stamps, last = self._stretch(sender, message.after, message.last)
+        stamps, last = self._scan_range(sender, message.after, message.last)
         if last == message.last and _digest(stamps) == message.digest:
-            self._turn.send(sender, RangeMatch(message.after, last), self._turn.written)
+            self._state.send(sender, RangeMatch(message.after, last), self._state.written)
         else:
-            self._turn.send(sender, RangeMismatch(message.after, last, stamps), self._turn.written)
+            self._state.send(sender, RangeMismatch(message.after, last, stamps), self._state.written)
 
-    def _even_out(self, sender: ReplicaId, message: RangeMismatch) -> None:
-        """Ask for what the peer has later, and send what it lacks."""
-        stamps, last = self._stretch(sender, message.after, message.last)
+    def _reconcile(self, sender: ReplicaId, message: RangeMismatch) -> None:
+        """Request the records that are newer at the peer, and send those that are newer here."""
+        stamps, last = self._scan_range(sender, message.after, message.last)
         own, theirs = dict(stamps), {key: stamp for key, stamp in message.stamps if key <= last}
         wanted = tuple(key for key, stamp in theirs.items() if stamp > own.get(key, NEVER))
         lacking = [key for key, stamp in own.items() if stamp > theirs.get(key, NEVER)]
         self._counters["differences"] += len(wanted) + len(lacking)
         if wanted:
-            self._turn.send(sender, RecordRequest(wanted))
+            self._state.send(sender, RecordRequest(wanted))
         self._send(sender, lacking)
         self._advance(last)
-        self._goes_on = self._asked_at is None and bool(self._after)
+        self._continues = self._asked_at is None and bool(self._after)
 
     def _send(self, sender: ReplicaId, keys: Sequence[bytes]) -> None:
-        found = ((key, self._keeper.held(key)[1]) for key in keys)
+        found = ((key, self._storage.held(key)[1]) for key in keys)
         kept = [StoreItem(0, key, held.stamp, held.record) for key, held in found if held is not None]
-        self._keeper.ask((sender,), (), kept, self._turn.written)
+        self._storage.send_requests((sender,), (), kept, self._state.written)
 
 
 def _digest(stamps: Stamps) -> bytes:

@@ -1,4 +1,4 @@
-"""What replicas say to each other: as with ABD, and what it takes to find out in what they differ."""
+"""Dynamo's messages: those of ABD, plus those of anti-entropy."""
 
 from __future__ import annotations
 
@@ -20,9 +20,7 @@ from replica.consensus.interface import Message
 
 
 class RangeDigest(Message, frozen=True, tag=9):
-    """Behind ``after``, up to and including ``last``, the sender holds what has this digest. Answered by `RangeMatch`
-    or by `RangeMismatch`.
-    """
+    """The digest of the sender's stamps in ``(after, last]``. The reply is `RangeMatch` or `RangeMismatch`."""
 
     after: bytes
     last: bytes
@@ -30,14 +28,14 @@ class RangeDigest(Message, frozen=True, tag=9):
 
 
 class RangeMatch(Message, frozen=True, tag=10):
-    """So does the sender of this."""
+    """The sender has the same digest for the range."""
 
     after: bytes
     last: bytes
 
 
 class RangeMismatch(Message, frozen=True, tag=11):
-    """The sender of this holds something else there, namely this."""
+    """The sender's stamps in a range whose digest differs."""
 
     after: bytes
     last: bytes
@@ -45,7 +43,7 @@ class RangeMismatch(Message, frozen=True, tag=11):
 
 
 class RecordRequest(Message, frozen=True, tag=12):
-    """The sender has something older under these keys, or nothing. Answered by `Store`."""
+    """The sender has older records, or none, under these keys. The reply is `Store`."""
 
     keys: tuple[bytes, ...]
 
@@ -60,7 +58,7 @@ DATA_MESSAGES: Final[tuple[type[Message], ...]] = (
     RangeMismatch,
     RecordRequest,
 )
-"""What is asked, stored, and compared all the time."""
+"""The messages of reads, writes and anti-entropy."""
 
 MESSAGES: Final[tuple[type[Message], ...]] = (
     *DATA_MESSAGES,
@@ -70,4 +68,4 @@ MESSAGES: Final[tuple[type[Message], ...]] = (
     FetchReply,
     *HANDOVER_MESSAGES,
 )
-"""These, and what is said when the members change."""
+"""All messages, including those of reconfiguration."""

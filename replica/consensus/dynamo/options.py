@@ -1,4 +1,4 @@
-"""Options of Dynamo: how many replicas hold, confirm and are asked."""
+"""Dynamo's options (N, R, W, timeouts and limits) and their validation."""
 
 from __future__ import annotations
 
@@ -7,48 +7,39 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Configuration, ConfigurationError, Options
+from replica.consensus.option_checks import require_chunk_size, require_durations, require_positive
 from replica.consensus.options import COMMAND_BYTES_MAX
 
 
 class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Replication, patience, bounds."""
+    """Replication factor, quorum sizes, timeouts and limits of Dynamo."""
 
     n: int = 0
-    """Replicas that hold a key. 0: all members."""
+    """Number of replicas that store a key. 0: all members."""
     r: int = 1
-    """Replicas that a read hears."""
+    """Number of replicas that must answer a read."""
     w: int = 1
-    """Replicas that have a write on disk before it is acknowledged."""
+    """Number of replicas that must have a write on disk before it is acknowledged."""
     repeat_s: float = 0.2
-    """What was not answered for so long is asked for again."""
+    """Retransmission interval for unanswered requests."""
     exchange_s: float = 0.5
-    """Between two comparisons with another replica."""
+    """Interval between anti-entropy comparisons."""
     hints_max: int = 16384
-    """Records of which it is remembered that a replica lacks them; the rest is found by comparing."""
+    """Maximum number of hints kept for handoff; anti-entropy repairs the rest."""
     queue_max: int = 16384
-    """Operations under way at a replica; more are refused, definitely."""
+    """Maximum number of operations in flight at a replica; more are rejected without effect."""
     queue_bytes_max: int = 64 << 20
-    """Bytes of the commands that are under way at a replica."""
+    """Maximum bytes of commands in flight at a replica."""
     chunk_bytes_max: int = 1 << 20
-    """Records in one message are cut about here, except that one record always travels whole."""
+    """Approximate maximum bytes of records in one message. A single record is never split."""
 
 
 SILENCE_INTERVALS: Final = 10
-"""A replica that was silent for so many times ``repeat_s`` is taken for away."""
-
-
-def parse_options(configuration: Configuration) -> DynamoOptions:
-    """The options of any configuration. Raises `ConfigurationError`."""
-    try:
-        options = msgspec.convert(configuration.options, DynamoOptions)
-    except msgspec.ValidationError as error:
-        raise ConfigurationError(f"protocol.options: {error}") from None
-    validate(configuration, options)
-    return options
+"""A replica that is silent for this many times ``repeat_s`` counts as unreachable."""
 
 
 def refit_options(_before: Configuration, after: Configuration, chosen: frozenset[str]) -> Options:
-    """The options for other members: no more replicas can hold and answer than there are."""
+    """Return the options for new members, with ``n``, ``r`` and ``w`` capped at their number."""
     most = len(after.members)
     return {
         name: min(int(value), most) if name in {"n", "r", "w"} - chosen else value
@@ -67,13 +58,6 @@ def validate(configuration: Configuration, options: DynamoOptions) -> None:
             raise ConfigurationError(
                 f"protocol.options.{name}: {getattr(options, name)} is not from 1 to {n}, the replicas that hold a key"
             )
-    for name in ("repeat_s", "exchange_s"):
-        if not 0 < getattr(options, name) < 3600:
-            raise ConfigurationError(f"protocol.options.{name}: must be above 0 and below 3600 seconds")
-    for name in ("hints_max", "queue_max", "queue_bytes_max"):
-        if getattr(options, name) < 1:
-            raise ConfigurationError(f"protocol.options.{name}: must be at least 1")
-    if not 1 <= options.chunk_bytes_max <= COMMAND_BYTES_MAX:
-        raise ConfigurationError(
-            f"protocol.options.chunk_bytes_max: must be 1 to {COMMAND_BYTES_MAX}, or a message exceeds a frame"
-        )
+    require_durations(options, "repeat_s", "exchange_s")
+    require_positive(options, "hints_max", "queue_max", "queue_bytes_max")
+    require_chunk_size(options.chunk_bytes_max, COMMAND_BYTES_MAX)

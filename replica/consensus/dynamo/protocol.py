@@ -1,4 +1,4 @@
-"""One replica: it carries out the operations of its own clients, and holds records for everybody."""
+"""The Dynamo replica: coordinates its clients' reads and writes, and stores registers for its peers."""
 
 from __future__ import annotations
 
@@ -9,15 +9,11 @@ from typing import Final
 from replica.consensus.abd.handover import RegisterHandover
 from replica.consensus.abd.messages import (
     NEVER,
-    Fetch,
-    FetchReply,
-    ListStamps,
     Query,
     QueryItem,
     QueryReply,
     QueryResult,
     Stamp,
-    StampList,
     Store,
     StoreAck,
     StoreItem,
@@ -46,6 +42,7 @@ from replica.consensus.interface import (
     Status,
     TimerFired,
 )
+from replica.consensus.planting import plant
 from replica.consensus.step import StepState
 
 from .anti_entropy import AntiEntropy
@@ -56,145 +53,137 @@ from .quorums import HandoverQuorums
 from .ring import Ring
 
 TICK: Final = "tick"
-REPEATED_MAX: Final = 512
-"""Operations that are repeated at once."""
+RETRANSMIT_MAX: Final = 512
+"""Operations retransmitted at once."""
 
 
 class Dynamo(Protocol):
-    """The package's docstring tells the theory."""
+    """One Dynamo replica. The package docstring describes the protocol."""
 
     def __init__(self, context: Context, options: DynamoOptions, *, bugs: frozenset[str] = frozenset()) -> None:
-        """``bugs`` plants known mistakes for tests (see `planted`); no option reaches them."""
+        """``bugs`` is for tests only (see `planted`)."""
         if context.registers is None:
-            raise ValueError("Dynamo needs to be told what records mean: the driver gave it no registers")
+            raise ValueError("Dynamo needs context.registers to interpret records, but the driver provided none")
         self._registers = context.registers
         self._options = options
-        self._bugs = bugs
-        self._core = core = StepState(context)
+        self._state = state = StepState(context)
         self._counters: Counter[str] = Counter()
-        hasty = "acknowledged before its sync" in bugs
-        self._keeper = RegisterStore(core, options.chunk_bytes_max, self._heard, self._is_stored, hasty=hasty)
-        self._works = OperationTable(core, options.queue_max, options.queue_bytes_max)
+        self._storage = RegisterStore(state, options.chunk_bytes_max, self._on_result, self._on_stored)
+        self._operations = OperationTable(state, options.queue_max, options.queue_bytes_max)
         silence_s = SILENCE_INTERVALS * options.repeat_s
-        self._homes = Ring(core, context.configuration.replicas, options.n, silence_s)
-        self._handover = HintedHandoff(
-            core, self._keeper, self._homes, options, counters=self._counters, number=self._works.number
+        self._ring = Ring(state, context.configuration.replicas, options.n, silence_s)
+        self._hints = HintedHandoff(
+            state, self._storage, self._ring, options, counters=self._counters, number=self._operations.next_request
         )
-        self._exchange = AntiEntropy(core, self._keeper, self._homes, self._handover, options, counters=self._counters)
-        self._registry = RegisterHandover(core, self, options.chunk_bytes_max)
-        self._inheritance = self._registry.inheritance = StateHandover(
-            core,
+        self._anti_entropy = AntiEntropy(
+            state, self._storage, self._ring, self._hints, options, counters=self._counters
+        )
+        self._copier = RegisterHandover(
+            state,
+            self,
             context.configuration,
-            self._registry,
-            lambda configuration: HandoverQuorums(
-                configuration, self._homes.is_gone, lambda: self._inheritance.overdue
-            ),
-            pause_s=options.repeat_s,
-            bugs=bugs,
+            lambda each: HandoverQuorums(each, self._ring.is_gone, lambda: self._handover.overdue),
+            chunk_bytes_max=options.chunk_bytes_max,
+            repeat_s=options.repeat_s,
         )
+        self._handover: StateHandover = self._copier.handover
         self._voting = False
-        """May this replica take part? Not before its disk is on record, nor without what it should have inherited, nor
-        once its epoch ends."""
+        """True while this replica is admitted, has the earlier epochs' state and is not frozen."""
         self._asked: dict[tuple[ReplicaId, ...], tuple[list[QueryItem], list[StoreItem]]] = {}
-        """What goes out with this turn, by whom it goes to."""
-        self._minted = 0
-        """Used by a planted mistake alone."""
+        """The queries and stores that this step sends, by recipients."""
+        plant(self, bugs, __package__, "replica.consensus.abd", "replica.consensus.handover")
 
     # ---------------------------------------------------------------------------------------------------------- driver
 
     def start(self, now: float) -> Effects:
-        """Nothing is under way, and records are read when they are needed."""
-        core = self._core
-        core.begin(now)
-        self._homes.begin()
-        if core.others:
-            core.timer(TICK, now + self._options.repeat_s)
-        self._inheritance.start()
+        """Start with no operations in flight. Records are read on demand."""
+        state = self._state
+        state.begin(now)
+        self._ring.begin()
+        if state.others:
+            state.timer(TICK, now + self._options.repeat_s)
+        self._handover.start()
         return self._finish()
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """One turn."""
-        core = self._core
-        core.begin(now)
+        """Handle events and return their effects, batched."""
+        state = self._state
+        state.begin(now)
         for event in events:
             match event:
                 case Received(sender, message):
-                    self._homes.heard(sender)
+                    self._ring.heard(sender)
                     self._on_message(sender, message)
                 case Proposed(commands):
                     for command in commands:
                         self._propose(command)
                 case Persisted(ticket):
-                    self._keeper.persisted(ticket)
+                    self._storage.persisted(ticket)
                 case TimerFired(name) if name == HANDOVER_TIMER:
-                    self._inheritance.on_timer()
+                    self._handover.on_timer()
                 case TimerFired():
                     self._tick()
                 case Admitted():
-                    core.voting = True
-                    self._voting = self._inheritance.serves
+                    state.voting = True
+                    self._voting = self._handover.serves
                 case Reconfigure():
-                    self._inheritance.on_reconfigure(event)
+                    self._handover.on_reconfigure(event)
                 case ReadRequested(token):
-                    core.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+                    state.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
                 case _:
                     pass
         return self._finish()
 
     def _on_message(self, sender: ReplicaId, message: Message) -> None:
-        if isinstance(message, DATA_MESSAGES):
-            if self._voting:
-                self._on_usual(sender, message)
-        elif isinstance(message, ListStamps | StampList | Fetch | FetchReply):
-            self._registry.on_message(sender, message)
-        else:
-            self._inheritance.on_message(sender, message)
+        if not isinstance(message, DATA_MESSAGES):
+            self._copier.on_message(sender, message)
+        elif self._voting:
+            self._on_data_message(sender, message)
 
-    def _on_usual(self, sender: ReplicaId, message: Message) -> None:
-        """Something that replicas say while nobody comes or goes."""
+    def _on_data_message(self, sender: ReplicaId, message: Message) -> None:
         match message:
             case Query(wanted):
-                self._keeper.queried(sender, wanted)
+                self._storage.on_query(sender, wanted)
             case QueryReply(found):
                 for each in found:
-                    self._heard(sender, each)
+                    self._on_result(sender, each)
             case Store(kept):
-                self._keeper.asked_to_store(sender, kept)
+                self._storage.on_store(sender, kept)
             case StoreAck(requests):
                 for request in requests:
-                    self._is_stored(sender, request)
+                    self._on_stored(sender, request)
             case RangeDigest() | RangeMatch() | RangeMismatch() | RecordRequest():
-                self._exchange.hear(sender, message)
+                self._anti_entropy.on_message(sender, message)
 
     def _finish(self) -> Effects:
-        """The turn ends: send off what it has gathered."""
-        core, keeper, registry = self._core, self._keeper, self._registry
-        if keeper.fresh and registry.written:
-            registry.wrote(keeper.fresh)
-        keeper.write()
-        self._exchange.settle()
+        """Emit the step's writes and messages."""
+        state, storage, copier = self._state, self._storage, self._copier
+        if storage.fresh and copier.written:
+            copier.track_writes(storage.fresh)
+        storage.write()
+        self._anti_entropy.advance()
         for peers, (asked, sent) in self._asked.items():
-            # A record leaves when it is on disk here: so a home that restarts knows of every stamp that it gave.
-            keeper.ask(peers, asked, sent, core.written)
+            # Replicate a record only once it is on disk here, so that a restarted home knows every stamp that it
+            # issued.
+            storage.send_requests(peers, asked, sent, state.written)
         self._asked = {}
-        if registry.asked:
-            registry.settle()
-        if self._inheritance.active:
-            self._inheritance.settle()
-        self._voting = core.voting and self._inheritance.serves
-        keeper.answer()
-        return core.finish()
+        if copier.asked:
+            copier.answer_requests()
+        if self._handover.active:
+            self._handover.settle()
+        self._voting = state.voting and self._handover.serves
+        storage.send_replies()
+        return state.finish()
 
     def _tick(self) -> None:
-        core = self._core
-        core.timer(TICK, core.now + self._options.repeat_s)
+        state = self._state
+        state.timer(TICK, state.now + self._options.repeat_s)
         if not self._voting:
             return
-        self._repeat()
-        for peer, kept in self._handover.due():
+        self._retransmit()
+        for peer, kept in self._hints.due():
             self._ask((peer,), kept)
-        if "replicas are never compared" not in self._bugs:
-            self._exchange.tick()
+        self._anti_entropy.tick()
 
     def _ask(self, peers: tuple[ReplicaId, ...], item: QueryItem | StoreItem) -> None:
         if peers:
@@ -208,154 +197,149 @@ class Dynamo(Protocol):
 
     def _propose(self, command: Command) -> None:
         closed = ""
-        if not self._voting or self._works.ending:
-            # Another disk may have given stamps under this id, until the peers have taken this one on record.
-            closed = Reason.SEALED if self._inheritance.closing else Reason.NOT_LEADER
-        work = self._works.take(command, closed)
-        if work is None:
+        if not self._voting or self._operations.ending:
+            # A previous disk may have created stamps under this id, so create none until the peers admit this one.
+            closed = Reason.SEALED if self._handover.closing else Reason.NOT_LEADER
+        operation = self._operations.take(command, closed)
+        if operation is None:
             return
-        at_home = self._homes.own(work.key)
-        if at_home and not work.looks:
-            self._write(work)
+        at_home = self._ring.is_home(operation.key)
+        if at_home and not operation.needs_record:
+            self._write(operation)
             return
-        wanted = QueryItem(work.request, work.key, work.looks)
-        self._ask(self._homes.nearest(work.key, self._options.r - at_home), wanted)
+        wanted = QueryItem(operation.request, operation.key, operation.needs_record)
+        self._ask(self._ring.nearest(operation.key, self._options.r - at_home), wanted)
         if at_home:
-            ticket, own = self._keeper.find(wanted)
-            self._keeper.vote(ticket, own, work.request)
+            ticket, own = self._storage.find(wanted)
+            self._storage.count_own(ticket, own, operation.request)
 
-    def _heard(self, sender: ReplicaId, found: QueryResult) -> None:
-        """Somebody has told what it holds."""
-        work = self._works.under_way.get(found.request)
-        if work is None or work.phase is not Phase.QUERY:
+    def _on_result(self, sender: ReplicaId, found: QueryResult) -> None:
+        """Handle one replica's reply to a query."""
+        operation = self._operations.in_flight.get(found.request)
+        if operation is None or operation.phase is not Phase.QUERY:
             return
-        if found.stamp == NEVER and sender not in self._homes.of(work.key):
-            return  # it holds nothing for others, which says nothing of what they hold
-        work.found[sender] = found.stamp
-        if found.stamp > work.stamp:
-            work.stamp, work.record = found.stamp, found.record
-        if len(work.found) < self._options.r:
+        if found.stamp == NEVER and sender not in self._ring.of(operation.key):
+            return  # an empty reply from a non-home says nothing about the homes
+        operation.found[sender] = found.stamp
+        if found.stamp > operation.stamp:
+            operation.stamp, operation.record = found.stamp, found.record
+        if len(operation.found) < self._options.r:
             return
-        if work.looks:
-            self._repair(work)
-        if work.reads:
+        if operation.needs_record:
+            self._repair(operation)
+        if operation.reads:
             self._counters["reads"] += 1
-            work.results = self._registers.read(work.record, work.command)
-            self._answer(work)
+            operation.results = self._registers.read(operation.record, operation.command)
+            self._answer(operation)
         else:
-            self._write(work)
+            self._write(operation)
 
-    def _repair(self, work: Operation) -> None:
-        """Send what was found to those who answered with something older."""
-        if work.record is None:
+    def _repair(self, operation: Operation) -> None:
+        """Read repair: send the winning record to the replicas that returned an older one."""
+        if operation.record is None:
             return
-        kept = StoreItem(0, work.key, work.stamp, work.record)
-        for replica, stamp in work.found.items():
-            if stamp < work.stamp:
+        kept = StoreItem(0, operation.key, operation.stamp, operation.record)
+        for replica, stamp in operation.found.items():
+            if stamp < operation.stamp:
                 self._counters["read_repairs"] += 1
-                if replica == self._core.replica:
-                    self._keeper.hold(kept)
+                if replica == self._state.replica:
+                    self._storage.hold(kept)
                 else:
                     self._ask((replica,), kept)
 
-    def _write(self, work: Operation) -> None:
-        record, work.results = self._registers.transition(work.record, work.command)
+    def _write(self, operation: Operation) -> None:
+        record, operation.results = self._registers.transition(operation.record, operation.command)
         if not record:
-            self._answer(work)  # nothing to write, for example a deletion of what was not found
+            self._answer(operation)  # nothing to write, such as a delete of a missing key
             return
         self._counters["writes"] += 1
-        work.stamp, work.record = self._mint(work), record
-        work.phase, work.asked = Phase.STORE, self._core.now
-        kept = StoreItem(work.request, work.key, work.stamp, record)
-        own, homes = self._core.replica, self._homes.of(work.key)
+        operation.stamp, operation.record = self._mint(operation), record
+        operation.phase, operation.asked = Phase.STORE, self._state.now
+        kept = StoreItem(operation.request, operation.key, operation.stamp, record)
+        own, homes = self._state.replica, self._ring.of(operation.key)
         self._ask(tuple(each for each in homes if each != own), kept)
         if own in homes:
-            self._keeper.vote(self._keeper.hold(kept), None, work.request)
+            self._storage.count_own(self._storage.hold(kept), None, operation.request)
 
-    def _mint(self, work: Operation) -> Stamp:
-        """A stamp of its own, above all that this replica knows of under the key."""
-        if "stamps begin anew after a restart" in self._bugs:
-            self._minted += 1
-            return Stamp(self._minted, self._core.replica, work.request)
-        counter = max(work.stamp.counter, self._keeper.stamp_of(work.key).counter) + 1
-        if "versions without writer id" in self._bugs:
-            return Stamp(counter, 0, 0)
-        return Stamp(counter, self._core.replica, work.request)
+    def _mint(self, operation: Operation) -> Stamp:
+        """Return a unique stamp above every stamp that this replica knows for the key."""
+        counter = max(operation.stamp.counter, self._storage.stamp_of(operation.key).counter) + 1
+        return Stamp(counter, self._state.replica, operation.request)
 
-    def _is_stored(self, sender: ReplicaId, request: int) -> None:
-        """Somebody has a record, or a later one, on disk."""
-        work = self._works.under_way.get(request)
-        if work is None or work.phase is not Phase.STORE:
-            self._handover.stored(sender, request)
+    def _on_stored(self, sender: ReplicaId, request: int) -> None:
+        """Handle a replica's acknowledgement that it has the record, or a later one, on disk."""
+        operation = self._operations.in_flight.get(request)
+        if operation is None or operation.phase is not Phase.STORE:
+            self._hints.stored(sender, request)
             return
-        work.stored.add(sender)
-        own, homes = self._core.replica, self._homes.of(work.key)
-        if len(work.stored) < self._options.w or (own in homes and own not in work.stored):
+        operation.stored.add(sender)
+        own, homes = self._state.replica, self._ring.of(operation.key)
+        if len(operation.stored) < self._options.w or (own in homes and own not in operation.stored):
             return
-        self._answer(work)
-        missing = [each for each in homes if each not in work.stored]
-        if missing and own in work.stored:
-            self._handover.owe(work.key, work.stamp, missing, request)
+        self._answer(operation)
+        missing = [each for each in homes if each not in operation.stored]
+        if missing and own in operation.stored:
+            self._hints.add(operation.key, operation.stamp, missing, request)
 
-    def _answer(self, work: Operation) -> None:
-        self._works.forget(work)
-        self._core.effects.answers.append(Answer(work.command, work.results))
+    def _answer(self, operation: Operation) -> None:
+        self._operations.forget(operation)
+        self._state.effects.answers.append(Answer(operation.command, operation.results))
 
-    def _repeat(self) -> None:
-        """Turn to everybody with what was not answered in time: who is no home keeps a record for those who are."""
-        core = self._core
+    def _retransmit(self) -> None:
+        """Retransmit overdue requests to all replicas. Non-homes store a record for its homes (sloppy quorum)."""
+        state = self._state
         repeated = size = 0
-        for work in list(self._works.under_way.values()):
-            if work.asked + self._options.repeat_s > core.now:
+        for operation in list(self._operations.in_flight.values()):
+            if operation.asked + self._options.repeat_s > state.now:
                 continue
-            if repeated == REPEATED_MAX or size > RETRANSMIT_BYTES_MAX:
+            if repeated == RETRANSMIT_MAX or size > RETRANSMIT_BYTES_MAX:
                 break
             repeated += 1
             self._counters["repeats"] += 1
-            work.asked = core.now
-            if work.phase is Phase.QUERY:
-                missing = tuple(each for each in core.others if each not in work.found)
-                self._ask(missing, QueryItem(work.request, work.key, work.looks))
+            operation.asked = state.now
+            if operation.phase is Phase.QUERY:
+                missing = tuple(each for each in state.others if each not in operation.found)
+                self._ask(missing, QueryItem(operation.request, operation.key, operation.needs_record))
                 continue
-            assert work.record is not None
-            size += len(work.record)
-            kept = StoreItem(work.request, work.key, work.stamp, work.record)
-            self._ask(tuple(each for each in core.others if each not in work.stored), kept)
-            if core.replica not in work.stored and not self._homes.own(work.key):
+            assert operation.record is not None
+            size += len(operation.record)
+            kept = StoreItem(operation.request, operation.key, operation.stamp, operation.record)
+            self._ask(tuple(each for each in state.others if each not in operation.stored), kept)
+            if state.replica not in operation.stored and not self._ring.is_home(operation.key):
                 self._counters["kept_for_others"] += 1
-                self._keeper.vote(self._keeper.hold(kept), None, work.request)
+                self._storage.count_own(self._storage.hold(kept), None, operation.request)
 
-    # --------------------------------------------------------------------------------------------- a change of members
+    # --------------------------------------------------------------------------------------------------------- handover
 
     def end(self) -> bool:
-        """The epoch ends: take on nothing more. True once nothing is under way."""
-        return self._works.end(self._options.repeat_s, self._works.forget)
+        """Stop accepting operations because the epoch ends. Return True once none is in flight."""
+        return self._operations.end(self._options.repeat_s, self._operations.forget)
 
     def stamp_of(self, key: bytes) -> Stamp:
-        """The stamp of what this replica holds under a key."""
-        return self._keeper.stamp_of(key)
+        """Return the stamp stored under a key."""
+        return self._storage.stamp_of(key)
 
     def take(self, key: bytes, stamp: Stamp, record: bytes) -> None:
-        """Hold what a member of an epoch that has ended held, unless something later is held."""
-        self._keeper.hold(StoreItem(0, key, stamp, record))
+        """Store a record copied from a member of the previous epoch, unless a later one is stored."""
+        self._storage.hold(StoreItem(0, key, stamp, record))
 
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
-        """Every replica is like every other."""
+        """Return this replica's status. All replicas have the same role."""
         return Status(
             role="replica" if self._voting else "learner",
             leader=None,
             ballot="",
             decided={},
             delivered={},
-            accepting=self._voting and not self._works.ending,
-            in_flight=len(self._works.under_way),
+            accepting=self._voting and not self._operations.ending,
+            in_flight=len(self._operations.in_flight),
             counters=dict(self._counters),
         )
 
     def check(self) -> None:
-        """Assert the invariants of what is held and under way."""
-        self._keeper.check()
-        self._works.check()
-        self._handover.check()
+        """Assert the invariants that hold between steps."""
+        self._storage.check()
+        self._operations.check()
+        self._hints.check()

@@ -1,13 +1,13 @@
-"""Whom a change of the members waits for: everybody who is there.
+"""Dynamo's quorums for state handover: every reachable member, and at least a majority.
 
-Any replica may be the only one with an acknowledged write. So whoever stays copies from all who are there, those who
-leave included, and goes on when all who stay have done so, a majority at least: else the only one that has everything
-could be lost. If that cannot be had for minutes, it goes on all the same, for nothing is written meanwhile. Where ``n``
-is less than the number of members, everybody holds everything for that time, and hands it over to its homes afterwards,
-as always.
+Any replica may be the only one with an acknowledged write. So each remaining member copies from all reachable members,
+including those that leave. It proceeds when all remaining members, and at least a majority, have done so; otherwise the
+only complete copy could be lost. If that is impossible for minutes it proceeds anyway, because writes are blocked in
+the meantime. If ``n`` is less than the number of members, every replica temporarily stores every key, and hinted
+handoff moves the keys to their homes afterwards.
 
-What only those have who are away comes with them when they are back. If they are all the homes of a key, what was
-written meanwhile may lose to that.
+Records that only unreachable members have arrive when those return. If they are all the homes of a key, a write made in
+the meantime may lose to their record.
 """
 
 from __future__ import annotations
@@ -16,21 +16,21 @@ from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 
 from replica.consensus.interface import Configuration, ReplicaId
+from replica.consensus.option_checks import options_of
 from replica.consensus.quorums import Majority
 
-from .options import parse_options
+from .options import DynamoOptions, validate
 
 
 class HandoverQuorums(Majority):
-    """Everybody who is there, and a majority: for either phase."""
+    """Requires a majority that includes every reachable member, in both phases."""
 
     def __init__(
         self, configuration: Configuration, is_gone: Callable[[ReplicaId], bool], is_overdue: Callable[[], bool]
     ) -> None:
-        """``is_overdue``: is it better to go on with whoever there is? Raises `ConfigurationError` for a configuration
-        that can't work."""
+        """Any set is a quorum while ``is_overdue``. Raises `ConfigurationError` for an invalid configuration."""
         super().__init__(configuration.replicas)
-        parse_options(configuration)
+        validate(configuration, options_of(configuration, DynamoOptions))
         self._is_gone = is_gone
         self._is_overdue = is_overdue
 

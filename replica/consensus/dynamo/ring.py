@@ -1,4 +1,4 @@
-"""Who holds a key, and who has been heard of."""
+"""Dynamo's hash ring: the home replicas of each key, and which peers are reachable."""
 
 from __future__ import annotations
 
@@ -9,42 +9,42 @@ from replica.consensus.step import StepState
 
 
 class Ring:
-    """The members in a ring; a key's homes are ``n`` in a row, from a place that its hash gives."""
+    """The members in a ring. A key's homes are ``n`` consecutive members, starting at its hash."""
 
-    def __init__(self, turn: StepState, members: tuple[ReplicaId, ...], n: int, silence_s: float) -> None:
-        self._turn = turn
+    def __init__(self, state: StepState, members: tuple[ReplicaId, ...], n: int, silence_s: float) -> None:
+        self._state = state
         self._silence_s = silence_s
         self._rings = [(members[place:] + members[:place])[: n or len(members)] for place in range(len(members))]
-        self._own = [turn.replica in ring for ring in self._rings]
+        self._own = [state.replica in ring for ring in self._rings]
         self._begun_at: float | None = None
         self._heard_at: dict[ReplicaId, float] = {}
 
     def of(self, key: bytes) -> tuple[ReplicaId, ...]:
-        """The homes of a key."""
+        """Return the homes of a key."""
         return self._rings[crc32(key) % len(self._rings)]
 
-    def own(self, key: bytes) -> bool:
-        """Is this replica one of them?"""
+    def is_home(self, key: bytes) -> bool:
+        """Return True if this replica is a home of the key."""
         return self._own[crc32(key) % len(self._rings)]
 
     def begin(self) -> None:
-        """From now on others can be heard of."""
-        self._begun_at = self._turn.now
+        """Start the grace period in which no peer counts as gone."""
+        self._begun_at = self._state.now
 
     def heard(self, replica: ReplicaId) -> None:
-        """A message has come."""
-        self._heard_at[replica] = self._turn.now
+        """Record that a message arrived from a peer."""
+        self._heard_at[replica] = self._state.now
 
     def is_silent(self, replica: ReplicaId) -> bool:
-        """Has nothing been heard of it for long?"""
-        return self._heard_at.get(replica, 0.0) < self._turn.now - self._silence_s
+        """Return True if no message has arrived from a peer recently."""
+        return self._heard_at.get(replica, 0.0) < self._state.now - self._silence_s
 
     def is_gone(self, replica: ReplicaId) -> bool:
-        """Is it silent, although it has had the time to be heard of?"""
+        """Return True if a peer is silent and the grace period is over."""
         began = self._begun_at
-        return began is not None and began < self._turn.now - self._silence_s and self.is_silent(replica)
+        return began is not None and began < self._state.now - self._silence_s and self.is_silent(replica)
 
     def nearest(self, key: bytes, count: int) -> tuple[ReplicaId, ...]:
-        """So many homes beside this replica, those that are not silent first."""
-        others = [each for each in self.of(key) if each != self._turn.replica]
+        """Return ``count`` homes other than this replica, preferring those that are not silent."""
+        others = [each for each in self.of(key) if each != self._state.replica]
         return tuple(sorted(others, key=self.is_silent)[:count])

@@ -1,4 +1,4 @@
-"""How Dynamo presents itself."""
+"""Dynamo's `ProtocolSpec`: its name, capabilities, messages and tables."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .protocol import Dynamo
 
 PROTOCOL: Final = ProtocolSpec(
     name="dynamo",
-    summary="Dynamo: a register a key, always writable, on which replicas agree in the end; not linearizable.",
+    summary="Dynamo: one always-writable, eventually consistent register per key; not linearizable.",
     capabilities=Capabilities(
         total_order=False,
         transactions=False,

@@ -1,13 +1,15 @@
-"""What a replica does for the instances of others: pre-accept, vote, promise, and say what speaks against a guess.
+"""The EPaxos acceptor: pre-accepts, votes, promises and validates instances that other replicas coordinate.
 
-Everything is answered only when it is durable. What is decided here is answered with the decision, whatever was asked.
+Every reply waits until it is durable. Any request about an instance that is decided here is answered with the decision.
 """
 
 from __future__ import annotations
 
+from replica.consensus.ballots import Ballot
 from replica.consensus.interface import ReplicaId
 
 from .catchup import CatchUp
+from .instance import Instance
 from .instances import Instances
 from .messages import (
     Accept,
@@ -29,55 +31,60 @@ from .state import EPaxosState
 
 
 class Acceptor:
-    """Answers."""
+    """Answers leaders and recovering replicas."""
 
-    def __init__(self, core: EPaxosState, instances: Instances, rounds: Rounds, catchups: CatchUp) -> None:
-        self._core = core
+    def __init__(self, state: EPaxosState, instances: Instances, rounds: Rounds, catchup: CatchUp) -> None:
+        self._state = state
         self._instances = instances
         self._rounds = rounds
-        self._catchups = catchups
+        self._catchup = catchup
 
-    def _is_decided(self, sender: ReplicaId, space: ReplicaId, number: int) -> bool:
-        """Is the instance decided here? Then the sender is told."""
+    def _reply_if_decided(self, sender: ReplicaId, space: ReplicaId, number: int) -> bool:
+        """If the instance is decided here, send the decision to ``sender`` and return True."""
         instance = self._instances.find(space, number)
         if instance is None:
             if not self._instances.has_executed(space, number):
                 return False
-            self._catchups.tell_executed(sender, space, number)
+            self._catchup.send_executed(sender, space, number)
             return True
         if not instance.decided:
             return False
         value = b"" if instance.noop else instance.value or b""
-        self._core.tell(sender, Commit(space, number, instance.noop, value, instance.dependencies))
+        self._state.post(sender, Commit(space, number, instance.noop, value, instance.dependencies))
         return True
 
+    def _admit(self, sender: ReplicaId, space: ReplicaId, number: int, ballot: Ballot) -> Instance | None:
+        """Return the undecided instance that a request may act on. Otherwise reply, if possible, and return None."""
+        state = self._state
+        if not state.votes or self._reply_if_decided(sender, space, number):
+            return None
+        instance = self._instances.obtain(space, number)
+        if ballot < instance.ballot:
+            state.post(sender, Nack(instance.ballot, space, number))
+            return None
+        return instance
+
     def on_preaccept(self, sender: ReplicaId, message: PreAccept) -> None:
-        """The leader of an instance proposes."""
-        core, instances = self._core, self._instances
-        if not core.votes or self._is_decided(sender, message.space, message.number):
-            return
-        instance = instances.obtain(message.space, message.number)
-        if instance.ballot > core.first_ballot:
-            core.tell(sender, Nack(instance.ballot, message.space, message.number))
+        """Pre-accept a leader's proposal, adding the interfering instances known here."""
+        state, instances = self._state, self._instances
+        instance = self._admit(sender, message.space, message.number, state.first_ballot)
+        if instance is None:
             return
         if instance.phase is Phase.UNKNOWN:
             instances.prepare(instance, message.value, None)
             instance.dependencies = instances.dependencies(instance, message.initial)
             instance.phase = Phase.PREACCEPTED
             instances.learn(instance, message.value, message.initial)
-            core.save(instance)
+            state.save(instance)
         if instance.phase is Phase.PREACCEPTED:
             same = instance.dependencies == message.initial
-            core.tell(sender, PreAccepted(message.space, message.number, () if same else instance.dependencies))
+            state.post(sender, PreAccepted(message.space, message.number, () if same else instance.dependencies))
 
     def on_accept(self, sender: ReplicaId, message: Accept) -> None:
-        """Whoever carries an instance asks for a vote."""
-        core, instances = self._core, self._instances
-        if not core.votes or self._is_decided(sender, message.space, message.number):
-            return
-        instance = instances.obtain(message.space, message.number)
-        if message.ballot < instance.ballot:
-            core.tell(sender, Nack(instance.ballot, message.space, message.number))
+        """Vote for a value or no-op, unless a higher ballot was promised."""
+        state, instances = self._state, self._instances
+        instance = self._admit(sender, message.space, message.number, message.ballot)
+        if instance is None:
             return
         if message.value:
             instances.learn(instance, message.value)
@@ -89,12 +96,12 @@ class Acceptor:
         instance.phase = Phase.ACCEPTED
         instance.noop = message.noop
         instance.dependencies = message.dependencies
-        instance.due = core.now + instances.patience(instance)
-        core.save(instance)
-        core.tell(sender, Accepted(message.ballot, message.space, message.number))
+        instance.due = state.now + instances.recovery_timeout(instance)
+        state.save(instance)
+        state.post(sender, Accepted(message.ballot, message.space, message.number))
 
     def on_commit(self, sender: ReplicaId, message: Commit) -> None:
-        """An instance is decided. That holds whatever was promised or voted for here."""
+        """Learn a decision. It holds whatever was promised or voted for here."""
         instances = self._instances
         if instances.has_executed(message.space, message.number):
             return
@@ -106,32 +113,20 @@ class Acceptor:
         if message.value:
             instances.learn(instance, message.value)
         elif not message.noop and instance.value is None:
-            self._core.tell(sender, Fetch(message.space, message.number))
+            self._state.post(sender, Fetch(message.space, message.number))
             return
         self._rounds.learned(instance, message.noop, message.dependencies)
 
     # ------------------------------------------------------------------------------------------------------- recoveries
 
     def on_recover(self, sender: ReplicaId, message: Recover) -> None:
-        """Somebody recovers an instance."""
-        core, instances = self._core, self._instances
-        if not core.votes or self._is_decided(sender, message.space, message.number):
+        """Promise a recovery's ballot, and report this replica's state of the instance."""
+        state = self._state
+        instance = self._admit(sender, message.space, message.number, message.ballot)
+        if instance is None:
             return
-        instance = instances.obtain(message.space, message.number)
-        if message.ballot < instance.ballot:
-            core.tell(sender, Nack(instance.ballot, message.space, message.number))
-            return
-        before = instance.ballot
-        if message.ballot > before:
-            self._rounds.drop(instance)
-            instance.ballot = message.ballot
-            # Leave it to them for a while, and the longer the more often this replica has failed itself.
-            instance.due = max(instance.due, core.now + instances.patience(instance))
-            core.save(instance)
-        voted = instance.voted
-        if "single-ballot recovery" in core.bugs:
-            voted = before
-        core.tell(
+        voted = self._promise(instance, message.ballot)
+        state.post(
             sender,
             RecoverReply(
                 message.ballot,
@@ -146,35 +141,40 @@ class Acceptor:
             ),
         )
 
-    def on_validate(self, sender: ReplicaId, message: Validate) -> None:
-        """Whoever recovers an instance guesses that it may have been decided on the fast path.
+    def _promise(self, instance: Instance, ballot: Ballot) -> Ballot:
+        """Promise ``ballot``, and return the ballot of the last vote."""
+        if ballot > instance.ballot:
+            self._rounds.drop(instance)
+            instance.ballot = ballot
+            # Give that recovery time to finish: the more, the more often this replica's own attempts have failed.
+            instance.due = max(instance.due, self._state.now + self._instances.recovery_timeout(instance))
+            self._state.save(instance)
+        return instance.voted
 
-        Of what a replica has executed it remembers the keys (`history`); where it had to give that up, it says that it
-        can't tell.
+    def on_validate(self, sender: ReplicaId, message: Validate) -> None:
+        """Report the instances that conflict with a possible fast-path decision of this one.
+
+        Executed instances are checked by their keys (`history`). If those were dropped, the reply is marked partial.
         """
-        core, instances = self._core, self._instances
-        if not core.votes or self._is_decided(sender, message.space, message.number):
-            return
-        instance = instances.obtain(message.space, message.number)
-        if message.ballot != instance.ballot:
-            if message.ballot < instance.ballot:
-                core.tell(sender, Nack(instance.ballot, message.space, message.number))
+        state, instances = self._state, self._instances
+        instance = self._admit(sender, message.space, message.number, message.ballot)
+        if instance is None or message.ballot != instance.ballot:
             return
         instances.learn(instance, message.value, message.initial)
-        assert instance.touch is not None
+        assert instance.access is not None
         against = []
         for other in instances.beyond(message.initial):
-            if other is instance or other.touch is None:
+            if other is instance or other.access is None:
                 continue
             if other.decided:
                 if other.noop or other.dependencies[instance.rank] >= instance.number:
                     continue
             elif other.initial is None or other.initial[instance.rank] >= instance.number:
                 continue
-            if instance.touch.interferes(other.touch):
+            if instance.access.interferes(other.access):
                 against.append((other.space, other.number, other.decided))
-        executed = instances.executed_against(instance)
+        executed = instances.executed_conflict(instance)
         if executed is not None:
             against.append((*executed, True))
         answer = PartialValidateReply if instances.is_blind(instance) else ValidateReply
-        core.tell(sender, answer(message.ballot, message.space, message.number, tuple(against)))
+        state.post(sender, answer(message.ballot, message.space, message.number, tuple(against)))

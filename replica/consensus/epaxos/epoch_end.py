@@ -1,29 +1,29 @@
-"""The end of an epoch: where every space ends, and nothing left open before that.
+"""EPaxos reconfiguration: agrees on the last instance of each space, finishes all instances and seals the epoch.
 
-The next configuration is a decree (`replica.consensus.handover`). Whoever learns of it *freezes*: it proposes nothing
-more, and votes, promises and recovers nothing until the *bound* is known. That is a second decree: for each space the
-highest number that any of a quorum of frozen members has heard of, and ``window_instances`` more.
+The next configuration is a decree (`replica.consensus.handover`). A replica that learns it *freezes*: it proposes
+nothing more, and does not vote, promise or recover until the *bound* is known. The bound is a second decree: for each
+space, the highest number known to a quorum of frozen members, plus ``window_instances``.
 
-Why that is a bound. Whatever is decided had a quorum of votes, and one of them was given by a member of the quorum that
-was asked, before it froze: so no number beyond the highest can be decided, now or later. A replica has at most
-``window_instances`` of its own that are not executed, and what is executed is decided. So nobody has ever proposed, or
-put among dependencies, a number beyond the bound.
+**Why it is a bound.** Every decision had a quorum of votes, one of them from a member of the reporting quorum before it
+froze. So no number above the highest reported one can be decided, now or later. A replica has at most
+``window_instances`` unexecuted instances of its own, and executed instances are decided. So no number beyond the bound
+was ever proposed or used as a dependency.
 
-What lies between the highest number and the bound is therefore *nothing*, by decree. All the rest is finished as
-always: by its leader, or by recovery, among the members of the old epoch. Every replica executes up to the bound, all
-reach the same state, and there the epoch is sealed. Like any other seal it is followed by a snapshot and an empty
-table, and who missed it fetches the snapshot. Commands that came to nothing were never executed, and their clients are
-told so for certain; the rest was answered, or is remembered with the keys when a client asks again.
+The instances between the highest number and the bound are therefore no-ops by decree. The rest are finished as usual,
+by their leader or by recovery, among the members of the old epoch. Every replica executes up to the bound, all reach
+the same state, and the epoch is sealed there. As with any seal, a snapshot and empty tables follow, and a replica that
+missed it fetches the snapshot. Commands whose instance became a no-op were never executed and are rejected definitely.
+The others were answered, or are found in the keys' sessions when a client retries.
 
-A member that leaves waits with its seal until one who stays has executed everything. It may alone know a decision, and
-without it the others may be too few to recover that.
+A leaving member seals only after a remaining member has executed everything. It may be the only one that knows a
+decision, and without it the others may be too few to recover that.
 
-Whoever has missed the first decree must not learn of those nothings: they would free its window, and it would propose
-beyond the bound. So a replica that knows of the decree speaks of instances only to those who have said that they know
-it too, durably. Its snapshots say that the epoch is closing, and whoever stands on one proposes no more.
+A replica that missed the first decree must not learn of those no-ops: they would free its window, and it would propose
+beyond the bound. So a replica that knows the decree sends instance messages only to peers that have confirmed that they
+know it durably. Its snapshots record that the epoch is closing, and a replica that loads one proposes no more.
 
-A crash changes none of it: decrees, votes and decisions are on the disk, and a replica that knows of the first decree
-without the second is frozen when it starts.
+Crashes change nothing: decrees, votes and decisions are on disk, and a replica that knows the first decree but not the
+second starts frozen.
 """
 
 from __future__ import annotations
@@ -36,8 +36,6 @@ import msgspec
 from replica.consensus.handover import TIMER, ConfigurationAgreement, Decree
 from replica.consensus.handover.messages import BOUND, MEMBERS, MESSAGES, DecreeDecided
 from replica.consensus.interface import (
-    Configuration,
-    ConfigurationError,
     Context,
     Message,
     Reason,
@@ -46,6 +44,7 @@ from replica.consensus.interface import (
     Sealed,
     Send,
 )
+from replica.consensus.option_checks import options_of
 
 from .instances import Instances
 from .messages import Dependencies, Progress
@@ -59,156 +58,155 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[int, ...]).decode
 
 
 class EpochEnd:
-    """One replica's part in it."""
+    """One replica's part in ending an epoch."""
 
     def __init__(
-        self, core: EPaxosState, context: Context, instances: Instances, rounds: Rounds, recovery: Recovery
+        self, state: EPaxosState, context: Context, instances: Instances, rounds: Rounds, recovery: Recovery
     ) -> None:
-        self._core = core
+        self._state = state
         self._instances = instances
         self._rounds = rounds
         self._recovery = recovery
         applied = context.applied if isinstance(context.applied, dict) else {}
-        self._past = {name: number for name, number in applied.items() if int(name) not in core.rank}
-        """How far the spaces of former members were executed: for good."""
-        pause_s = core.options.retransmit_s
+        self._past = {name: number for name, number in applied.items() if int(name) not in state.rank}
+        """The final executed number in the space of each former member."""
+        pause_s = state.options.retransmit_s
         self._pause_s = pause_s
-        self._choice = ConfigurationAgreement(core, context.configuration, _validate, pause_s=pause_s)
-        quorum = bool if "gathered from too few" in core.bugs else core.quorums.phase1
-        self._bound = Decree(core, BOUND, quorum, pause_s=pause_s, report=self._report)
+        self._choice = ConfigurationAgreement(
+            state,
+            context.configuration,
+            lambda each: quorums_of(each, options_of(each, EPaxosOptions)),
+            pause_s=pause_s,
+        )
+        self._bound = Decree(state, BOUND, state.quorums.phase1, pause_s=pause_s, report=self._report)
         self._ends: tuple[int, ...] = ()
         """By rank, the last number of each space, once that is known."""
         self._aware: set[ReplicaId] = set()
-        """Who has said that it knows what follows this epoch."""
+        """The peers that have confirmed that they know the next configuration."""
         self._executed: dict[ReplicaId, Dependencies] = {}
-        """How far others have said that they are."""
-        self._hasty = "copied before it is frozen" in core.bugs
+        """What each peer last reported as executed."""
         self._timer_at: float | None = None
         self.active = False
-        """Is there anything to do? While not, no turn need look in here."""
+        """True while there is work to do. Otherwise steps can skip this component."""
 
     def start(self) -> None:
-        """Go on from the disk. Raises `CorruptRecord`."""
+        """Resume from stable storage. Raises `CorruptRecord`."""
         self._choice.restore()
         self._bound.restore()
-        self._look()
-        self._wake()
+        self._apply_decrees()
+        self._schedule()
 
     @property
     def closing(self) -> bool:
-        """Is it decided what follows this epoch?"""
+        """True once the next configuration is decided."""
         return self._choice.successor is not None
 
     def on_reconfigure(self, event: Reconfigure) -> None:
-        """An operator wants other members."""
+        """Handle a reconfiguration request."""
         self._choice.on_reconfigure(event)
-        self._wake()
+        self._schedule()
 
     def on_message(self, sender: ReplicaId, message: Message) -> None:
-        """Something about one of the decrees."""
+        """Handle a message about either decree."""
         if getattr(message, "subject", None) == BOUND:
             self._bound.hear(sender, message)
         else:
             self._choice.hear(sender, message)
             if isinstance(message, DecreeDecided):
                 self._aware.add(sender)
-        self._look()
-        self._wake()
+        self._apply_decrees()
+        self._schedule()
 
     def on_progress(self, sender: ReplicaId, message: Progress) -> None:
-        """Somebody says how far it has executed."""
+        """Record how far a peer has executed."""
         self._executed[sender] = message.executed
 
     def on_timer(self) -> None:
-        """A pause has passed."""
+        """Retransmit, once per interval."""
         self._timer_at = None
         self._choice.repeat()
         self._bound.tell_all()
 
-    def settle(self) -> None:
-        """The turn ends, and there is something to do."""
+    def advance(self) -> None:
+        """Advance both decrees at the end of a step. Call while `active`."""
         self._choice.settle()
         self._bound.settle()
-        self._look()
+        self._apply_decrees()
         if self.closing:
             self._rounds.intake.refuse(Reason.SEALED, None)
-        self._wake()
+        self._schedule()
+
+    def _is_frozen(self) -> bool:
+        return self._state.frozen
 
     def _report(self) -> bytes | None:
-        """The highest numbers that this replica has heard of, once it votes for nothing more."""
-        if not (self._core.frozen or self._hasty):
+        """Return the highest number known in each space, or None until this replica is frozen."""
+        if not self._is_frozen():
             return None
         return _encode([space.highest for space in self._instances.spaces])
 
     def _propose(self, reports: Mapping[ReplicaId, bytes]) -> bytes:
         return _encode([max(column) for column in zip(*map(_decode, reports.values()), strict=True)])
 
-    def _look(self) -> None:
-        """Go as far as what is decided allows."""
-        core = self._core
+    def _apply_decrees(self) -> None:
+        """Freeze, propose the bound or apply it, as far as the decrees allow."""
+        state = self._state
         if not self.closing:
             return
         if self._bound.decided is None:
-            core.closing = True
-            if not (core.frozen or self._hasty):
-                core.frozen = True
+            state.closing = True
+            if not self._is_frozen():
+                state.frozen = True
                 self._recovery.end()
-            # The members propose in turn, so that they do not outbid each other.
-            self._bound.propose(self._propose, after_s=core.rank[core.replica] * self._pause_s)
+            # Stagger the proposals, so that members do not preempt each other.
+            self._bound.propose(self._propose, after_s=state.rank[state.replica] * self._pause_s)
             return
-        core.closing = True
+        state.closing = True
         if not self._ends:
             self._end_at(_decode(self._bound.decided))
-        core.frozen = False
+        state.frozen = False
 
     def _end_at(self, highest: tuple[int, ...]) -> None:
-        """What lies beyond the highest numbers, up to where anybody can have been, is nothing."""
-        core, instances = self._core, self._instances
-        self._ends = tuple(number + core.options.window_instances for number in highest)
+        """Decide no-ops from the highest reported numbers up to the bound."""
+        state, instances = self._state, self._instances
+        self._ends = tuple(number + state.options.window_instances for number in highest)
         for space, first, last in zip(instances.spaces, highest, self._ends, strict=True):
             for number in range(first + 1, last + 1):
                 if space.has_executed(number):
                     continue
                 instance = instances.obtain(space.replica, number)
                 if not instance.decided:
-                    self._rounds.learned(instance, True, core.nothing)
+                    self._rounds.learned(instance, True, state.no_dependencies)
                 assert instance.noop, f"{instance} was decided beyond the end of its space"
 
     def screen(self) -> None:
-        """Of what this turn sends, leave to those who may not know that the epoch is closing only the decrees."""
-        core, kept = self._core, []
-        for send in core.effects.sends:
+        """Filter this step's messages: peers that may not know that the epoch is closing get only the decrees."""
+        state, kept = self._state, []
+        for send in state.effects.sends:
             if isinstance(send.message, DecreeDecided) and send.message.subject == MEMBERS:
-                kept.append(Send(send.to, send.message, core.written))
+                kept.append(Send(send.to, send.message, state.written))
             elif isinstance(send.message, MESSAGES):
                 kept.append(send)
             elif to := tuple(peer for peer in send.to if peer in self._aware):
                 kept.append(Send(to, send.message, send.after))
-        core.effects.sends = kept
+        state.effects.sends = kept
 
     def seal(self) -> None:
-        """Everything has been executed that can be in this turn: is it all?"""
+        """Seal the epoch if everything up to the bound is executed. Call after the step's deliveries."""
         executed = self._instances.executed
         if self._ends and executed == self._ends:
             assert self._choice.successor is not None
             staying = self._choice.staying
-            if self._core.replica not in staying and self._ends not in map(self._executed.get, staying):
+            if self._state.replica not in staying and self._ends not in map(self._executed.get, staying):
                 return
-            self._core.tell_some(sorted(self._aware - staying), Progress(executed, self._instances.proposed))
+            self._state.post_some(sorted(self._aware - staying), Progress(executed, self._instances.proposed))
             frontier = {**self._past, **self._instances.frontier(executed)}
-            self._core.effects.sealed = Sealed(frontier, self._choice.successor)
+            self._state.effects.sealed = Sealed(frontier, self._choice.successor)
 
-    def _wake(self) -> None:
-        """See whether there is anything to do, and have time pass if so."""
-        core = self._core
+    def _schedule(self) -> None:
+        """Update `active`, and set the timer if there is work to do."""
+        state = self._state
         self.active = self.closing or self._choice.proposing
         if self.active and self._timer_at is None:
-            self._timer_at = core.now + self._pause_s
-            core.timer(TIMER, self._timer_at)
-
-
-def _validate(configuration: Configuration) -> None:
-    try:
-        quorums_of(configuration, msgspec.convert(configuration.options, EPaxosOptions))
-    except msgspec.ValidationError as error:
-        raise ConfigurationError(f"protocol.options: {error}") from None
+            self._timer_at = state.now + self._pause_s
+            state.timer(TIMER, self._timer_at)

@@ -1,14 +1,13 @@
-"""Execution: decided instances, in an order that their dependencies allow and that is the same everywhere.
+"""EPaxos execution: delivers decided instances in an order that respects dependencies and is the same on all replicas.
 
-An instance is executed when it is decided, durably here, and everything that it depends on has been executed or belongs
-to its strongly connected component; a component is executed as a whole, by (space, number). Any two that interfere are
-joined by a dependency one way or the other, so every replica executes them in the same order. A component is delivered
-in one turn, so that no state and no snapshot ever stands in the middle of one: what is left of a component would have
-another order.
+An instance is executed once its decision is durable here and each dependency is executed or in the same strongly
+connected component. A component is executed as a whole, by (space, number). Any two interfering instances are joined by
+a dependency, so every replica executes them in the same order. A component is delivered in one step, so that no state
+or snapshot contains only part of it: the remainder would be ordered differently.
 
-To know what an instance depends on, every value that its dependencies cover must be known. What is in the way (a value
-or a decision that is missing) is remembered as a *blocker*; whoever waits for it is looked at again when it has come,
-and the blockers are what recovery and catch-up care about first.
+Finding an instance's dependencies requires every value that they cover. A missing value or decision is recorded as a
+*blocker*. Instances that wait for it are examined again when it arrives, and recovery and catch-up handle blockers
+first.
 """
 
 from __future__ import annotations
@@ -27,39 +26,39 @@ from .state import EPaxosState
 DELIVER_TIMER: Final = "deliver"
 
 DELIVER_INSTANCES_MAX: Final = 1024
-"""Instances delivered in one turn, or a component more; the rest follows in the next."""
+"""Instances delivered in one step, plus at most one component; the next step continues."""
 
 DELIVER_BYTES_MAX: Final = 16 << 20
-"""Bytes of values delivered in one turn, or a component more."""
+"""Bytes of values delivered in one step, plus at most one component."""
 
 
 class Execution:
-    """Delivers what can be delivered."""
+    """Delivers decided instances once their dependencies allow it."""
 
-    def __init__(self, core: EPaxosState, instances: Instances) -> None:
-        self._core = core
+    def __init__(self, state: EPaxosState, instances: Instances) -> None:
+        self._state = state
         self._instances = instances
         self._deciding: deque[Instance] = deque()
-        """Decided, and not durable yet."""
+        """Instances whose decision is not yet durable."""
         self._candidates: deque[InstanceId] = deque()
         self._waiting: dict[InstanceId, InstanceId] = {}
-        """What is in the way of an instance."""
+        """The blocker of each waiting instance."""
         self._waiters: dict[InstanceId, list[InstanceId]] = {}
         self._done = 0
         self._done_bytes = 0
-        instances.on_news = self.release
+        instances.on_learned = self.release
 
     @property
     def blockers(self) -> list[InstanceId]:
-        """What is in the way of something, in the order in which it was met."""
+        """The instances that block execution, in the order in which they were found."""
         return list(self._waiters)
 
     def restart(self) -> None:
-        """Look at everything that is decided and not executed, from the beginning."""
+        """Examine all decided, unexecuted instances again."""
         self._waiting.clear()
         self._waiters.clear()
         self._candidates.clear()
-        durable = self._core.durable
+        durable = self._state.durable
         for space in self._instances.spaces:
             for number in sorted(space.live):
                 instance = space.live[number]
@@ -67,21 +66,19 @@ class Execution:
                     self._candidates.append(instance.id)
 
     def decided(self, instance: Instance) -> None:
-        """An instance was decided in this turn."""
+        """Queue an instance that was decided in this step."""
         self._deciding.append(instance)
-        if "executes ignoring dependencies" in self._core.bugs:
-            instance.ticket = 0
 
     def release(self, blocker: InstanceId) -> None:
-        """More is known of that one: look again at what waits for it."""
+        """Requeue the instances that wait for ``blocker``, whose value or decision has arrived."""
         for name in self._waiters.pop(blocker, ()):
             if self._waiting.get(name) == blocker:
                 del self._waiting[name]
                 self._candidates.append(name)
 
-    def settle(self) -> None:
+    def advance(self) -> None:
         """Deliver as far as possible."""
-        durable, deciding = self._core.durable, self._deciding
+        durable, deciding = self._state.durable, self._deciding
         while deciding and deciding[0].ticket <= durable:
             instance = deciding.popleft()
             self._candidates.append(instance.id)
@@ -90,25 +87,26 @@ class Execution:
         find, waiting, candidates = self._instances.find, self._waiting, self._candidates
         while candidates:
             if self._done >= DELIVER_INSTANCES_MAX or self._done_bytes >= DELIVER_BYTES_MAX:
-                self._core.timer(DELIVER_TIMER, self._core.now)
+                self._state.timer(DELIVER_TIMER, self._state.now)
                 return
             name = candidates.popleft()
             candidate = find(*name)
             if candidate is None or name in waiting:
                 continue
             try:
-                for component in components(candidate, self._look):
+                for component in components(candidate, self._edges_or_blocker):
                     self._deliver(component)
             except ExecutionBlocked as blocked:
                 self._waiters.setdefault(blocked.of, []).extend(blocked.names)
                 for name in blocked.names:
                     waiting[name] = blocked.of
 
-    def _look(self, instance: Instance) -> InstanceId | list[Instance]:
-        if not instance.decided or instance.ticket > self._core.durable:
+    def _edges_or_blocker(self, instance: Instance) -> InstanceId | list[Instance]:
+        if not instance.decided or instance.ticket > self._state.durable:
             return instance.id
-        if instance.noop or "executes ignoring dependencies" in self._core.bugs:
-            return []
+        return [] if instance.noop else self._dependencies_of(instance)
+
+    def _dependencies_of(self, instance: Instance) -> InstanceId | list[Instance]:
         blocker = self._waiting.get(instance.id)
         if blocker is not None:
             return blocker
@@ -119,25 +117,25 @@ class Execution:
         return instances.pending.edges(instance)
 
     def _deliver(self, component: list[Instance]) -> None:
-        core, deliveries = self._core, self._core.effects.deliveries
+        state, deliveries = self._state, self._state.effects.deliveries
         if len(component) > 1:
-            core.counters["entangled"] += len(component)
+            state.counters["entangled"] += len(component)
         for instance in component:
             deliveries.append(Deliver(instance.number, () if instance.noop else instance.commands, str(instance.space)))
             self._instances.execute(instance)
             if instance.value is not None:
                 self._done_bytes += len(instance.value)
         self._done += len(component)
-        core.counters["executed"] += len(component)
+        state.counters["executed"] += len(component)
 
     def check(self) -> None:
-        """Assert that what waits is known, and waits for something that is in the way."""
-        durable = self._core.durable
+        """Assert that every waiting instance is known and that its blocker really blocks."""
+        durable = self._state.durable
         for name, blocker in self._waiting.items():
             assert self._instances.find(*name) is not None, f"{name} waits and is not known"
             assert name in self._waiters.get(blocker, ()), f"{name} waits for {blocker}, which does not know"
         for blocker in self._waiters:
             space = self._instances.by_member[blocker[0]]
-            assert not space.has_executed(blocker[1]), f"{blocker} is in the way though it was executed"
+            assert not space.has_executed(blocker[1]), f"{blocker} blocks although it was executed"
             instance = space.live.get(blocker[1])
             assert instance is None or not instance.decided or instance.ticket > durable

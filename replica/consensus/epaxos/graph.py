@@ -1,12 +1,12 @@
-"""The dependency graph of what is known and not executed, and its strongly connected components.
+"""The EPaxos dependency graph of unexecuted instances, and its strongly connected components.
 
-An instance *depends* on everything that its dependencies cover and that interferes with it. So the edges are a function
-of what was decided and the same everywhere. Between instances of one space that touch a key, the highest that writes it
-stands for those before it, since it depends on them itself: `DependencyGraph` yields no more edges than reach the rest,
-so that a key that everybody writes costs one edge for each space.
+An instance *depends* on every instance that its dependencies cover and that interferes with it. The edges are thus a
+function of the decisions, and the same on all replicas. Among a space's instances that touch a key, the highest writer
+represents the earlier ones, since it depends on them itself. `DependencyGraph` omits the edges that this implies, so a
+key that all replicas write costs one edge per space.
 
-`components` is Tarjan's algorithm (1972) without recursion: however long a chain grew, it costs memory and no stack. It
-yields components in an order in which each comes after all it depends on, and stops short of what it can't see through.
+`components` is Tarjan's algorithm (1972) without recursion, so a long chain cannot overflow the stack. It yields each
+component after those that it depends on, and stops at an instance whose edges are unknown.
 """
 
 from __future__ import annotations
@@ -19,34 +19,34 @@ from .instance import Instance, Space
 from .messages import InstanceId
 
 EdgeLookup: TypeAlias = Callable[[Instance], InstanceId | list[Instance]]
-"""Yields what an instance depends on, or the name of what must be learned before that can be told."""
+"""Returns an instance's dependencies, or the id of the instance that must be learned first."""
 
 UNINDEXED_MAX: Final = 8
-"""So many instances of several keys are not entered by key but compared with the others, which costs much less."""
+"""Up to this many multi-key instances are compared pairwise instead of indexed by key, which is much cheaper."""
 
 
 class DependencyGraph:
-    """The instances whose value is known and that have not been executed, by what they touch."""
+    """The unexecuted instances whose value is known, indexed by the keys that they touch."""
 
     def __init__(self, spaces: Sequence[Space]) -> None:
         self._spaces = spaces
         # By key and rank: 2 * number, and one more if it writes the key; ascending.
         self._by_key: dict[bytes, dict[int, list[int]]] = {}
         self._wide: dict[InstanceId, Instance] = {}
-        self._loose: dict[InstanceId, Instance] = {}
+        self._unindexed: dict[InstanceId, Instance] = {}
 
     def __len__(self) -> int:
-        return len(self._by_key) + len(self._loose)
+        return len(self._by_key) + len(self._unindexed)
 
     def add(self, instance: Instance) -> None:
-        """The value has become known."""
-        touch = instance.touch
-        assert touch is not None
-        if len(touch.writes) + len(touch.reads) > 1 and len(self._loose) < UNINDEXED_MAX:
-            self._loose[instance.id] = instance
+        """Add an instance whose value has become known."""
+        access = instance.access
+        assert access is not None
+        if len(access.writes) + len(access.reads) > 1 and len(self._unindexed) < UNINDEXED_MAX:
+            self._unindexed[instance.id] = instance
             return
         rank, by_key = instance.rank, self._by_key
-        for keys, mark in ((touch.writes, 2 * instance.number + 1), (touch.reads, 2 * instance.number)):
+        for keys, mark in ((access.writes, 2 * instance.number + 1), (access.reads, 2 * instance.number)):
             for key in keys:
                 rows = by_key.get(key)
                 if rows is None:
@@ -59,17 +59,17 @@ class DependencyGraph:
                     row.append(mark)
                 else:
                     insort(row, mark)
-        if touch.wide:
+        if access.wide:
             self._wide[instance.id] = instance
 
     def remove(self, instance: Instance) -> None:
-        """Executed, or decided to be nothing."""
-        touch = instance.touch
-        assert touch is not None
-        if self._loose.pop(instance.id, None) is not None:
+        """Remove an instance that was executed or decided as a no-op."""
+        access = instance.access
+        assert access is not None
+        if self._unindexed.pop(instance.id, None) is not None:
             return
         rank, by_key = instance.rank, self._by_key
-        for keys, mark in ((touch.writes, 2 * instance.number + 1), (touch.reads, 2 * instance.number)):
+        for keys, mark in ((access.writes, 2 * instance.number + 1), (access.reads, 2 * instance.number)):
             for key in keys:
                 rows = by_key[key]
                 row = rows[rank]
@@ -79,16 +79,16 @@ class DependencyGraph:
                     del rows[rank]
                 else:
                     del by_key[key]
-        if touch.wide:
+        if access.wide:
             del self._wide[instance.id]
 
     def edges(self, instance: Instance) -> list[Instance]:
-        """What the instance must not be executed before, as far as it is known and has not been executed."""
-        touch = instance.touch
-        assert touch is not None
+        """Return the known, unexecuted instances that ``instance`` depends on."""
+        access = instance.access
+        assert access is not None
         dependencies, spaces = instance.dependencies, self._spaces
         found: dict[InstanceId, Instance] = {}
-        for keys, writes in ((touch.writes, True), (touch.reads, False)) if self._by_key else ():
+        for keys, writes in ((access.writes, True), (access.reads, False)) if self._by_key else ():
             for rows in filter(None, map(self._by_key.get, keys)):
                 for rank, row in rows.items():
                     index = bisect_right(row, 2 * dependencies[rank] + 1)
@@ -100,24 +100,28 @@ class DependencyGraph:
                             found[other.id] = other
                         if mark & 1:
                             break
-        for other in (*self._wide.values(), *self._loose.values()):
+        for other in (*self._wide.values(), *self._unindexed.values()):
             if (
                 other is not instance
                 and other.number <= dependencies[other.rank]
-                and touch.interferes(other.touch or touch)
+                and access.interferes(other.access or access)
             ):
                 found[other.id] = other
-        if touch.wide:
+        if access.wide:
             for space in spaces:
                 for number, other in space.live.items():
-                    if number <= dependencies[space.rank] and other.touch is not None and touch.interferes(other.touch):
+                    if (
+                        number <= dependencies[space.rank]
+                        and other.access is not None
+                        and access.interferes(other.access)
+                    ):
                         found[other.id] = other
         found.pop(instance.id, None)
         return list(found.values())
 
 
 class ExecutionBlocked(Exception):
-    """``names`` can't be executed before more is known of ``of``."""
+    """The instances ``names`` cannot be executed until more is known about the instance ``of``."""
 
     def __init__(self, of: InstanceId, names: list[InstanceId]) -> None:
         super().__init__(f"{len(names)} instances wait for {of}")
@@ -125,11 +129,11 @@ class ExecutionBlocked(Exception):
         self.names = names
 
 
-def components(root: Instance, look: EdgeLookup) -> Iterator[list[Instance]]:
-    """The components that ``root`` reaches, its own the last, each sorted by (space, number).
+def components(root: Instance, edges_of: EdgeLookup) -> Iterator[list[Instance]]:
+    """Yield the components that ``root`` reaches, its own last, each sorted by (space, number).
 
-    Whoever consumes them may remove them from the graph meanwhile. Raises `ExecutionBlocked` on reaching something that
-    can't be looked through, for all that has been reached and not yielded: all of it reaches that.
+    The caller may remove each from the graph as it is yielded. Raises `ExecutionBlocked` at an instance whose edges are
+    unknown, naming every instance that was visited and not yielded: all of them reach it.
     """
     index: dict[InstanceId, int] = {}
     low: dict[InstanceId, int] = {}
@@ -140,10 +144,10 @@ def components(root: Instance, look: EdgeLookup) -> Iterator[list[Instance]]:
     def enter(instance: Instance) -> None:
         index[instance.id] = low[instance.id] = len(index)
         stack.append(instance)
-        seen = look(instance)
-        if isinstance(seen, tuple):
-            raise ExecutionBlocked(seen, [waiting.id for waiting in stack])
-        path.append((instance, iter(seen)))
+        edges = edges_of(instance)
+        if isinstance(edges, tuple):
+            raise ExecutionBlocked(edges, [waiting.id for waiting in stack])
+        path.append((instance, iter(edges)))
 
     enter(root)
     while path:

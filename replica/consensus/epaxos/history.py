@@ -1,27 +1,28 @@
-"""What has been executed, by key: what a replica can say against a value when the records are gone.
+"""The keys of executed EPaxos instances, kept so that recovery can be validated after their records are discarded.
 
-A recovery asks whether something decided interferes with a value and neither is among its dependencies nor depends on
-it (`recovery`). Records of what was executed are discarded behind snapshots, and may be asked about long after: by
-whoever pre-accepted a value, was cut off, and recovers it when its leader is lost. So of everything that was executed
-the keys are remembered for longer than the values, and over restarts too: they go into the mark of each snapshot
-(`Protocol.snapshot_mark`), and whoever installs the snapshot knows what its giver knew. What was executed beyond the
-snapshot is on the disk, and is read there when it is asked for.
+A recovery asks whether a decided instance *conflicts* with a value: it interferes, is not among the value's
+dependencies, and does not depend on it (`recovery`). Records of executed instances are discarded after snapshots, but
+the question may come much later, from a replica that pre-accepted a value, was partitioned, and recovers it after its
+leader has failed. So the keys of executed instances are kept longer than their values, and across restarts: they go
+into each snapshot's mark (`Protocol.snapshot_mark`), and a replica that installs the snapshot knows what its sender
+knew. Instances executed after the snapshot are read from disk on demand.
 
-*Traces* are single instances, the latest ones, with their dependencies. What is older is folded into *generations*:
-for each key the highest number that wrote it and the highest that read it, in each space. The highest is enough. An
-instance is folded once everything up to it in its space, and all that it depends on, has been executed: whatever is
-still undecided is then later than its dependencies, so it speaks against a value exactly if its number is beyond the
-value's dependencies, and if any does then the highest does.
+*Traces* are the latest instances, each with its dependencies. Older ones are folded into *generations*, which hold for
+each key and space the highest number that wrote it and the highest that read it. The highest suffices. An instance is
+folded once its whole space up to it, and all its dependencies, are executed. Any undecided instance is then later than
+its dependencies, so it conflicts with a value exactly if its number is beyond the value's dependencies; and if any
+instance does, the highest does.
 
-*Settled* is what nobody will be asked about, and forgotten. Each replica tells how far it has executed and which
-numbers it has used (`Progress`): what it proposes under later numbers comes after what it had executed. Once all have
-executed something, and all that any of them had proposed until it told so has been executed here, nothing undecided can
-lack it. In a healthy cluster that is so within moments.
+An instance is *stable*, and forgotten, once no recovery can ask about it. Each replica reports how far it has executed
+and which numbers it has used (`Progress`); its later proposals follow everything that it had executed. Once all
+replicas have executed an instance, and everything that they had proposed before reporting that is executed here, no
+undecided instance can lack it as a dependency. In a healthy cluster that takes moments.
 
-While a replica is away nothing is settled, and the keys add up. Beyond two generations of ``KEYS_MAX`` the older one is
-given up, and this replica *blind* for it: it can't tell any more what is against a value whose dependencies end there.
+While a replica is down nothing becomes stable, and keys accumulate. Beyond two generations of ``KEYS_MAX`` the older
+one is dropped, and this replica is *blind* to it: it can no longer find the conflicts of a value whose dependencies end
+there.
 
-The published protocol discards nothing: what is remembered by key, and for how long, is this package's own.
+The published protocol discards nothing. This retention scheme is specific to this implementation.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ KEYS_MAX: Final = 1 << 16
 """Keys and intervals in a generation."""
 
 KEYS_BYTES_MAX: Final = 8 << 20
-"""And their bytes: two generations and the traces must fit the header of a snapshot."""
+"""Bytes of keys in a generation. Two generations and the traces must fit a snapshot's header."""
 
 RECENT_MAX: Final = 1 << 12
 """Keys and intervals in traces; when there are more, the older half of the traces is folded."""
@@ -53,17 +54,17 @@ class Trace(NamedTuple):
     rank: int
     number: int
     dependencies: Dependencies
-    touch: AccessSet
+    access: AccessSet
 
     @property
     def weight(self) -> int:
-        """What it counts for."""
-        touch = self.touch
-        return 1 + len(touch.writes) + len(touch.reads) + len(touch.ranges) + len(touch.written_ranges)
+        """Its size, counted in keys and intervals."""
+        access = self.access
+        return 1 + len(access.writes) + len(access.reads) + len(access.ranges) + len(access.written_ranges)
 
 
 Reader: TypeAlias = Callable[[int, int, int], Iterator[Trace]]
-"""Reads from disk what was decided in the space of a rank from a first to a last number, no-ops left out."""
+"""Reads the decided instances of a rank's space from disk, from a first to a last number, without no-ops."""
 
 
 class _EncodedTrace(msgspec.Struct, frozen=True, array_like=True):
@@ -79,14 +80,14 @@ class _EncodedTrace(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Mark(msgspec.Struct, frozen=True, array_like=True):
-    """What goes with a snapshot."""
+    """The history that is stored with a snapshot."""
 
     blind: Dependencies
     keys: dict[bytes, list[int]]
     intervals: list[tuple[bytes, bytes, list[int]]]
     traces: list[_EncodedTrace]
     closing: int = 0
-    """The epoch, if it was known to be coming to its end (`ending`)."""
+    """The epoch, if it was known to be closing (`epoch_end`)."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -94,12 +95,12 @@ _decoder: Final = msgspec.msgpack.Decoder(_Mark)
 
 
 def closing_in(mark: bytes) -> int:
-    """The epoch that was coming to its end when a snapshot was taken; 0 for none. Raises `msgspec.DecodeError`."""
+    """Return the epoch that was closing when a snapshot was taken, or 0. Raises `msgspec.DecodeError`."""
     return _decoder.decode(mark).closing if mark else 0
 
 
 class _Generation:
-    """Highest numbers by key: first those that write it, by rank, then those that read it."""
+    """For each key, the highest numbers that wrote it, by rank, followed by the highest that read it."""
 
     __slots__ = ("keys", "intervals", "top", "reach", "size")
 
@@ -118,16 +119,16 @@ class _Generation:
         return len(self.keys) + len(self.intervals) >= KEYS_MAX or self.size >= KEYS_BYTES_MAX
 
     def fold(self, trace: Trace) -> None:
-        n, rank, number, touch = len(self.top), trace.rank, trace.number, trace.touch
+        n, rank, number, access = len(self.top), trace.rank, trace.number, trace.access
         keys, intervals = self.keys, self.intervals
-        for names, place in ((touch.writes, rank), (touch.reads, n + rank)):
+        for names, place in ((access.writes, rank), (access.reads, n + rank)):
             for key in names:
                 entry = keys.get(key)
                 if entry is None:
                     keys[key] = entry = [0] * (2 * n)
                     self.size += len(key)
                 entry[place] = max(entry[place], number)
-        for spans, place in ((touch.written_ranges, rank), (touch.ranges, n + rank)):
+        for spans, place in ((access.written_ranges, rank), (access.ranges, n + rank)):
             for interval in spans:
                 entry = intervals.get(interval)
                 if entry is None:
@@ -138,33 +139,35 @@ class _Generation:
         raise_to(self.reach, trace.dependencies)
         self.reach[rank] = max(self.reach[rank], number)
 
-    def against(self, rank: int, touch: AccessSet, dependencies: Dependencies) -> tuple[int, int] | None:
-        """Something that interferes with ``touch`` in another space than that of ``rank``, beyond ``dependencies``."""
+    def against(self, rank: int, access: AccessSet, dependencies: Dependencies) -> tuple[int, int] | None:
+        """Return an instance beyond ``dependencies``, outside the space of ``rank``, that interferes with
+        ``access``.
+        """
         if not any(r != rank and top > dependencies[r] for r, top in enumerate(self.top)):
             return None
         n = len(dependencies)
-        for key, entry in self._entries(touch):
+        for key, entry in self._entries(access):
             written, read = _beyond(rank, entry, 0, dependencies), _beyond(rank, entry, n, dependencies)
-            if written is not None and touch.interferes(AccessSet({key: None}, {})):
+            if written is not None and access.interferes(AccessSet({key: None}, {})):
                 return written
-            if read is not None and touch.interferes(AccessSet({}, {key: None})):
+            if read is not None and access.interferes(AccessSet({}, {key: None})):
                 return read
         for interval, entry in self.intervals.items():
             written, read = _beyond(rank, entry, 0, dependencies), _beyond(rank, entry, n, dependencies)
-            if written is not None and touch.interferes(AccessSet({}, {}, (), (interval,))):
+            if written is not None and access.interferes(AccessSet({}, {}, (), (interval,))):
                 return written
-            if read is not None and touch.interferes(AccessSet({}, {}, (interval,))):
+            if read is not None and access.interferes(AccessSet({}, {}, (interval,))):
                 return read
         return None
 
-    def _entries(self, touch: AccessSet) -> Iterable[tuple[bytes, list[int]]]:
-        if touch.wide:
+    def _entries(self, access: AccessSet) -> Iterable[tuple[bytes, list[int]]]:
+        if access.wide:
             return self.keys.items()
-        return [(key, self.keys[key]) for keys in (touch.writes, touch.reads) for key in keys if key in self.keys]
+        return [(key, self.keys[key]) for keys in (access.writes, access.reads) for key in keys if key in self.keys]
 
 
 class History:
-    """What one replica of ``n`` remembers of what was executed. Positions in lists are ranks of members."""
+    """One replica's history of executed instances. Lists are indexed by the ``n`` members' ranks."""
 
     def __init__(self, n: int, read: Reader) -> None:
         self._n = n
@@ -174,53 +177,52 @@ class History:
         self._young = _Generation(n)
         self._old = _Generation(n)
         self.blind = [0] * n
-        """Of what lies at or before these numbers not everything is remembered that may be asked about."""
+        """Up to these numbers, instances that a recovery may ask about have been forgotten."""
         self._unread = [(0, 0)] * n
-        """What was executed before the start and is on the disk alone: behind the first number, up to the second."""
-        self._settled = [0] * n
-        self._settled_by = [0] * n
-        """What this replica has to have executed for that."""
+        """The (low, high] range that was executed before this start and is only on disk."""
+        self._stable = [0] * n
+        self._stable_after = [0] * n
+        """What this replica must have executed for those numbers to be stable."""
         self._awaited: tuple[Dependencies, Dependencies] | None = None
-        """What will be settled, and once what has been executed."""
+        """The numbers that become stable next, and what must be executed first."""
 
     def __len__(self) -> int:
-        """Keys and intervals that are remembered."""
+        """Return the number of keys and intervals kept."""
         generations = (self._young, self._old)
         return self._weight + sum(len(each.keys) + len(each.intervals) for each in generations)
 
-    def add(self, rank: int, number: int, dependencies: Dependencies, touch: AccessSet) -> None:
-        """An instance is executed; a no-op touches nothing."""
-        self._append(Trace(rank, number, dependencies, touch))
+    def add(self, rank: int, number: int, dependencies: Dependencies, access: AccessSet) -> None:
+        """Record an executed instance. A no-op touches no keys."""
+        self._append(Trace(rank, number, dependencies, access))
 
     def _append(self, trace: Trace) -> None:
         self._traces.append(trace)
         self._weight += trace.weight
 
-    # ---------------------------------------------------------------------------------------------------------- asking
+    # ---------------------------------------------------------------------------------------------------------- queries
 
-    def against(self, rank: int, number: int, touch: AccessSet, dependencies: Dependencies) -> tuple[int, int] | None:
-        """Something that was decided and speaks against the undecided instance ``number`` of the space of ``rank``, as
-        (rank, number), if anything does.
+    def against(self, rank: int, number: int, access: AccessSet, dependencies: Dependencies) -> tuple[int, int] | None:
+        """Return the (rank, number) of a decided instance that conflicts with the given undecided one, if there is one.
 
-        In its own space an instance comes after whatever it met, and what came later after it: nothing there speaks
-        against it. Raises `CorruptRecord`.
+        Its own space has no conflicts: it follows the earlier instances there, and the later ones follow it. Raises
+        `CorruptRecord`.
         """
-        for traces in (self._traces, *self._stored(rank, dependencies)):
+        for traces in (self._traces, *self._read_unloaded(rank, dependencies)):
             for trace in traces:
                 if (
                     trace.number > dependencies[trace.rank]
                     and trace.rank != rank
                     and trace.dependencies[rank] < number
-                    and touch.interferes(trace.touch)
+                    and access.interferes(trace.access)
                 ):
                     return trace.rank, trace.number
-        return self._young.against(rank, touch, dependencies) or self._old.against(rank, touch, dependencies)
+        return self._young.against(rank, access, dependencies) or self._old.against(rank, access, dependencies)
 
     def is_blind(self, rank: int, dependencies: Dependencies) -> bool:
-        """May anything be forgotten that speaks against an instance of that space with these dependencies?"""
+        """Return True if a conflict of an instance of that space, with these dependencies, may be forgotten."""
         return any(other != rank and self.blind[other] > number for other, number in enumerate(dependencies))
 
-    def _stored(self, rank: int, dependencies: Dependencies) -> Iterator[Iterator[Trace]]:
+    def _read_unloaded(self, rank: int, dependencies: Dependencies) -> Iterator[Iterator[Trace]]:
         for other, (low, high) in enumerate(self._unread):
             first = max(low, dependencies[other]) + 1
             if other != rank and first <= high:
@@ -229,33 +231,33 @@ class History:
     # ------------------------------------------------------------------------------------------------------ forgetting
 
     def tick(self, executed: Dependencies, everywhere: Dependencies | None, proposed: Dependencies) -> None:
-        """Forget what is settled, and fold what is too much.
+        """Forget stable instances, and fold excess traces.
 
-        ``executed``: how far this replica is. ``everywhere``: how far all of them are (None: some have not told), and
-        ``proposed`` the highest numbers that they had used when they told so.
+        ``executed`` is this replica's progress and ``everywhere`` that of all replicas, or None if some have not
+        reported. ``proposed`` holds the highest numbers that they had used when they reported.
         """
         if self._awaited is not None and _covers(executed, self._awaited[1]):
-            raise_to(self._settled, self._awaited[0])
-            raise_to(self._settled_by, self._awaited[1])
+            raise_to(self._stable, self._awaited[0])
+            raise_to(self._stable_after, self._awaited[1])
             self._awaited = None
             self._forget()
-        if self._awaited is None and everywhere is not None and not _covers(self._settled, everywhere):
+        if self._awaited is None and everywhere is not None and not _covers(self._stable, everywhere):
             self._awaited = (everywhere, proposed)
         if self._weight > RECENT_MAX:
             self._fold(executed)
 
     def _forget(self) -> None:
-        settled, traces = self._settled, self._traces
-        while traces and traces[0].number <= settled[traces[0].rank]:
+        stable, traces = self._stable, self._traces
+        while traces and traces[0].number <= stable[traces[0].rank]:
             self._weight -= traces.popleft().weight
-        if _covers(settled, self._old.top):
+        if _covers(stable, self._old.top):
             self._old = _Generation(self._n)
-        if _covers(settled, self._young.top):
+        if _covers(stable, self._young.top):
             self._young = _Generation(self._n)
-        self._unread = [(max(low, done), high) for (low, high), done in zip(self._unread, settled, strict=True)]
+        self._unread = [(max(low, done), high) for (low, high), done in zip(self._unread, stable, strict=True)]
 
     def _fold(self, executed: Dependencies) -> None:
-        """Fold the older half of the traces, those that may be."""
+        """Fold the eligible traces in the older half."""
         kept: list[Trace] = []
         traces, young = self._traces, self._young
         ahead = self._weight
@@ -267,7 +269,7 @@ class History:
                 kept.append(trace)
                 continue
             self._weight -= weight
-            if trace.number > self._settled[trace.rank]:
+            if trace.number > self._stable[trace.rank]:
                 if young.full:
                     raise_to(self.blind, self._old.top)
                     self._old, self._young = young, _Generation(self._n)
@@ -275,7 +277,7 @@ class History:
                 young.fold(trace)
         traces.extendleft(reversed(kept))
         while self._weight > KEYS_MAX:
-            # Something that they depend on is stuck, and they are too many to be kept one by one.
+            # One of their dependencies is stuck, and there are too many to keep individually.
             trace = traces.popleft()
             self._weight -= trace.weight
             self.blind[trace.rank] = max(self.blind[trace.rank], trace.number)
@@ -285,10 +287,10 @@ class History:
     def mark(
         self, frontier: Sequence[int], executed: Dependencies, pending: Iterable[Trace] = (), closing: int = 0
     ) -> bytes:
-        """What is to be known of a snapshot at ``frontier``. Raises `CorruptRecord`.
+        """Return the mark for a snapshot at ``frontier``. Raises `CorruptRecord`.
 
-        The state may hold more than has been executed since the start: what it held before that, as single instances
-        above its frontier. Some of it is ``pending``, decided and to be executed again; some is told by a peer's mark.
+        The state may contain more than was executed since this start: single instances above its earlier frontier. Some
+        are ``pending``, decided and to be executed again; others are known from a peer's mark.
         """
         for rank, (low, high) in enumerate(self._unread):
             if low < high:
@@ -298,8 +300,8 @@ class History:
                         self._fold(executed)
         self._unread = [(0, 0)] * self._n
         blind = list(self.blind)
-        if not _covers(frontier, self._settled_by):
-            raise_to(blind, self._settled)
+        if not _covers(frontier, self._stable_after):
+            raise_to(blind, self._stable)
         kept = (*self._traces, *pending)
         known = {(trace.rank, trace.number) for trace in kept}
         for rank, (done, held) in enumerate(zip(executed, frontier, strict=True)):
@@ -310,7 +312,8 @@ class History:
         intervals: dict[Interval, list[int]] = {}
         for generation in (self._old, self._young):
             if not _covers(frontier, generation.reach):
-                # Whoever stands at the frontier may have to decide what these depend on: nothing folded is of use.
+                # A replica at this frontier may still have to decide their dependencies, so the folded data is
+                # unusable.
                 raise_to(blind, generation.top)
                 continue
             for key, entry in generation.keys.items():
@@ -322,10 +325,10 @@ class History:
                 trace.rank,
                 trace.number,
                 trace.dependencies,
-                tuple(trace.touch.writes),
-                tuple(trace.touch.reads),
-                trace.touch.ranges,
-                trace.touch.written_ranges,
+                tuple(trace.access.writes),
+                tuple(trace.access.reads),
+                trace.access.ranges,
+                trace.access.written_ranges,
             )
             for trace in kept
         ]
@@ -333,14 +336,16 @@ class History:
         return _encoder.encode(_Mark(tuple(blind), keys, spans, traces, closing))
 
     def load(self, mark: bytes, frontier: Sequence[int], applied: Sequence[int]) -> None:
-        """Remember what ``mark`` says of the snapshot at ``frontier``; the state stands at ``applied``, and what lies
-        between is on the disk. Raises `msgspec.DecodeError`."""
+        """Load the mark of a snapshot at ``frontier``. Raises `msgspec.DecodeError`.
+
+        The state is at ``applied``, and the instances in between are on disk.
+        """
         n = self._n
         self._traces, self._weight = deque(), 0
         self._young, self._old = _Generation(n), _Generation(n)
-        self._settled, self._settled_by, self._awaited = [0] * n, [0] * n, None
+        self._stable, self._stable_after, self._awaited = [0] * n, [0] * n, None
         if not mark and any(frontier):
-            # A snapshot of a release that said nothing about it.
+            # A snapshot from a release that wrote no mark.
             self.blind = list(map(max, frontier, applied))
             self._unread = [(0, 0)] * n
             return
@@ -359,10 +364,10 @@ class History:
             raise_to(generation.top, entry[n:])
         generation.reach = list(frontier)
         for trace in known.traces:
-            touch = AccessSet(
+            access = AccessSet(
                 dict.fromkeys(trace.writes), dict.fromkeys(trace.reads), trace.ranges, trace.written_ranges
             )
-            self._append(Trace(trace.rank, trace.number, trace.dependencies, touch))
+            self._append(Trace(trace.rank, trace.number, trace.dependencies, access))
 
 
 def _covers(numbers: Sequence[int], others: Sequence[int]) -> bool:

@@ -1,4 +1,4 @@
-"""One instance as a replica knows it, and a member's space of them: plain mutable data."""
+"""EPaxos's `Instance` and instance `Space`: plain mutable data."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .messages import Dependencies, InstanceId, Phase
 
 
 class Instance:
-    """What is known of one instance. ``id`` is (space, number)."""
+    """A replica's state of one instance. ``id`` is (space, number)."""
 
     __slots__ = (
         "id",
@@ -23,7 +23,7 @@ class Instance:
         "noop",
         "value",
         "commands",
-        "touch",
+        "access",
         "initial",
         "dependencies",
         "ticket",
@@ -41,34 +41,34 @@ class Instance:
         self.ballot = ballot
         """The highest ballot promised."""
         self.voted = ballot
-        """The ballot of the vote, apart from what was promised since."""
+        """The ballot of the last vote, which later promises do not change."""
         self.phase = Phase.UNKNOWN
         self.noop = False
-        """Is the vote, or the decision, for nothing at all?"""
+        """True if the vote or decision is for a no-op."""
         self.value: bytes | None = None
-        """What the leader proposed, whatever was voted for since. There is only one value beside nothing at all."""
+        """The leader's proposed value, whatever was voted for since. The only alternative to it is a no-op."""
         self.commands: tuple[Command, ...] = ()
-        self.touch: AccessSet | None = None
+        self.access: AccessSet | None = None
         self.initial: Dependencies | None = None
         """The dependencies that the leader proposed."""
         self.dependencies = dependencies
         self.ticket: Ticket = 0
-        """When the decision is durable."""
+        """The ticket under which the decision is durable."""
         self.due = 0.0
-        """When it should be recovered, if it is not decided by then."""
+        """When to recover it if it is still undecided."""
         self.tries = 0
         self.beyond = ballot
-        """The highest ballot that anybody is known to have promised."""
+        """The highest ballot that any replica is known to have promised."""
         self.own = False
-        """Proposed here, since the start, for clients who may still be waiting."""
+        """True if this incarnation proposed it, so that clients may still be waiting."""
 
     @property
     def decided(self) -> bool:
-        """Is it?"""
+        """True if the instance is committed."""
         return self.phase is Phase.COMMITTED
 
     def __repr__(self) -> str:
-        what = "nothing" if self.noop else f"{len(self.value)} bytes" if self.value is not None else "unknown"
+        what = "no-op" if self.noop else f"{len(self.value)} bytes" if self.value is not None else "unknown"
         return (
             f"<Instance {self.space}.{self.number} {self.phase.name.lower()} {what} {self.dependencies}, "
             f"promised {self.ballot}, voted {self.voted}>"
@@ -90,8 +90,8 @@ class Space:
         self.known = 0
         self.highest = 0
         self.live: dict[int, Instance] = {}
-        """Known, and not executed."""
+        """The known, unexecuted instances."""
 
     def has_executed(self, number: int) -> bool:
-        """Has that one been executed here?"""
+        """Return True if the instance has been executed here."""
         return number <= self.executed or number in self.above

@@ -1,17 +1,16 @@
-"""Which commands interfere, and what a new one must come after.
+"""EPaxos command interference: the read and write sets of batches, and the index that computes dependencies.
 
-Two commands interfere when one writes what the other reads or writes; two reads never do. `AccessSet` is what a batch
-touches, the union over its commands. Most touch single keys; one with intervals is *wide*, as is a command without a
-footprint, which is taken to write everything.
+Two commands interfere if one writes what the other reads or writes; two reads never do. An `AccessSet` is the union
+over a batch's commands. Most touch single keys. One with key ranges is *wide*, as is a command without a footprint,
+which is assumed to write everything.
 
-`ConflictIndex` remembers for each key and each space the highest instance that writes it and the highest that reads it,
-and so answers what a new command depends on. It may say too much (a dependency is on everything in a space up to a
-number, and a wide command is compared with the highest instance of all), which costs a fast path and never safety. Keys
-are forgotten by generations: while the young one fills the old one stands, until everything in it has been executed
-everywhere, or until there are ``KEYS_MAX`` keys beside it. What is forgotten by key becomes part of the *floor*: from
-then on every command depends on it. That costs nothing where it has been executed, since what a leader proposes comes
-after that anyway; but a command that its leader proposed before may arrive late, and must not be taken for one that met
-nothing.
+`ConflictIndex` keeps, for each key and space, the highest instance that writes the key and the highest that reads it.
+It may over-approximate dependencies (each covers a whole prefix of a space, and a wide command is compared with the
+highest instance of all), which can cost a fast path but never safety. Keys are forgotten in generations: the old one is
+kept while the young one fills, until all replicas have executed it or the young one has ``KEYS_MAX`` keys. Forgotten
+instances raise the *floor*, on which every later command depends. That is free where they are executed, since a
+leader's proposals follow those anyway. But an earlier proposal may arrive late, and must not appear to be free of
+conflicts.
 """
 
 from __future__ import annotations
@@ -28,11 +27,9 @@ KEYS_MAX: Final = 1 << 20
 YOUNG_MIN: Final = 1024
 """A young generation with fewer keys is left to grow."""
 
-_EVERYTHING: Final = ((b"", b""),)
-
 
 class AccessSet:
-    """What a batch touches. Dicts serve as ordered sets, so that runs replay."""
+    """The keys and ranges that a batch reads and writes. Dicts serve as ordered sets, for deterministic replay."""
 
     __slots__ = ("writes", "reads", "ranges", "written_ranges")
 
@@ -51,11 +48,11 @@ class AccessSet:
 
     @property
     def wide(self) -> bool:
-        """Does it touch intervals?"""
+        """True if it includes key ranges."""
         return bool(self.ranges or self.written_ranges)
 
     def interferes(self, other: AccessSet) -> bool:
-        """Exactly: does one write what the other reads or writes?"""
+        """Return True exactly if one set writes what the other reads or writes."""
         if (
             not self.writes.keys().isdisjoint(other.writes)
             or not self.writes.keys().isdisjoint(other.reads)
@@ -76,11 +73,11 @@ class AccessSet:
 
 
 NO_ACCESS: Final = AccessSet({}, {})
-"""What a no-op touches."""
+"""The access set of a no-op."""
 
 
 def access_set_of(commands: Iterable[Command]) -> AccessSet:
-    """The union over the commands."""
+    """Return the union of the commands' footprints."""
     writes: dict[bytes, None] = {}
     reads: dict[bytes, None] = {}
     ranges: dict[tuple[bytes, bytes], None] = {}
@@ -118,12 +115,12 @@ def _overlap(ours: Sequence[tuple[bytes, bytes]], theirs: Sequence[tuple[bytes, 
 
 
 class ConflictIndex:
-    """The highest instances by key, for ``spaces`` spaces. Positions in lists are ranks of members."""
+    """The highest instances that read and write each key. Lists are indexed by the members' ranks."""
 
     def __init__(self, spaces: int) -> None:
         self._n = spaces
         self.floor = [0] * spaces
-        """Everything up to here every command depends on."""
+        """Every command depends on all instances up to these numbers."""
         self._young: dict[bytes, list[int]] = {}
         self._old: dict[bytes, list[int]] = {}
         self._young_top = [0] * spaces
@@ -136,10 +133,10 @@ class ConflictIndex:
     def __len__(self) -> int:
         return len(self._young) + len(self._old)
 
-    def add(self, rank: int, number: int, touch: AccessSet) -> None:
-        """An instance with that touch is known."""
+    def add(self, rank: int, number: int, access: AccessSet) -> None:
+        """Index an instance."""
         n, young = self._n, self._young
-        for keys, place in ((touch.writes, rank), (touch.reads, n + rank)):
+        for keys, place in ((access.writes, rank), (access.reads, n + rank)):
             for key in keys:
                 entry = young.get(key)
                 if entry is None:
@@ -148,33 +145,33 @@ class ConflictIndex:
                     entry[place] = number
         self._young_top[rank] = max(self._young_top[rank], number)
         for tops, concerned in (
-            (self._any_writes, touch.writes or touch.written_ranges),
-            (self._any_reads, touch.reads or touch.ranges),
-            (self._wide_writes, touch.written_ranges),
-            (self._wide_reads, touch.ranges),
+            (self._any_writes, access.writes or access.written_ranges),
+            (self._any_reads, access.reads or access.ranges),
+            (self._wide_writes, access.written_ranges),
+            (self._wide_reads, access.ranges),
         ):
             if concerned and number > tops[rank]:
                 tops[rank] = number
 
     def lies_within(self, numbers: Sequence[int]) -> bool:
-        """Is nothing beyond ``numbers`` known, whatever it touches? Then no key need be looked up."""
+        """Return True if no instance beyond ``numbers`` is indexed, so that no key needs a lookup."""
         return all(map(le, map(max, self.floor, self._any_writes, self._any_reads), numbers))
 
-    def collect(self, touch: AccessSet, dependencies: list[int]) -> None:
-        """Raise ``dependencies`` to cover what is known to interfere with ``touch``."""
+    def collect(self, access: AccessSet, dependencies: list[int]) -> None:
+        """Raise ``dependencies`` to cover the known instances that interfere with ``access``."""
         n = self._n
         raise_to(dependencies, self.floor)
-        if touch.writes or touch.written_ranges:
+        if access.writes or access.written_ranges:
             raise_to(dependencies, self._wide_reads)
             raise_to(dependencies, self._wide_writes)
-        elif touch.reads or touch.ranges:
+        elif access.reads or access.ranges:
             raise_to(dependencies, self._wide_writes)
-        if touch.ranges:
+        if access.ranges:
             raise_to(dependencies, self._any_writes)
-        if touch.written_ranges:
+        if access.written_ranges:
             raise_to(dependencies, self._any_writes)
             raise_to(dependencies, self._any_reads)
-        for keys, writes in ((touch.writes, True), (touch.reads, False)):
+        for keys, writes in ((access.writes, True), (access.reads, False)):
             entries = [*filter(None, map(self._young.get, keys)), *filter(None, map(self._old.get, keys))]
             if entries:
                 highest = list(map(max, zip(*entries, strict=True)))
@@ -183,11 +180,11 @@ class ConflictIndex:
                     raise_to(dependencies, highest[n:])
 
     def raise_floor(self, numbers: Sequence[int]) -> None:
-        """From now on every command depends on everything up to ``numbers``."""
+        """Make every later command depend on all instances up to ``numbers``."""
         raise_to(self.floor, numbers)
 
     def forget(self, everywhere: Sequence[int]) -> None:
-        """Everything up to ``everywhere`` has been executed by all replicas."""
+        """Rotate the generations, given that all replicas have executed up to ``everywhere``."""
         full = len(self._young) >= KEYS_MAX
         if self._old and (full or all(top <= done for top, done in zip(self._old_top, everywhere, strict=True))):
             self.raise_floor(self._old_top)
@@ -199,7 +196,7 @@ class ConflictIndex:
 
 
 def raise_to(numbers: list[int], to: Sequence[int]) -> None:
-    """Raise each of ``numbers`` to the one in its place, where that is higher."""
+    """Set ``numbers`` to the element-wise maximum of itself and ``to``."""
     for rank, number in enumerate(to):
         if numbers[rank] < number:  # noqa: PLR1730 - this runs many times for each instance
             numbers[rank] = number

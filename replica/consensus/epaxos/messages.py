@@ -1,7 +1,7 @@
-"""What replicas of EPaxos send to one another and write down.
+"""EPaxos's messages and durable records.
 
-An instance is named by its *space* (the replica that leads it) and its *number* there, from 1. Dependencies are a tuple
-with one number for each member, in the order of their ids: everything in that member's space up to the number.
+An instance is identified by its *space* (the replica that leads it) and its *number* there, from 1. Dependencies are a
+tuple with one number per member, in the order of their ids, covering that member's space up to the number.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Dependencies: TypeAlias = tuple[int, ...]
 
 
 class Phase(IntEnum):
-    """How far a replica has gone with an instance."""
+    """The status of an instance at a replica."""
 
     UNKNOWN = 0
     PREACCEPTED = 1
@@ -33,11 +33,11 @@ class Phase(IntEnum):
     COMMITTED = 3
 
 
-# ---------------------------------------------------------------------------------------------------- the usual course
+# ----------------------------------------------------------------------------------------------------- normal operation
 
 
 class PreAccept(Message, frozen=True, tag=1):
-    """The leader of an instance proposes ``value`` with the dependencies that it knows of."""
+    """The leader's proposal of ``value``, with the dependencies that it knows."""
 
     space: ReplicaId
     number: int
@@ -46,7 +46,7 @@ class PreAccept(Message, frozen=True, tag=1):
 
 
 class PreAccepted(Message, frozen=True, tag=2):
-    """The sender has pre-accepted, durably, with these dependencies; an empty tuple: exactly the initial ones."""
+    """The sender has durably pre-accepted with these dependencies. An empty tuple means the initial ones."""
 
     space: ReplicaId
     number: int
@@ -54,7 +54,7 @@ class PreAccepted(Message, frozen=True, tag=2):
 
 
 class Accept(Message, frozen=True, tag=3):
-    """Vote at ``ballot`` for the value, or for nothing at all (``noop``), with these dependencies.
+    """A request to vote at ``ballot`` for the value, or for a no-op, with these dependencies.
 
     ``value`` is empty for a no-op, and for recipients that are known to hold it.
     """
@@ -89,7 +89,7 @@ class Commit(Message, frozen=True, tag=5):
 
 
 class Recover(Message, frozen=True, tag=6):
-    """Promise ``ballot`` for the instance, and tell what you hold of it."""
+    """A request to promise ``ballot`` for the instance and to report its state."""
 
     ballot: Ballot
     space: ReplicaId
@@ -97,8 +97,10 @@ class Recover(Message, frozen=True, tag=6):
 
 
 class RecoverReply(Message, frozen=True, tag=7):
-    """The promise, durable, with what the sender held when it gave it: the ballot of its last vote apart from the
-    promised one. ``value`` is empty and ``initial`` None where they are unknown."""
+    """The durable promise, with the sender's state of the instance and the ballot of its last vote.
+
+    ``value`` is empty and ``initial`` is None if they are unknown.
+    """
 
     ballot: Ballot
     space: ReplicaId
@@ -112,7 +114,7 @@ class RecoverReply(Message, frozen=True, tag=7):
 
 
 class Validate(Message, frozen=True, tag=8):
-    """Might ``value`` have been decided on the fast path with these initial dependencies? Name what speaks against."""
+    """A request for the instances that conflict with a fast-path decision of ``value`` with ``initial``."""
 
     ballot: Ballot
     space: ReplicaId
@@ -122,8 +124,7 @@ class Validate(Message, frozen=True, tag=8):
 
 
 class ValidateReply(Message, frozen=True, tag=9):
-    """What interferes with the value and neither depends on it nor is among its dependencies: (space, number, is it
-    committed?)."""
+    """The (space, number, committed) of interfering instances that have no dependency on or from the value."""
 
     ballot: Ballot
     space: ReplicaId
@@ -132,8 +133,7 @@ class ValidateReply(Message, frozen=True, tag=9):
 
 
 class Waiting(Message, frozen=True, tag=10):
-    """A recovery of the instance waits for others. ``votes`` replicas, its leader not among them, pre-accepted it with
-    its initial dependencies."""
+    """A recovery waits for other instances. ``votes`` replicas besides the leader pre-accepted it unchanged."""
 
     space: ReplicaId
     number: int
@@ -141,7 +141,7 @@ class Waiting(Message, frozen=True, tag=10):
 
 
 class Nack(Message, frozen=True, tag=11):
-    """The sender has promised ``ballot`` for the instance, which is higher than what it was asked at."""
+    """The sender has promised ``ballot`` for the instance, which is higher than that of the request."""
 
     ballot: Ballot
     space: ReplicaId
@@ -152,10 +152,10 @@ class Nack(Message, frozen=True, tag=11):
 
 
 class Progress(Message, frozen=True, tag=12):
-    """How far the sender has executed each space without a gap. Asks for no answer.
+    """The prefix of each space that the sender has executed. There is no reply.
 
-    ``proposed`` is the highest number that it has used itself: what it proposes from now on is not only numbered above
-    it but comes after all of that (None: an earlier release, which did not say).
+    ``proposed`` is the highest number that it has used. Its later proposals have higher numbers and follow all of
+    ``executed``. Earlier releases send None.
     """
 
     executed: Dependencies
@@ -163,7 +163,7 @@ class Progress(Message, frozen=True, tag=12):
 
 
 class Fetch(Message, frozen=True, tag=13):
-    """Send what is decided in ``space`` from number ``first`` on."""
+    """A request for the decided instances of ``space`` from number ``first`` on."""
 
     space: ReplicaId
     first: int
@@ -179,10 +179,9 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FetchReply(Message, frozen=True, tag=14):
-    """Decided instances of ``space`` from ``first`` on, in order, perhaps with gaps.
+    """Decided instances of ``space`` from ``first`` on, in order, possibly with gaps.
 
-    What lies at or before ``floor`` in each space the sender has executed and can't tell any more: who needs it needs a
-    snapshot.
+    The sender has executed and discarded each space up to ``floor``; a replica that lacks those needs a snapshot.
     """
 
     space: ReplicaId
@@ -192,8 +191,9 @@ class FetchReply(Message, frozen=True, tag=14):
 
 
 class PartialValidateReply(Message, frozen=True, tag=15):
-    """`ValidateReply`, but the same may be said of something that the sender has executed and discarded. A message of
-    its own: whoever does not know it must not take it for the whole answer.
+    """A `ValidateReply` that may omit instances that the sender has executed and forgotten.
+
+    It is a separate message so that an earlier release cannot mistake it for a complete reply.
     """
 
     ballot: Ballot
@@ -226,14 +226,14 @@ MESSAGES: Final[tuple[type[Message], ...]] = (
 
 
 class Value(Record, frozen=True, tag=1):
-    """The value of an instance and the dependencies that its leader proposed (None: not known here)."""
+    """An instance's value and its leader's initial dependencies, or None if those are unknown."""
 
     value: bytes
     initial: Dependencies | None
 
 
 class Vote(Record, frozen=True, tag=2):
-    """Where this replica stands: what it promised, and apart from that the ballot, phase and content of its vote."""
+    """This replica's promise for an instance and, separately, the ballot, phase and content of its vote."""
 
     ballot: Ballot
     voted: Ballot
@@ -243,15 +243,17 @@ class Vote(Record, frozen=True, tag=2):
 
 
 class Floor(Record, frozen=True, tag=3):
-    """Up to these numbers records have been discarded. ``reached`` is the furthest that this replica had executed: what
-    it proposes comes after that, though a lost state or a peer's snapshot took it back (empty: unknown)."""
+    """The numbers up to which records were discarded, and the furthest that this replica ever executed.
+
+    Its proposals follow ``reached`` (empty if unknown), even after a lost state or a peer's snapshot moved it back.
+    """
 
     floor: Dependencies
     reached: Dependencies = ()
 
 
 class Reservation(Record, frozen=True, tag=4):
-    """Up to this number the replica may have proposed instances, though it has no record of them."""
+    """The replica may have proposed instances up to this number without having a record of them."""
 
     number: int
 
@@ -275,10 +277,10 @@ NUMBER_MAX: Final = (1 << 64) - 2
 
 
 def instance_key(space: ReplicaId, number: int) -> bytes:
-    """The key of an instance's records: space by space, they sort as the numbers do."""
+    """Return the key of an instance's records. Keys sort by space, then by number."""
     return space.to_bytes(8, "big") + number.to_bytes(8, "big")
 
 
 def number_of(key: bytes) -> int:
-    """The number in a key."""
+    """Return the instance number in a key."""
     return int.from_bytes(key[8:], "big")

@@ -1,39 +1,88 @@
-"""Published bugs, planted on purpose: for tests of the tests.
-
-`planted` builds a protocol with mistakes that real implementations have made, so that a suite can show that it catches
-them. Neither an option nor the registry reaches it.
-"""
+"""Planted bugs of EPaxos: faulty overrides that the tests must catch. No option enables them."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
-from msgspec.structs import replace
-
+from replica.consensus.ballots import Ballot
+from replica.consensus.handover import Decree
+from replica.consensus.handover.messages import BOUND
 from replica.consensus.handover.planted import BUGS as HANDOVER_BUGS
-from replica.consensus.interface import Context, Protocol, ProtocolSpec
+from replica.consensus.interface import NO_TICKET, ProtocolSpec, Ticket
+from replica.consensus.planting import bug, with_bugs
 
+from .acceptor import Acceptor
+from .epoch_end import EpochEnd
+from .execution import Execution
+from .instance import Instance
+from .messages import InstanceId
+from .numbering import NumberReservation
 from .protocol import EPaxos
 from .specification import PROTOCOL
+from .state import EPaxosState
 
 BUGS: Final[dict[str, str]] = {
-    "executes ignoring dependencies": "replicas execute in the order of hearing of decisions, each in another one",
-    "single-ballot recovery": "a promise passes for a vote at its ballot, and what was decided is decided otherwise",
-    "vote before its sync": "a vote that a crash undoes has been counted, and the next recovery does not find it",
-    "instance minted twice": "a leader that restarted proposes another command under a number that it has used",
-    "forgotten proposal meets nothing": "what a leader proposes after a restart does not see what it lost",
+    "executes ignoring dependencies": "each replica executes instances in the order in which it learns their decisions",
+    "single-ballot recovery": "a promise is mistaken for a vote at its ballot, and a decision is overturned",
+    "vote before its sync": "a vote that a crash undoes was counted, and the next recovery does not find it",
+    "instance minted twice": "a restarted leader proposes another command under a number that it has used",
+    "forgotten proposal meets nothing": "a leader's proposals after a restart do not depend on those that it lost",
 }
-"""The bugs by name, with what comes of them; those of changing members are in `succession.planted`."""
+"""The consequence of each bug, by name. `replica.consensus.handover.planted` has those of reconfiguration."""
 
 
 def planted(*names: str, base: ProtocolSpec = PROTOCOL) -> ProtocolSpec:
-    """``base`` with the bugs of these names. Raises `ValueError` for an unknown name."""
-    unknown = sorted(set(names) - BUGS.keys() - HANDOVER_BUGS.keys())
-    if unknown:
-        raise ValueError(f"no bug of the name {', '.join(map(repr, unknown))} (there are: {', '.join(sorted(BUGS))})")
-    bugs = frozenset(names)
+    """Return the protocol with the named bugs. Raises `ValueError` for an unknown name."""
+    return with_bugs(base, EPaxos, BUGS | HANDOVER_BUGS, names)
 
-    def create(context: Context, options: Any) -> Protocol:
-        return EPaxos(context, options, bugs=bugs)
 
-    return replace(base, summary=f"{base.summary} With planted bugs: {', '.join(sorted(bugs))}.", create=create)
+@bug("executes ignoring dependencies")
+class _NoDependencies(Execution):
+    def decided(self, instance: Instance) -> None:
+        super().decided(instance)
+        instance.ticket = NO_TICKET
+
+    def _dependencies_of(self, instance: Instance) -> InstanceId | list[Instance]:
+        return []
+
+
+@bug("single-ballot recovery")
+class _SingleBallot(Acceptor):
+    def _promise(self, instance: Instance, ballot: Ballot) -> Ballot:
+        promised = instance.ballot
+        super()._promise(instance, ballot)
+        return promised
+
+
+@bug("vote before its sync")
+class _EarlyVote(EPaxosState):
+    @property
+    def _send_ticket(self) -> Ticket:
+        return NO_TICKET
+
+
+@bug("instance minted twice")
+class _NoReservation(NumberReservation):
+    def ticket_of(self, number: int) -> Ticket:
+        return NO_TICKET
+
+    def reserve(self) -> None:
+        pass
+
+
+@bug("forgotten proposal meets nothing")
+class _IgnoredReservation(NumberReservation):
+    def _depend_on_reserved(self, number: int) -> None:
+        pass
+
+
+@bug("copied before it is frozen")
+class _NoFreeze(EpochEnd):
+    def _is_frozen(self) -> bool:
+        return True
+
+
+@bug("gathered from too few")
+class _NoQuorum(EpochEnd):
+    def on_planted(self) -> None:
+        self._bound = Decree(self._state, BOUND, bool, pause_s=self._pause_s, report=self._report)

@@ -1,19 +1,19 @@
-"""Rounds: an instance that this replica carries to its decision, as its leader or in recovering it.
+"""EPaxos's commit protocol: the PreAccept and Accept rounds of the instances that this replica leads or recovers.
 
-A leader first gathers pre-acceptances. A fast quorum of them, its own included, that add nothing to the dependencies
-which it proposed decides at once. Otherwise the union of what a quorum answered goes through a round of votes, at the
-first ballot. A recovery that has found out what is to be decided needs that round of votes alone, at its own ballot.
+A leader first collects pre-accepts. A fast quorum, including the leader, that adds nothing to the proposed dependencies
+decides at once. Otherwise the union of a quorum's replies goes through an Accept round at the first ballot. A recovery
+that has chosen its value needs only the Accept round, at its own ballot.
 
-A round of votes goes on when somebody else takes the instance over: the votes on their way may be a quorum, and what a
-quorum has voted for at one ballot is decided, whatever has been promised since, by this replica too. Nobody is asked
-anew, though. A fast decision needs that the leader has promised nothing: a round of pre-acceptances ends there.
+An Accept round continues when another replica preempts it: the votes in flight may form a quorum, and a value that a
+quorum voted for at one ballot is decided whatever any replica has promised since. But nothing is retransmitted. A fast
+decision requires that the leader has promised nothing, so preemption ends a PreAccept round.
 
-The own pre-acceptance of a proposal that is under way by itself counts at once, and is written with the next turn,
-mostly together with the decision. That spares a sync. Whatever follows from it is written behind it, and is told or
-executed only when that is durable.
+If a proposal is the only one in flight, the leader's own pre-accept counts at once and is written in the next step,
+usually with the decision. That saves a sync. Everything that follows from it is written after it, and is sent or
+executed only once that is durable.
 
-Rounds are not on disk. A replica that starts again takes up those of its own instances that nobody else has begun to
-recover: asking once more is all that it takes. Those of which it has no record are recovered (`numbering`).
+Rounds are not persisted. A restarted replica resumes its own instances that no other replica has begun to recover,
+simply by asking again. Those of which it has no record are recovered (`numbering`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from enum import Enum
 from typing import Final
 
 from replica.consensus.ballots import Ballot
-from replica.consensus.interface import NO_TICKET, Command, Reason, Reject, ReplicaId, Ticket
+from replica.consensus.interface import Command, Reason, Reject, ReplicaId, Ticket
 from replica.consensus.leader.batching import CommandQueue
 from replica.consensus.slots.values import encode_batch
 
@@ -34,79 +34,78 @@ from .numbering import NumberReservation
 from .state import EPaxosState
 
 RETRANSMIT_BYTES_MAX: Final = 4 << 20
-"""Bytes of values repeated in one turn, or one value more: what a link would drop is not worth its encoding."""
+"""Bytes of values retransmitted in one step, plus at most one value. The link would drop more."""
 
 DEFERRED_BYTES_MAX: Final = 64 << 10
-"""A larger value is written while the others are asked: the decision would have to wait for its bytes."""
+"""A larger value is written while the peers are asked, so that the decision need not wait for its bytes."""
 
 
 class Stage(Enum):
-    """What a round gathers."""
+    """The phase of a round."""
 
     PREACCEPTING = "pre-accepting"
     ACCEPTING = "accepting"
 
 
 class Round:
-    """One instance on its way."""
+    """The round in progress for one instance."""
 
-    __slots__ = ("instance", "ballot", "stage", "answers", "holders", "taken", "sent_at")
+    __slots__ = ("instance", "ballot", "stage", "answers", "holders", "preempted", "sent_at")
 
     def __init__(self, instance: Instance, ballot: Ballot, stage: Stage, holders: set[ReplicaId], now: float) -> None:
         self.instance = instance
         self.ballot = ballot
         self.stage = stage
         self.answers: dict[ReplicaId, Dependencies] = {}
-        """Who has answered in this stage, and what."""
+        """The dependencies that each replica returned in this stage."""
         self.holders = holders
-        """Who is known to hold the value."""
-        self.taken = False
-        """Somebody else has taken the instance over."""
+        """The replicas known to have the value."""
+        self.preempted = False
+        """True once another replica has preempted this round."""
         self.sent_at = now
 
 
 class Rounds:
     """The rounds of this replica."""
 
-    def __init__(self, core: EPaxosState, instances: Instances, execution: Execution) -> None:
-        self._core = core
+    def __init__(self, state: EPaxosState, instances: Instances, execution: Execution) -> None:
+        self._state = state
         self._instances = instances
         self._execution = execution
-        self.intake = CommandQueue(core, core.options)
-        self.numbering = NumberReservation(core, instances)
+        self.intake = CommandQueue(state, state.options)
+        self.numbering = NumberReservation(state, instances)
         self.rounds: dict[InstanceId, Round] = {}
-        self._space = instances.by_member[core.replica]
-        self._needs_others = not core.quorums.phase2({core.replica})
+        self._space = instances.by_member[state.replica]
+        self._needs_others = not state.quorums.phase2({state.replica})
 
     @property
     def in_flight(self) -> int:
-        """Instances of this replica's own space that it knows and that are not executed."""
+        """The number of known, unexecuted instances in this replica's own space."""
         return len(self._space.live)
 
     # ------------------------------------------------------------------------------------------------------- proposing
 
     def on_proposed(self, commands: tuple[Command, ...]) -> None:
-        """Clients ask for these."""
+        """Enqueue clients' commands."""
         self.intake.offer(commands)
 
-    def settle(self) -> None:
-        """The turn ends: propose as much as the window takes."""
-        core, live = self._core, self._space.live
-        if not self.intake or not core.voting or core.closing or len(live) >= core.options.window_instances:
+    def advance(self) -> None:
+        """At the end of a step, propose as much as the window allows."""
+        state, live = self._state, self._space.live
+        if not self.intake or not state.voting or state.closing or len(live) >= state.options.window_instances:
             return
-        alone = not live and core.written < core.next_ticket
-        while self.intake and len(live) < core.options.window_instances:
+        alone = not live and state.written < state.next_ticket
+        while self.intake and len(live) < state.options.window_instances:
             commands = self.intake.take()
             self._propose(commands, alone=alone and not self.intake)
             alone = False
-        if "instance minted twice" not in core.bugs:
-            self.numbering.reserve()
+        self.numbering.reserve()
 
     def _propose(self, commands: tuple[Command, ...], *, alone: bool) -> None:
-        """``alone``: no other instance of this replica is under way, and the turn writes nothing else."""
-        core, instances, space = self._core, self._instances, self._space
+        """Propose a batch. ``alone``: this replica has no other instance in flight, and the step no other write."""
+        state, instances, space = self._state, self._instances, self._space
         number = max(space.highest, space.executed) + 1
-        instance = instances.obtain(core.replica, number)
+        instance = instances.obtain(state.replica, number)
         value = encode_batch(commands)
         instances.prepare(instance, value, commands)
         initial = instances.dependencies(instance, instances.reached)
@@ -114,54 +113,55 @@ class Rounds:
         instance.phase = Phase.PREACCEPTED
         instance.dependencies = initial
         instance.own = True
-        core.save(instance)
-        core.counters["led"] += 1
-        after = NO_TICKET if "instance minted twice" in core.bugs else self.numbering.ticket_of(number)
-        core.puts_off = alone and after < core.next_ticket and len(value) <= DEFERRED_BYTES_MAX and self._needs_others
+        state.save(instance)
+        state.counters["led"] += 1
+        after = self.numbering.ticket_of(number)
+        state.defers_writes = (
+            alone and after < state.next_ticket and len(value) <= DEFERRED_BYTES_MAX and self._needs_others
+        )
         self._preaccept(instance, after)
 
     def _preaccept(self, instance: Instance, after: Ticket) -> None:
-        core = self._core
+        state = self._state
         assert instance.value is not None
         assert instance.initial is not None
-        round_ = Round(instance, core.first_ballot, Stage.PREACCEPTING, {core.replica}, core.now)
+        round_ = Round(instance, state.first_ballot, Stage.PREACCEPTING, {state.replica}, state.now)
         self.rounds[instance.id] = round_
         message = PreAccept(instance.space, instance.number, instance.value, instance.initial)
-        core.broadcast(message, after)
-        if core.puts_off:
-            round_.answers[core.replica] = instance.initial
+        state.broadcast(message, after)
+        if state.defers_writes:
+            round_.answers[state.replica] = instance.initial
         else:
-            core.tell(core.replica, PreAccepted(instance.space, instance.number, ()))
+            state.post(state.replica, PreAccepted(instance.space, instance.number, ()))
 
     def on_preaccepted(self, sender: ReplicaId, message: PreAccepted) -> None:
-        """An answer to a proposal of this replica."""
+        """Count a reply to one of this replica's proposals."""
         round_ = self.rounds.get((message.space, message.number))
-        if round_ is None or round_.stage is not Stage.PREACCEPTING or not self._stands(round_):
+        if round_ is None or round_.stage is not Stage.PREACCEPTING or not self._is_current(round_):
             return
         initial = round_.instance.initial
         assert initial is not None
         round_.answers[sender] = message.dependencies or initial
         round_.holders.add(sender)
-        self._weigh(round_)
+        self._choose_path(round_)
 
-    def _weigh(self, round_: Round, *, patient: bool = True) -> None:
-        """Decide on the fast path, or go on to the slow one; a patient leader waits for a fast quorum to answer, if so
-        many are there at all."""
-        core, quorums = self._core, self._core.quorums
+    def _choose_path(self, round_: Round, *, wait: bool = True) -> None:
+        """Decide on the fast path or start the slow path. With ``wait``, wait for a fast quorum if one is reachable."""
+        state, quorums = self._state, self._state.quorums
         instance, answers = round_.instance, round_.answers
-        if core.replica not in answers or not quorums.phase2(answers.keys()):
+        if state.replica not in answers or not quorums.phase2(answers.keys()):
             return
         same = sum(dependencies == instance.initial for dependencies in answers.values())
-        if same >= quorums.fast_size and core.options.fast_path:
-            core.counters["fast"] += 1
-            core.quorum = frozenset(answers)
+        if same >= quorums.fast_size and state.options.fast_path:
+            state.counters["fast"] += 1
+            state.quorum = frozenset(answers)
             assert instance.initial is not None
             self.decide(instance, False, instance.initial)
-        elif len(answers) >= quorums.fast_size or not patient or core.present < quorums.fast_size:
-            core.counters["slow"] += 1
-            core.quorum = frozenset(core.others)
+        elif len(answers) >= quorums.fast_size or not wait or state.present < quorums.fast_size:
+            state.counters["slow"] += 1
+            state.quorum = frozenset(state.others)
             union = tuple(max(column) for column in zip(*answers.values(), strict=True))
-            self.accept(instance, core.first_ballot, False, union, holders=round_.holders)
+            self.accept(instance, state.first_ballot, False, union, holders=round_.holders)
 
     # ---------------------------------------------------------------------------------------------------------- voting
 
@@ -174,25 +174,25 @@ class Rounds:
         *,
         holders: set[ReplicaId],
     ) -> None:
-        """Have this voted for at ``ballot``, which this replica owns and has promised, by this replica first of all."""
-        core = self._core
+        """Start an Accept round at ``ballot``, which this replica owns and has promised, with its own vote first."""
+        state = self._state
         assert instance.ballot == ballot
         instance.voted = ballot
         instance.phase = Phase.ACCEPTED
         instance.noop = noop
         instance.dependencies = dependencies
-        core.save(instance)
+        state.save(instance)
         self._vote(instance, holders)
 
     def _vote(self, instance: Instance, holders: set[ReplicaId]) -> None:
-        core = self._core
-        round_ = Round(instance, instance.ballot, Stage.ACCEPTING, holders, core.now)
+        state = self._state
+        round_ = Round(instance, instance.ballot, Stage.ACCEPTING, holders, state.now)
         self.rounds[instance.id] = round_
-        self._ask(round_, core.others)
-        core.tell(core.replica, Accepted(instance.ballot, instance.space, instance.number))
+        self._ask(round_, state.others)
+        state.post(state.replica, Accepted(instance.ballot, instance.space, instance.number))
 
     def _ask(self, round_: Round, to: tuple[ReplicaId, ...]) -> None:
-        core, instance = self._core, round_.instance
+        state, instance = self._state, round_.instance
         for full in (False, True):
             some = [member for member in to if (member not in round_.holders and not instance.noop) is full]
             message = Accept(
@@ -203,23 +203,23 @@ class Rounds:
                 (instance.value or b"") if full else b"",
                 instance.dependencies,
             )
-            core.tell_some(some, message)
+            state.post_some(some, message)
 
     def on_accepted(self, sender: ReplicaId, message: Accepted) -> None:
-        """A vote."""
+        """Count a vote."""
         round_ = self.rounds.get((message.space, message.number))
         if round_ is None or round_.stage is not Stage.ACCEPTING or round_.ballot != message.ballot:
             return
-        if not self._stands(round_):
+        if not self._is_current(round_):
             return
         instance = round_.instance
         round_.answers[sender] = instance.dependencies
         round_.holders.add(sender)
-        if self._core.quorums.phase2(round_.answers.keys()):
+        if self._state.quorums.phase2(round_.answers.keys()):
             self.decide(instance, instance.noop, instance.dependencies)
 
-    def _stands(self, round_: Round) -> bool:
-        """May what is gathered still decide? A vote of this replica at another ballot puts an end to its older one."""
+    def _is_current(self, round_: Round) -> bool:
+        """Return True if the round can still decide, else remove it. A local vote at another ballot ends it."""
         instance = round_.instance
         if not instance.decided and round_.ballot == (
             instance.ballot if round_.stage is Stage.PREACCEPTING else instance.voted
@@ -228,111 +228,116 @@ class Rounds:
         self.rounds.pop(instance.id, None)
         return False
 
-    def on_refused(self, message: Nack) -> None:
-        """Somebody else is recovering it: leave it to them for a while."""
+    def on_nack(self, message: Nack) -> None:
+        """Back off, because another replica is recovering the instance."""
         round_ = self.rounds.get((message.space, message.number))
         if round_ is not None and message.ballot > round_.ballot:
             self.drop(round_.instance)
 
     def drop(self, instance: Instance) -> None:
-        """The instance is carried on by somebody else."""
+        """Mark an instance's round as preempted by another replica."""
         round_ = self.rounds.get(instance.id)
-        if round_ is None or round_.taken:
+        if round_ is None or round_.preempted:
             return
-        instance.due = self._core.now + self._instances.patience(instance)
-        round_.taken = True
+        instance.due = self._state.now + self._instances.recovery_timeout(instance)
+        round_.preempted = True
         if round_.stage is Stage.PREACCEPTING:
             del self.rounds[instance.id]
 
-    def carries(self, instance: Instance) -> bool:
-        """Does this replica carry it to its decision, and nobody else?"""
+    def coordinates(self, instance: Instance) -> bool:
+        """Return True if this replica has a round for the instance that is not preempted."""
         round_ = self.rounds.get(instance.id)
-        return round_ is not None and not round_.taken
+        return round_ is not None and not round_.preempted
 
     # -------------------------------------------------------------------------------------------------------- decisions
 
     def decide(self, instance: Instance, noop: bool, dependencies: Dependencies) -> None:
-        """It is decided, and this replica was the first to know."""
+        """Record a decision that this replica reached, and broadcast it."""
         round_ = self.rounds.get(instance.id)
         holders = round_.holders if round_ is not None else set()
         self.learned(instance, noop, dependencies)
-        core = self._core
+        state = self._state
         for full in (False, True):
-            some = [member for member in core.others if (member not in holders and not noop) is full]
+            some = [member for member in state.others if (member not in holders and not noop) is full]
             value = (instance.value or b"") if full else b""
-            core.tell_some(some, Commit(instance.space, instance.number, noop, value, dependencies))
+            state.post_some(some, Commit(instance.space, instance.number, noop, value, dependencies))
 
     def learned(self, instance: Instance, noop: bool, dependencies: Dependencies) -> None:
-        """It is decided. Commands of this replica's clients that came to nothing are proposed anew, unless it hears
-        from no quorum: they would come to nothing again and again, and keep whatever depends on them waiting."""
-        core = self._core
+        """Record a decision. If it is a no-op, propose the commands of this replica's clients again.
+
+        Without a reachable quorum they are rejected instead: they would keep becoming no-ops and block their
+        dependents.
+        """
+        state = self._state
         self.rounds.pop(instance.id, None)
         self._instances.decide(instance, noop, dependencies)
         self._execution.decided(instance)
         if noop:
-            core.counters["noops"] += 1
-            if instance.own and core.present < core.quorums.phase2_size:
-                core.effects.rejections.extend(Reject(command, Reason.LOST, False) for command in instance.commands)
+            state.counters["noops"] += 1
+            if instance.own and state.present < state.quorums.phase2_size:
+                state.effects.rejections.extend(Reject(command, Reason.LOST, False) for command in instance.commands)
             elif instance.own:
                 self.intake.offer(instance.commands)
 
     # -------------------------------------------------------------------------------------------------- retransmission
 
     def tick(self) -> None:
-        """Repeat what went unanswered, and stop waiting for a fast quorum that does not answer."""
-        core = self._core
-        before = core.now - core.options.retransmit_s
+        """Retransmit unanswered requests, and stop waiting for a fast quorum that does not reply."""
+        state = self._state
+        before = state.now - state.options.retransmit_s
         budget = RETRANSMIT_BYTES_MAX
         for round_ in [round_ for round_ in self.rounds.values() if round_.sent_at <= before]:
-            if not self._stands(round_) or round_.taken:
+            if not self._is_current(round_) or round_.preempted:
                 continue
             if round_.stage is Stage.PREACCEPTING:
-                self._weigh(round_, patient=False)
+                self._choose_path(round_, wait=False)
             if self.rounds.get(round_.instance.id) is round_ and budget > 0:
-                round_.sent_at = core.now
-                budget -= self._repeat(round_, tuple(member for member in core.others if member not in round_.answers))
+                round_.sent_at = state.now
+                budget -= self._retransmit(
+                    round_, tuple(member for member in state.others if member not in round_.answers)
+                )
 
     def on_reset(self, peer: ReplicaId) -> None:
-        """What was sent to a peer may be lost: ask it once more. What is too much at once has its time later."""
+        """Retransmit to a peer whose messages may be lost. What exceeds the budget waits for a tick."""
         budget = RETRANSMIT_BYTES_MAX
         for round_ in self.rounds.values():
             if budget <= 0:
                 return
-            if peer not in round_.answers and not round_.taken:
-                budget -= self._repeat(round_, (peer,))
+            if peer not in round_.answers and not round_.preempted:
+                budget -= self._retransmit(round_, (peer,))
 
-    def _repeat(self, round_: Round, to: tuple[ReplicaId, ...]) -> int:
-        """Ask these once more; how many bytes that takes."""
-        core, instance = self._core, round_.instance
+    def _retransmit(self, round_: Round, to: tuple[ReplicaId, ...]) -> int:
+        """Retransmit a round's request to these peers, and return its size."""
+        state, instance = self._state, round_.instance
         if round_.stage is Stage.ACCEPTING:
             self._ask(round_, to)
             return 0 if round_.holders.issuperset(to) else len(instance.value or b"")
         assert instance.value is not None
         assert instance.initial is not None
-        core.tell_some(list(to), PreAccept(instance.space, instance.number, instance.value, instance.initial))
+        state.post_some(list(to), PreAccept(instance.space, instance.number, instance.value, instance.initial))
         return len(instance.value)
 
     def resume(self) -> None:
-        """After a restart: take up what this replica proposed and nobody else has begun to recover."""
-        core = self._core
-        if not core.voting:
+        """After a restart, resume this replica's proposals that no other replica has begun to recover."""
+        state = self._state
+        if not state.voting:
             return
         for number in sorted(self._space.live):
             instance = self._space.live[number]
-            if instance.id in self.rounds or instance.decided or instance.ballot != core.first_ballot:
+            if instance.id in self.rounds or instance.decided or instance.ballot != state.first_ballot:
                 continue
             if instance.phase is Phase.PREACCEPTED:
-                self._preaccept(instance, core.written)
+                self._preaccept(instance, state.written)
             elif instance.phase is Phase.ACCEPTED:
-                self._vote(instance, {core.replica})
+                self._vote(instance, {state.replica})
 
     def forget_executed(self) -> None:
-        """A snapshot was installed: what it covers is decided; how it went for this replica's clients is unknown."""
+        """Drop the rounds that an installed snapshot covers. Their outcome for local clients is unknown."""
         for name, round_ in list(self.rounds.items()):
             if self._instances.find(*name) is not round_.instance:
                 del self.rounds[name]
                 if round_.instance.own:
-                    self._core.effects.rejections.extend(
+                    self._state.effects.rejections.extend(
                         Reject(command, Reason.LOST, False) for command in round_.instance.commands
                     )
 
@@ -341,16 +346,16 @@ class Rounds:
     def check(self) -> None:
         """Assert the invariants of rounds."""
         self.intake.check()
-        core = self._core
+        state = self._state
         for name, round_ in self.rounds.items():
             instance = round_.instance
-            assert core.voting
+            assert state.voting
             assert name == instance.id
             assert not instance.decided
             assert self._instances.find(*name) is instance
             assert instance.ballot >= round_.ballot
-            assert round_.taken or instance.ballot == round_.ballot
+            assert round_.preempted or instance.ballot == round_.ballot
             if instance.ballot == round_.ballot:
                 accepting = round_.stage is Stage.ACCEPTING
                 assert instance.phase is (Phase.ACCEPTED if accepting else Phase.PREACCEPTED)
-                assert round_.ballot == core.first_ballot or (accepting and round_.ballot.replica == core.replica)
+                assert round_.ballot == state.first_ballot or (accepting and round_.ballot.replica == state.replica)

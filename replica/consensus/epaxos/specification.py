@@ -1,4 +1,4 @@
-"""How EPaxos presents itself."""
+"""EPaxos's `ProtocolSpec`: its name, capabilities, messages and tables."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ CAPABILITIES: Final = Capabilities(
 )
 
 
-def _narrowed(capabilities: Capabilities, options: EPaxosOptions) -> Capabilities:
-    """An instance interferes as the union of its commands, so puts that fit into one need not be told apart."""
+def _limit_shared_puts(capabilities: Capabilities, options: EPaxosOptions) -> Capabilities:
+    """Let puts share a command only if they fit one instance, which interferes as their union anyway."""
     return replace(capabilities, shared_puts_max=min(capabilities.shared_puts_max, options.batch_max))
 
 
@@ -40,6 +40,6 @@ PROTOCOL: Final = ProtocolSpec(
     options=EPaxosOptions,
     create=EPaxos,
     validate=validate,
-    narrow=_narrowed,
+    narrow=_limit_shared_puts,
     quorums=quorums_of,
 )

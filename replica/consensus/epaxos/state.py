@@ -1,9 +1,9 @@
-"""What the concerns of one replica share, beside what every protocol's turn has.
+"""State shared by the components of an EPaxos replica, with the rule that orders messages after writes.
 
-**Nothing leaves before what it tells of is durable**, but for a new proposal (`numbering`). Every other message of a
-turn waits for everything written until then, what the replica says to itself included (`Core.tell`). So a replica that
-crashed and started again is one that was slow and lost some messages, nothing worse, and what was proved of the
-protocol for replicas that stop for good holds for replicas that come back.
+**No message is sent before the state that it reports is durable**, except a new proposal (`numbering`). Every other
+message waits for all earlier writes, including the replica's messages to itself (`EPaxosState.post`). A replica that
+crashed and restarted is thus only one that was slow and lost some messages, so the protocol's crash-stop proofs also
+hold with crash recovery.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from math import inf
 from typing import Final
 
 from replica.consensus.ballots import no_ballot
-from replica.consensus.interface import NO_TICKET, Context, Effects, Message, Put, ReplicaId, Send, Ticket, Write
+from replica.consensus.interface import Context, Effects, Message, Put, ReplicaId, Send, Ticket, Write
 from replica.consensus.quorums import Egalitarian
 from replica.consensus.step import StepState
 
@@ -25,85 +25,83 @@ from .options import EPaxosOptions
 TICK_TIMER: Final = "tick"
 
 QUIET_TICKS: Final = 20
-"""Without news a replica tells how far it is every so many ticks."""
+"""An idle replica reports its progress once in this many ticks."""
 
 
 class EPaxosState(StepState):
-    """Shared state. The concerns read it freely; the methods are the only way to write, send or set a timer."""
+    """Shared state. Components read it freely, and write, send and set timers only through its methods."""
 
-    def __init__(self, context: Context, options: EPaxosOptions, quorums: Egalitarian, bugs: frozenset[str]) -> None:
+    def __init__(self, context: Context, options: EPaxosOptions, quorums: Egalitarian) -> None:
         super().__init__(context)
         self.options = options
         self.quorums = quorums
-        self.bugs = bugs
         self.members: tuple[ReplicaId, ...] = context.configuration.replicas
         self.rank = {member: rank for rank, member in enumerate(self.members)}
         self.quiet_s = QUIET_TICKS * options.progress_s
-        """Something comes from everybody at least so often."""
+        """Every live member sends a message at least this often."""
         self.present_s = 2 * self.quiet_s
-        """Whoever was heard of so long ago is there, as far as can be told."""
-        self.nothing: Dependencies = (0,) * len(self.members)
+        """A member that was heard from within this time counts as reachable."""
+        self.no_dependencies: Dependencies = (0,) * len(self.members)
         self.first_ballot = no_ballot(self.epoch)
         """The ballot of an instance's own leader, below every ballot of a recovery."""
         self.closing = False
-        """Is the epoch coming to its end? Then nothing more is proposed."""
+        """True once the epoch is closing and nothing more is proposed."""
         self.frozen = False
-        """Does this replica vote for nothing, because it is being found out where the epoch ends?"""
+        """True while this replica does not vote because the end of the epoch is being decided."""
         self.counters: Counter[str] = Counter()
-        """What happened how often since the start."""
         self._heard_at = dict.fromkeys(self.others, 0.0)
-        """When something last came from a peer, whatever it was."""
+        """When each peer last sent any message."""
         self.asked_at = dict.fromkeys(self.others, -inf)
-        """When a peer last wanted an answer."""
+        """When each peer last sent a request."""
         self._own: deque[tuple[Ticket, Message]] = deque()
         self._votes: dict[tuple[ReplicaId, int], Instance] = {}
         self._values: dict[tuple[ReplicaId, int], Instance] = {}
-        self.puts_off = False
-        """Nothing waits for what this turn writes, so it is written with the next one."""
-        self._put_off: list[Write] = []
+        self.defers_writes = False
+        """True if nothing waits for this step's writes, so that they are deferred to the next step."""
+        self._deferred: list[Write] = []
 
     def begin(self, now: float) -> None:
-        """A turn starts, with the writes that the last one has put off."""
+        """Start a step with the writes that the previous one deferred."""
         super().begin(now)
-        if self.puts_off:
-            self.puts_off, self.writes, self._put_off = False, self._put_off, []
+        if self.defers_writes:
+            self.defers_writes, self.writes, self._deferred = False, self._deferred, []
 
     @property
     def votes(self) -> bool:
-        """May this replica vote and promise now?"""
+        """True if this replica may vote and promise now."""
         return self.voting and not self.frozen
 
-    # -------------------------------------------------------------------------------------------------------- hearing
+    # ------------------------------------------------------------------------------------------------------------ peers
 
-    def hears(self, *members: ReplicaId) -> None:
-        """Something has come from these, or is taken to have come."""
+    def record_heard(self, *members: ReplicaId) -> None:
+        """Record these members as heard from now."""
         for member in members:
             self._heard_at[member] = self.now
 
-    def resting(self) -> list[ReplicaId]:
-        """The others that have asked for nothing lately."""
+    def idle_peers(self) -> list[ReplicaId]:
+        """Return the peers that have sent no request recently."""
         return [member for member, at in self.asked_at.items() if at < self.now - self.quiet_s]
 
     @property
     def present(self) -> int:
-        """How many members are there, this one included."""
+        """The number of reachable members, including this one."""
         return 1 + sum(at >= self.now - self.present_s for at in self._heard_at.values())
 
     # -------------------------------------------------------------------------------------------------------- writing
 
     @property
     def written(self) -> Ticket:
-        """The ticket under which everything written so far, in this turn too, will be durable."""
+        """The ticket under which all writes so far, including this step's, will be durable."""
         return self.next_ticket if self._votes or self._values or self.writes else self.next_ticket - 1
 
     def save(self, instance: Instance, *, value: bool = False) -> None:
-        """Have the vote at an instance written under the next ticket, and its value if that is news."""
+        """Persist an instance's vote under the next ticket, and with ``value`` also its value."""
         self._votes[instance.id] = instance
         if value:
             self._values[instance.id] = instance
 
     def finish(self) -> Effects:
-        """The turn ends: what it asks for. An instance is written once, as it stands now."""
+        """Return the step's effects. Each instance is written once, in its final state."""
         for instance in self._values.values():
             assert instance.value is not None
             key = instance_key(instance.space, instance.number)
@@ -114,45 +112,39 @@ class EPaxosState(StepState):
             self.writes.append(Put(VOTES_TABLE, key, vote))
         self._values = {}
         self._votes = {}
-        if self.puts_off:
-            self._put_off, self.writes = self.writes, []
+        if self.defers_writes:
+            self._deferred, self.writes = self.writes, []
         return super().finish()
 
-    # -------------------------------------------------------------------------------------------------------- speaking
+    # ---------------------------------------------------------------------------------------------------------- sending
 
     @property
-    def _after(self) -> Ticket:
-        return NO_TICKET if "vote before its sync" in self.bugs else self.written
+    def _send_ticket(self) -> Ticket:
+        return self.written
 
-    def tell(self, to: ReplicaId, message: Message) -> None:
-        """Say something to a member, perhaps to this one itself, once all that was written is durable."""
+    def post(self, to: ReplicaId, message: Message) -> None:
+        """Send a message to a member, possibly this one, once all writes so far are durable."""
         if to == self.replica:
-            self._own.append((self._after, message))
+            self._own.append((self._send_ticket, message))
         else:
-            self.effects.sends.append(Send((to,), message, self._after))
+            self.effects.sends.append(Send((to,), message, self._send_ticket))
 
-    def tell_all(self, message: Message) -> None:
-        """The same to every other member."""
-        if self.others:
-            self.effects.sends.append(Send(self.others, message, self._after))
+    def post_all(self, message: Message) -> None:
+        """Like `post`, to all peers."""
+        self.broadcast(message, self._send_ticket)
 
-    def tell_some(self, to: Sequence[ReplicaId], message: Message) -> None:
-        """The same to these other members, if any."""
+    def post_some(self, to: Sequence[ReplicaId], message: Message) -> None:
+        """Like `post`, to these peers."""
         if to:
-            self.effects.sends.append(Send(tuple(to), message, self._after))
+            self.effects.sends.append(Send(tuple(to), message, self._send_ticket))
 
-    def ask_all(self, message: Message) -> None:
-        """To everybody, this replica included."""
-        self.tell_all(message)
-        self.tell(self.replica, message)
+    def post_everywhere(self, message: Message) -> None:
+        """Like `post`, to all members including this one."""
+        self.post_all(message)
+        self.post(self.replica, message)
 
-    def heard(self) -> Message | None:
-        """The next thing that this replica has said to itself, if the time for it has come."""
+    def pop_own_message(self) -> Message | None:
+        """Pop the next message that this replica sent to itself, if its ticket is durable."""
         if self._own and self._own[0][0] <= self.durable:
             return self._own.popleft()[1]
         return None
-
-    @property
-    def unheard(self) -> int:
-        """What it has said to itself and not heard."""
-        return len(self._own)

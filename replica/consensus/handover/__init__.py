@@ -1,59 +1,66 @@
-"""How the members of a protocol without one order are changed: who comes next, and how nothing is lost on the way.
+"""Reconfiguration and state handover for protocols that have no single log.
 
-A protocol with one log ends its epoch with a seal in that log, and one with a few of them by a last word in each
-(`replica.consensus.composition.sealing`). EPaxos, WPaxos, ABD and Dynamo have no such place, so the seal is agreed on
-beside them, and the epoch is brought to an end before the next one begins.
+A protocol with one log ends its epoch with a seal in that log, and one with several logs with a final entry in each
+(`replica.consensus.composition.sealing`). EPaxos, WPaxos, ABD and Dynamo have no such log. They agree on the next
+configuration separately, and finish the epoch before the next one begins.
 
-References: Lamport, "The Part-Time Parliament", 1998, for the decree; Lynch and Shvartsman, "RAMBO: A Reconfigurable
-Atomic Memory Service for Dynamic Networks", DISC 2002, for memory whose members change; Lamport, Malkhi, Zhou,
-"Vertical Paxos and Primary-Backup Replication", PODC 2009, for reading an old configuration before a new one is used.
+**References.** Lamport, *The Part-Time Parliament* (1998), for the decree; Lynch, Shvartsman, *RAMBO: A Reconfigurable
+Atomic Memory Service for Dynamic Networks* (DISC 2002); Lamport, Malkhi, Zhou, *Vertical Paxos and Primary-Backup
+Replication* (PODC 2009), for reading the old configuration before the new one is used.
 
-Steps
------
-1. *Decree* (`decree`). The members of the epoch agree by single-decree Paxos, among majorities, on the next
-   configuration. Nothing changes for clients until it is decided, and an attempt that fails leaves no trace. There is
-   no leader and no message while nobody asks for a change.
-2. *Freeze*. Whoever learns of the decree writes it down and from then on votes for nothing more in the epoch: it
-   neither stores nor promises, and refuses what its clients ask for. The decree is durable before anybody is told what
-   is held, so a replica that restarts is frozen still.
-3. *Gather* (`inheritance`; EPaxos finishes what is under way instead, as `replica.consensus.epaxos.epoch_end` says). A
-frozen replica copies what a
-   phase-1 quorum of frozen members hold, itself among them, and keeps of each object the latest by the protocol's own
-   order. Then it is *complete*, durably.
-4. *Seal*. A replica leaves the epoch once enough of those who stay are complete: a phase-2 quorum of the old members or
-   of the new ones, or all who stay. It takes its records along.
-5. *Join*. Whoever enters an epoch without being complete (a newcomer; a member that slept through the change) copies
-   what one complete member holds before it promises, votes or mints anything.
+**Steps.**
 
-Where much has to be compared (ABD), copies are made before the freeze as well, while everybody is served. They count
-for nothing by themselves: after the freeze each source tells what it has written since.
+1. *Decree* (`decree`). The members agree on the next configuration by single-decree Paxos with majority quorums.
+   Clients are unaffected until it is decided, and a failed attempt has no effect. There is no leader, and no message is
+   sent until a change is requested.
+2. *Freeze.* A replica that learns the decree persists it and stops voting in the epoch: it neither stores nor promises,
+   and rejects client commands. The decree is durable before the replica reports its state, so it is still frozen after
+   a restart.
+3. *Collect* (`transfer`). A frozen replica copies the state of a phase-1 quorum of frozen members, itself included, and
+   keeps the latest version of each object by the protocol's own order. It is then *complete*, and persists that. EPaxos
+   finishes its open instances instead (`replica.consensus.epaxos.epoch_end`).
+4. *Seal.* A replica leaves the epoch, keeping its records, once enough of the remaining members are complete: a phase-2
+   quorum of the old or of the new configuration, or all that remain.
+5. *Join.* A replica that enters an epoch without being complete (a new member, or one that missed the change) copies
+   the state of one complete member before it promises, votes or creates a stamp or ballot.
 
-Why nothing is lost
--------------------
-Let a write be acknowledged in epoch e. A phase-2 quorum of the epoch holds it,
-each member since before it froze, for a frozen one accepts nothing. The phase-1 quorum from which a member gathers
-meets that quorum in a member that was frozen when it was asked. So whoever is complete for e + 1 holds the write or
-what the protocol orders after it. In e + 1 only complete members answer, so any quorum will do, whatever the sizes of
-the old and the new ones. Copying from one complete member makes another: what it holds is as late for every object, and
-stays so. By induction the same holds for all epochs before.
+Where there is much to compare (ABD), state is also *pre-copied* before the freeze, while clients are served. A pre-copy
+counts for nothing by itself: after the freeze, each source reports what it has written since.
 
-Gathering counts only members that were complete for e themselves, since the others may lack what was written before e.
-Were anything copied before its holder is frozen, a quorum could form behind the copy's back; with fewer than a phase-1
-quorum the write could lie where nobody looked. Both are among the planted mistakes that the simulator has to find.
+**Why no write is lost.** Let a write be acknowledged in epoch e. A phase-2 quorum of e holds it, each member since
+before it froze, because a frozen member accepts nothing. The phase-1 quorum from which a member collects intersects
+that quorum in a member that was frozen when it replied. So a replica that is complete for e + 1 holds the write or a
+later one. In e + 1 only complete members reply, so any quorum suffices, whatever the old and new quorum sizes. Copying
+from one complete member makes a replica complete: that member is at least as recent for every object, and stays so. By
+induction the same holds for all earlier epochs.
 
-What a crash does. Before the decree is decided: nothing, somebody asks again. After: the decree, the copies and the
-mark of being complete are durable in this order, and a replica goes on from what it finds. It asks again for the rest.
+Collection counts only members that were complete for e, since the others may lack writes from before e. If state were
+copied before its holder froze, a write quorum could form after the copy. With less than a phase-1 quorum, the copy
+could miss every holder of the write. Both mistakes are planted bugs that the simulator must find.
 
-Retries. What makes a command take effect once lies in the objects (WPaxos), and goes with them. What was under way when
-the epoch ended has an unknown outcome, and clients ask again. ABD repeats no write: it lets those that are under way
-end before it freezes, and refuses the others for certain.
+**Crashes.** Before the decree is decided a crash has no effect, and the request is repeated. Afterwards the decree, the
+copies and the completeness record become durable in that order; a restarted replica resumes from what it finds and
+requests the rest.
 
-Who slept through a change hears of the later epoch from any message of its members, as with every protocol. It takes
-the new configuration to the records that it has, and joins as above.
+**Retries.** In WPaxos, the sessions that make commands exactly-once are part of the objects and move with them.
+Commands in flight when the epoch ends have an unknown outcome, and clients retry. ABD never retries a write: it lets
+writes in flight finish before it freezes, and rejects the others definitely.
+
+A replica that missed a change learns of the later epoch from any message of its members, as in every protocol. It
+applies the new configuration to the records that it has, and joins as above.
 """
 
 from .agreement import TIMER, ConfigurationAgreement
 from .decree import Decree
 from .transfer import HandoverState, StateHandover
 
-__all__ = ["TIMER", "ConfigurationAgreement", "Decree", "HandoverState", "StateHandover"]
+__all__ = [
+    "Choice",
+    "Estate",
+    "Inheritance",
+    "TIMER",
+    "ConfigurationAgreement",
+    "Decree",
+    "HandoverState",
+    "StateHandover",
+]

@@ -1,4 +1,4 @@
-"""The choice of the next configuration: what an operator wishes for becomes a decree, or is refused."""
+"""Agreement on the next configuration: validates a reconfiguration request and decides it by a decree."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from .decree import Decree
 from .messages import MEMBERS, decode_configuration, encode_configuration
 
 TIMER: Final = "succession"
-"""The timer that is set while there is anything to do for the change of an epoch."""
+"""The timer that runs while a reconfiguration needs work."""
 
 REQUEST_INTERVALS_MAX: Final = 100
-"""A change that could not be decided within so many pauses is wished for no more: whoever asked has been told so."""
+"""A request that is undecided after this many intervals is abandoned; its caller has timed out by then."""
 
 
 class ConfigurationAgreement:
-    """One replica's part in it."""
+    """One replica's part in choosing the next configuration."""
 
     def __init__(
         self,
@@ -38,20 +38,20 @@ class ConfigurationAgreement:
         *,
         pause_s: float,
     ) -> None:
-        """``validate`` raises `ConfigurationError` for a configuration that can't work."""
-        self._turn = turn
+        """``validate`` raises `ConfigurationError` for an invalid configuration. ``pause_s`` is the retry interval."""
+        self._state = turn
         self._configuration = configuration
         self._validate = validate
         self._pause_s = pause_s
         self._decree = Decree(turn, MEMBERS, Majority(configuration.replicas).phase1, pause_s=pause_s)
-        self._until = 0.0
+        self._deadline = 0.0
         self.successor: Configuration | None = None
-        """What follows this epoch, once that is decided."""
+        """The next configuration, once it is decided."""
 
     def restore(self) -> None:
-        """Go on from the disk. Raises `CorruptRecord`."""
+        """Load the decree from stable storage. Raises `CorruptRecord`."""
         self._decree.restore()
-        self._look()
+        self._load_decision()
 
     @property
     def staying(self) -> frozenset[ReplicaId]:
@@ -61,27 +61,27 @@ class ConfigurationAgreement:
 
     @property
     def proposing(self) -> bool:
-        """Is a change wished for here that is not decided yet?"""
+        """True while a change requested at this replica is undecided."""
         return self._decree.proposing
 
     def on_reconfigure(self, event: Reconfigure) -> None:
-        """An operator wants other members."""
-        reason = self._objection(event.configuration)
+        """Propose the requested configuration, or reject the request."""
+        reason = self._rejection_reason(event.configuration)
         if reason:
-            self._turn.effects.refused_reads.append(RejectRead(event.token, reason))
+            self._state.effects.refused_reads.append(RejectRead(event.token, reason))
             return
-        self._until = self._turn.now + REQUEST_INTERVALS_MAX * self._pause_s
+        self._deadline = self._state.now + REQUEST_INTERVALS_MAX * self._pause_s
         self._decree.propose(lambda _: encode_configuration(event.configuration))
 
-    def _objection(self, wanted: Configuration) -> str:
-        turn, present = self._turn, self._configuration
-        if wanted.epoch != turn.epoch + 1 or wanted.protocol != present.protocol:
+    def _rejection_reason(self, wanted: Configuration) -> str:
+        state, current = self._state, self._configuration
+        if wanted.epoch != state.epoch + 1 or wanted.protocol != current.protocol:
             return Reason.UNSUPPORTED
-        if not set(present.replicas) & set(wanted.replicas):
-            return Reason.UNSUPPORTED  # nobody would be there who knows what has been written
+        if not set(current.replicas) & set(wanted.replicas):
+            return Reason.UNSUPPORTED  # no member would remain to hand over the state
         if self.successor is not None or self.proposing:
             return Reason.SEALED
-        if not turn.voting:
+        if not state.voting:
             return Reason.NOT_LEADER
         try:
             self._validate(wanted)
@@ -90,21 +90,21 @@ class ConfigurationAgreement:
         return ""
 
     def hear(self, sender: ReplicaId, message: Message) -> None:
-        """A message about the decree."""
+        """Handle a message about the decree."""
         self._decree.hear(sender, message)
-        self._look()
+        self._load_decision()
 
     def repeat(self) -> None:
-        """A pause has passed: tell what is decided, or give up what can't be."""
+        """Rebroadcast the decision, or abandon a request that has timed out. Call once per interval."""
         self._decree.tell_all()
-        if self.proposing and self._turn.now >= self._until:
+        if self.proposing and self._state.now >= self._deadline:
             self._decree.give_up()
 
     def settle(self) -> None:
-        """The turn ends."""
+        """Advance the decree at the end of a step."""
         self._decree.settle()
-        self._look()
+        self._load_decision()
 
-    def _look(self) -> None:
+    def _load_decision(self) -> None:
         if self.successor is None and self._decree.decided is not None:
             self.successor = decode_configuration(self._decree.decided)

@@ -1,8 +1,8 @@
-"""A decree: one question that the members of an epoch answer once, by single-decree Paxos.
+"""Single-decree Paxos: the members of an epoch decide one value on one subject.
 
-Any member may propose. Promise and vote are durable before they are told, those of the proposer too, and a ballot is
-promised by the replica that it names before anybody hears of it. Two proposers who outbid each other wait for a while
-that chance decides. Nothing is sent while nobody proposes.
+Any member may propose. Promises and votes, including the proposer's own, are durable before they are sent, and a
+replica promises its own ballot before it announces it. Duelling proposers back off for a random time. No messages are
+sent while there is no proposal.
 """
 
 from __future__ import annotations
@@ -28,31 +28,31 @@ from .messages import (
 )
 
 ValueFactory: TypeAlias = Callable[[Mapping[ReplicaId, bytes]], bytes]
-"""Makes the value to propose of what a quorum has to say on the subject, where nothing may have been decided."""
+"""Builds the value to propose from a quorum's reports, when no earlier value can have been decided."""
 
 RETRY_INTERVALS: Final = 2.0
-"""A proposal is made anew after so many pauses, and up to twice as many."""
+"""A proposal is retried after this many intervals, up to twice as many."""
 
 
 class _Attempt:
     """A proposal of this replica at one ballot."""
 
-    __slots__ = ("ballot", "due", "own", "pledges", "ticket", "value", "votes")
+    __slots__ = ("ballot", "due", "own", "promises", "ticket", "value", "votes")
 
     def __init__(self, ballot: Ballot, own: DecreePromise, ticket: Ticket, due: float) -> None:
         self.ballot = ballot
         self.own = own
         self.ticket = ticket
-        """When the own promise, or then the own vote, is durable."""
+        """The ticket of this replica's own promise, and then of its vote."""
         self.due = due
-        self.pledges: dict[ReplicaId, DecreePromise] = {}
+        self.promises: dict[ReplicaId, DecreePromise] = {}
         self.value = b""
-        """What is being voted on; empty while promises are gathered."""
+        """The value being voted on; empty during phase 1."""
         self.votes: set[ReplicaId] = set()
 
 
 class Decree:
-    """One replica's part in it."""
+    """One replica's proposer, acceptor and learner for a decree."""
 
     def __init__(
         self,
@@ -63,107 +63,108 @@ class Decree:
         pause_s: float,
         report: Callable[[], bytes | None] = lambda: b"",
     ) -> None:
-        """``suffices`` says which members are a quorum, any two of which meet. ``report`` is what this replica has to
-        say on the subject; while that is None it promises nothing."""
-        self._turn = turn
+        """``suffices`` is the quorum predicate; any two quorums must intersect. ``report`` returns the data that this
+        replica attaches to its promise; while it returns None, the replica promises nothing.
+        """
+        self._state = turn
         self._subject = subject
-        self._suffices = suffices
+        self._is_quorum = suffices
         self._pause_s = pause_s
         self._report = report
         self._key = subject_key(turn.epoch, subject)
-        self._promised = self._voted = self._beyond = no_ballot(turn.epoch)
+        self._promised = self._voted = self._highest_seen = no_ballot(turn.epoch)
         self._value = b""
         self.decided: bytes | None = None
-        """The answer, once this replica knows it."""
+        """The decided value, once this replica knows it."""
         self.ticket: Ticket = 0
-        """When that is durable here."""
+        """The ticket under which the decision is durable."""
         self._make: ValueFactory | None = None
         self._attempt: _Attempt | None = None
         self._due = 0.0
 
     def restore(self) -> None:
-        """Go on from the disk. Raises `CorruptRecord`."""
-        record = self._turn.stable.get(TABLE, self._key)
+        """Load the promise, vote and decision from stable storage. Raises `CorruptRecord`."""
+        record = self._state.stable.get(TABLE, self._key)
         if isinstance(record, DecreeRecord):
             self._promised, self._voted, self._value = record.promised, record.voted, record.value
             self.decided = record.value if record.decided else None
 
     @property
     def proposing(self) -> bool:
-        """Does this replica want an answer that it does not know yet?"""
+        """True while this replica is proposing and knows no decision."""
         return self._make is not None and self.decided is None
 
     def _write(self) -> None:
         record = DecreeRecord(self._promised, self._voted, self._value, self.decided is not None)
-        self._turn.writes.append(Put(TABLE, self._key, record))
+        self._state.writes.append(Put(TABLE, self._key, record))
 
-    def _patience(self) -> float:
-        return self._pause_s * RETRY_INTERVALS * (1.0 + self._turn.randomness.random())
+    def _backoff(self) -> float:
+        return self._pause_s * RETRY_INTERVALS * (1.0 + self._state.randomness.random())
 
     # -------------------------------------------------------------------------------------------------------- proposing
 
     def propose(self, make: ValueFactory, *, after_s: float = 0.0) -> None:
-        """Have it decided, and go on until it is or `give_up`; begin after so long, so that others may come first."""
+        """Propose until a value is decided or `give_up` is called. Wait ``after_s`` to let others go first."""
         if self._make is None:
             self._make = make
-            self._due = self._turn.now + after_s
+            self._due = self._state.now + after_s
 
     def give_up(self) -> None:
-        """Propose no more. What has been voted for may be decided all the same, when somebody else proposes."""
+        """Stop proposing. A value that has votes may still be decided by another proposer."""
         self._make = self._attempt = None
 
     def settle(self) -> None:
-        """The turn ends: count what the own disk has, and propose (again) when it is time."""
-        turn = self._turn
-        if not self.proposing or not turn.voting:
+        """At the end of a step, count this replica's durable promise or vote, and start an attempt if one is due."""
+        state = self._state
+        if not self.proposing or not state.voting:
             return
         attempt = self._attempt
-        if attempt is None or turn.now >= attempt.due:
-            if turn.now >= self._due:
+        if attempt is None or state.now >= attempt.due:
+            if state.now >= self._due:
                 self._begin()
             attempt = self._attempt
-        if attempt is not None and 0 < attempt.ticket <= turn.durable:
+        if attempt is not None and 0 < attempt.ticket <= state.durable:
             attempt.ticket = 0
             if not attempt.value:
-                self._pledged(turn.replica, attempt.own)
+                self._on_promise(state.replica, attempt.own)
             else:
-                self._is_voted(turn.replica, attempt.ballot)
+                self._on_accepted(state.replica, attempt.ballot)
 
     def _begin(self) -> None:
-        turn = self._turn
+        state = self._state
         report = self._report()
         if report is None:
             return
-        ballot = max(self._promised, self._beyond).successor(turn.replica)
-        self._promised = self._beyond = ballot
+        ballot = max(self._promised, self._highest_seen).successor(state.replica)
+        self._promised = self._highest_seen = ballot
         self._write()
         own = DecreePromise(self._subject, ballot, self._voted, self._value, report)
-        self._attempt = _Attempt(ballot, own, turn.written, turn.now + self._patience())
-        turn.broadcast(DecreePrepare(self._subject, ballot), turn.written)
+        self._attempt = _Attempt(ballot, own, state.written, state.now + self._backoff())
+        state.broadcast(DecreePrepare(self._subject, ballot), state.written)
 
-    def _pledged(self, sender: ReplicaId, message: DecreePromise) -> None:
+    def _on_promise(self, sender: ReplicaId, message: DecreePromise) -> None:
         attempt = self._attempt
         if attempt is None or attempt.ballot != message.ballot or attempt.value:
             return
-        attempt.pledges[sender] = message
-        if not self._suffices(attempt.pledges.keys()):
+        attempt.promises[sender] = message
+        if not self._is_quorum(attempt.promises.keys()):
             return
         assert self._make is not None
-        highest = max(attempt.pledges.values(), key=lambda pledge: (bool(pledge.value), pledge.voted))
-        reports = {replica: pledge.report for replica, pledge in attempt.pledges.items()}
-        turn = self._turn
+        highest = max(attempt.promises.values(), key=lambda promise: (bool(promise.value), promise.voted))
+        reports = {replica: promise.report for replica, promise in attempt.promises.items()}
+        state = self._state
         attempt.value = self._value = highest.value or self._make(reports)
         self._voted = attempt.ballot
         self._write()
-        attempt.ticket = turn.written
-        turn.broadcast(DecreeAccept(self._subject, attempt.ballot, attempt.value), turn.written)
+        attempt.ticket = state.written
+        state.broadcast(DecreeAccept(self._subject, attempt.ballot, attempt.value), state.written)
 
-    def _is_voted(self, sender: ReplicaId, ballot: Ballot) -> None:
+    def _on_accepted(self, sender: ReplicaId, ballot: Ballot) -> None:
         attempt = self._attempt
         if attempt is None or attempt.ballot != ballot or not attempt.value:
             return
         attempt.votes.add(sender)
-        if self._suffices(attempt.votes):
+        if self._is_quorum(attempt.votes):
             self._decide(attempt.value)
 
     def _decide(self, value: bytes) -> None:
@@ -173,42 +174,42 @@ class Decree:
         self.decided = self._value = value
         self._attempt = None
         self._write()
-        self.ticket = self._turn.written
+        self.ticket = self._state.written
         self.tell_all()
 
-    # ---------------------------------------------------------------------------------------------------------- hearing
+    # --------------------------------------------------------------------------------------------------------- messages
 
     def tell_all(self) -> None:
-        """Say what was decided."""
+        """Broadcast the decision, if there is one."""
         if self.decided is not None:
-            self._turn.broadcast(DecreeDecided(self._subject, self.decided))
+            self._state.broadcast(DecreeDecided(self._subject, self.decided))
 
     def hear(self, sender: ReplicaId, message: Message) -> None:
-        """A message on this subject."""
-        turn = self._turn
+        """Handle a message on this subject."""
+        state = self._state
         if isinstance(message, DecreeDecided):
             self._decide(message.value)
         elif self.decided is not None:
-            turn.send(sender, DecreeDecided(self._subject, self.decided))
+            state.send(sender, DecreeDecided(self._subject, self.decided))
         elif isinstance(message, DecreePromise):
-            self._pledged(sender, message)
+            self._on_promise(sender, message)
         elif isinstance(message, DecreeAccepted):
-            self._is_voted(sender, message.ballot)
+            self._on_accepted(sender, message.ballot)
         elif isinstance(message, DecreeNack):
             self._yield_to(message.ballot)
-        elif turn.voting and isinstance(message, DecreePrepare | DecreeAccept):
-            self._asked(sender, message)
+        elif state.voting and isinstance(message, DecreePrepare | DecreeAccept):
+            self._on_request(sender, message)
 
     def _yield_to(self, ballot: Ballot) -> None:
-        self._beyond = max(self._beyond, ballot)
+        self._highest_seen = max(self._highest_seen, ballot)
         if self._attempt is not None and self._attempt.ballot < ballot:
             self._attempt = None
-            self._due = self._turn.now + self._patience()
+            self._due = self._state.now + self._backoff()
 
-    def _asked(self, sender: ReplicaId, message: DecreePrepare | DecreeAccept) -> None:
-        turn, ballot = self._turn, message.ballot
+    def _on_request(self, sender: ReplicaId, message: DecreePrepare | DecreeAccept) -> None:
+        state, ballot = self._state, message.ballot
         if ballot < self._promised:
-            turn.send(sender, DecreeNack(self._subject, self._promised))
+            state.send(sender, DecreeNack(self._subject, self._promised))
             return
         report = self._report()
         if report is None:
@@ -218,9 +219,9 @@ class Decree:
             self._promised = self._voted = ballot
             self._value = message.value
             self._write()
-            turn.send(sender, DecreeAccepted(self._subject, ballot), turn.written)
+            state.send(sender, DecreeAccepted(self._subject, ballot), state.written)
             return
         if ballot > self._promised:
             self._promised = ballot
             self._write()
-        turn.send(sender, DecreePromise(self._subject, ballot, self._voted, self._value, report), turn.written)
+        state.send(sender, DecreePromise(self._subject, ballot, self._voted, self._value, report), state.written)

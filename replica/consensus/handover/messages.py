@@ -1,7 +1,6 @@
-"""What replicas say and write down about the end of an epoch.
+"""Messages and durable records of reconfiguration.
 
-These stand in the lists of each protocol that uses them, beside its own. So their tags begin where no protocol's own
-ones will come.
+Each protocol that uses this package adds them to its own, so their tags start above those of any protocol.
 """
 
 from __future__ import annotations
@@ -21,26 +20,26 @@ MEMBERS: Final = 1
 """The subject of the decree that names the next configuration."""
 
 BOUND: Final = 2
-"""The subject of a decree that says where an epoch ends, for protocols that need one."""
+"""The subject of the decree that fixes where an epoch ends, for protocols that need one."""
 
 COMPLETE: Final = 3
-"""Under this key a replica notes that it holds all that was acknowledged before the epoch."""
+"""The key of the record that a replica holds every write acknowledged before the epoch."""
 
 
 def subject_key(epoch: int, subject: int) -> bytes:
-    """The key of a record."""
+    """Return the key of the record for a subject in an epoch."""
     return epoch.to_bytes(8, "big") + subject.to_bytes(1, "big")
 
 
 class DecreePrepare(Message, frozen=True, tag=101):
-    """Promise this ballot for the decree on a subject, and tell what you have voted for."""
+    """Phase 1a: a request to promise ``ballot`` and report the last vote."""
 
     subject: int
     ballot: Ballot
 
 
 class DecreePromise(Message, frozen=True, tag=102):
-    """The promise, with the sender's last vote (an empty value: none) and what it has to say on the subject."""
+    """Phase 1b: the promise, the sender's last vote (an empty value if none) and its report on the subject."""
 
     subject: int
     ballot: Ballot
@@ -50,7 +49,7 @@ class DecreePromise(Message, frozen=True, tag=102):
 
 
 class DecreeAccept(Message, frozen=True, tag=103):
-    """Vote for this value."""
+    """Phase 2a: a request to vote for ``value``."""
 
     subject: int
     ballot: Ballot
@@ -58,7 +57,7 @@ class DecreeAccept(Message, frozen=True, tag=103):
 
 
 class DecreeAccepted(Message, frozen=True, tag=104):
-    """The sender's vote is durable."""
+    """Phase 2b: the sender's vote is durable."""
 
     subject: int
     ballot: Ballot
@@ -72,21 +71,21 @@ class DecreeNack(Message, frozen=True, tag=105):
 
 
 class DecreeDecided(Message, frozen=True, tag=106):
-    """This is decided."""
+    """The decided value."""
 
     subject: int
     value: bytes
 
 
 class Complete(Message, frozen=True, tag=107):
-    """These replicas hold all that was acknowledged before ``epoch``, as far as the sender knows."""
+    """The replicas known to hold every write acknowledged before ``epoch``."""
 
     epoch: int
     replicas: tuple[ReplicaId, ...]
 
 
 class DecreeRecord(Record, frozen=True, tag=1):
-    """Promise, vote and decision on one subject. An empty value: none."""
+    """Promise, vote and decision on one subject. An empty value means no vote."""
 
     promised: Ballot
     voted: Ballot
@@ -95,7 +94,7 @@ class DecreeRecord(Record, frozen=True, tag=1):
 
 
 class CompleteRecord(Record, frozen=True, tag=2):
-    """The replica holds all that was acknowledged before the epoch that the key names."""
+    """The replica holds every write acknowledged before the epoch in the key."""
 
 
 MESSAGES: Final[tuple[type[Message], ...]] = (
@@ -115,10 +114,10 @@ _decoder = msgspec.msgpack.Decoder(Configuration)
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """A configuration as the value of a decree."""
+    """Encode a configuration as the value of a decree."""
     return _encoder.encode(configuration)
 
 
 def decode_configuration(value: bytes) -> Configuration:
-    """The configuration that a decree names. Raises `msgspec.DecodeError`."""
+    """Decode the value of a decree. Raises `msgspec.DecodeError`."""
     return _decoder.decode(value)

@@ -1,7 +1,7 @@
-"""Inheritance: the records of an epoch are put together and go on in the next one. See the package for the argument.
+"""State handover between epochs: freezes a replica, merges a quorum's records and seals the epoch.
 
-For protocols whose records stand for themselves: a register with its stamp (ABD), an object with what was accepted for
-it (WPaxos). What they have to provide is an `HandoverState`.
+This is for protocols whose records are self-contained, such as a register with its stamp (ABD) or an object with its
+accepted values (WPaxos). The protocol provides a `HandoverState`. The package docstring has the safety argument.
 """
 
 from __future__ import annotations
@@ -22,47 +22,48 @@ from replica.consensus.interface import (
     Sealed,
     Ticket,
 )
+from replica.consensus.planting import plant
 from replica.consensus.quorums import Quorums
 from replica.consensus.step import StepState
 
 from .agreement import TIMER, ConfigurationAgreement
-from .messages import COMPLETE, MEMBERS, TABLE, Complete, CompleteRecord, DecreePrepare, subject_key
+from .messages import COMPLETE, MEMBERS, TABLE, Complete, CompleteRecord, subject_key
 
 STALLED_INTERVALS: Final = 10
-"""After so many pauses without a complete copy another member is asked as well."""
+"""One more source is tried after each such number of intervals without a complete copy."""
 
 PRECOPY_INTERVALS_MAX: Final = 300
-"""So long a replica goes on serving while it copies beforehand, at most."""
+"""The longest that a replica pre-copies, still serving clients, before it freezes."""
 
 GOSSIP_INTERVALS: Final = 5
-"""Once a replica serves, it tells only every so many pauses who is complete, until all are."""
+"""A serving replica broadcasts which members are complete this often, until all are."""
 
 
 class HandoverState(ABC):
-    """What a protocol leaves to the next epoch."""
+    """The state that a protocol hands over to the next epoch."""
 
     rehearses = False
-    """Is it worth while to copy everything before the epoch is frozen, and then only what has changed?"""
+    """True to pre-copy everything before the freeze, and only the changes after it."""
 
     @abstractmethod
     def freeze(self) -> bool:
-        """Vote for nothing more in this epoch. False while something is given time to end; ask again."""
+        """Stop voting in this epoch. Return False, to be called again, while operations are still draining."""
 
     @abstractmethod
     def copy(self, source: ReplicaId, *, frozen: bool) -> None:
-        """Ask, or ask again, for what ``source`` holds; with ``frozen``, for what it holds since it froze."""
+        """Request, or request again, the state of ``source``; with ``frozen``, its state after it froze."""
 
     @abstractmethod
     def copied(self, source: ReplicaId, *, frozen: bool) -> bool:
-        """Has all of that been written here?"""
+        """Return True if that copy has been written here in full."""
 
     @abstractmethod
     def frontier(self) -> Frontier:
-        """Where the applied state stands."""
+        """Return the frontier of the applied state."""
 
 
 class StateHandover:
-    """One replica's part in the change from an epoch to the next."""
+    """One replica's part in the handover from an epoch to the next."""
 
     def __init__(
         self,
@@ -74,200 +75,203 @@ class StateHandover:
         pause_s: float,
         bugs: frozenset[str] = frozenset(),
     ) -> None:
-        """``quorums_of`` raises `ConfigurationError` for a configuration that can't work."""
-        self._turn = turn
+        """``quorums_of`` raises `ConfigurationError` for an invalid configuration; ``pause_s`` is the retry
+        interval.
+        """
+        self._state = turn
         self._configuration = configuration
-        self._estate = estate
+        self._data = estate
         self._quorums_of = quorums_of
         self._quorums = quorums_of(configuration)
         self._pause_s = pause_s
-        self._bugs = bugs
         self._choice = ConfigurationAgreement(turn, configuration, quorums_of, pause_s=pause_s)
         self.complete = True
-        """Does this replica hold all that was acknowledged before this epoch? Else it may promise and vote nothing."""
+        """True if this replica holds every write acknowledged before this epoch. If not, it must not vote."""
         self.frozen = False
-        """Does it vote for nothing more, for good?"""
+        """True once this replica has permanently stopped voting in this epoch."""
         self.closing = False
-        """Is it decided what follows this epoch?"""
+        """True once the next configuration is decided."""
         self._ready: Ticket | None = None
-        """Under this ticket it is written that the replica is complete for what it is preparing for: for this epoch, or
-        once that is closing for the next."""
+        """The ticket of the completeness record for the target epoch: this one, or the next once it is closing."""
         self._known: set[ReplicaId] = set()
-        """Who is complete for that, as far as is known."""
+        """The members known to be complete for the target epoch."""
         self._heard_at: dict[ReplicaId, float] = {}
-        """When somebody last said anything about changes of members: who is there is asked first."""
-        self._pauses = 0
-        """Since this epoch began or was closed."""
+        """When each peer last sent a handover message. Recently active peers are tried first."""
+        self._intervals = 0
+        """Intervals since this epoch began or started closing."""
         self._timer_at: float | None = None
         self.active = False
-        """Is there anything to do? While not, no turn need look in here."""
+        """True while there is work to do. Otherwise steps can skip the handover."""
+
+        plant(self, bugs, __package__)
 
     def start(self) -> None:
-        """Go on from the disk. Raises `CorruptRecord`."""
-        turn, epoch = self._turn, self._turn.epoch
+        """Resume from stable storage. Raises `CorruptRecord`."""
+        state, epoch = self._state, self._state.epoch
         self._choice.restore()
-        # Who founded the cluster has nothing to inherit.
-        self.complete = epoch == 1 or self._is_noted(epoch)
+        # The first epoch has no predecessor to copy from.
+        self.complete = epoch == 1 or self._is_recorded_complete(epoch)
         if self.complete:
-            self._known.add(turn.replica)
-        if turn.stable.get(TABLE, subject_key(epoch - 1, MEMBERS)) is not None:
-            turn.writes.append(Discard(TABLE, b"", subject_key(epoch, 0)))
+            self._known.add(state.replica)
+        if state.stable.get(TABLE, subject_key(epoch - 1, MEMBERS)) is not None:
+            state.writes.append(Discard(TABLE, b"", subject_key(epoch, 0)))
         self._close_if_decided()
         if self.closing:
-            # Somebody may have copied from this replica before it stopped: it is frozen still.
+            # A peer may have copied from this replica before it stopped, so it must stay frozen.
             self.frozen = True
-            self._estate.freeze()
-            self._ready = NO_TICKET if self._is_noted(epoch + 1) else None
+            self._data.freeze()
+            self._ready = NO_TICKET if self._is_recorded_complete(epoch + 1) else None
         elif epoch > 1:
-            self._tell()
-        self._wake()
+            self._broadcast_complete()
+        self._schedule()
 
-    def _is_noted(self, epoch: int) -> bool:
-        return self._turn.stable.get(TABLE, subject_key(epoch, COMPLETE)) is not None
+    def _is_recorded_complete(self, epoch: int) -> bool:
+        return self._state.stable.get(TABLE, subject_key(epoch, COMPLETE)) is not None
 
     @property
     def overdue(self) -> bool:
-        """Does the end of this epoch take so long that somebody must be waited for in vain?"""
-        return self.closing and self._pauses >= 2 * PRECOPY_INTERVALS_MAX
+        """True if closing has taken so long that a member that it waits for must be gone."""
+        return self.closing and self._intervals >= 2 * PRECOPY_INTERVALS_MAX
 
     @property
     def serves(self) -> bool:
-        """May this replica take part in the epoch, as far as the change of members goes?"""
+        """True if the handover allows this replica to take part in the epoch."""
         return self.complete and not self.frozen
 
     def may_tell(self, *, frozen: bool) -> bool:
-        """May somebody copy what this replica holds?"""
+        """Return True if a peer may copy this replica's state."""
         return self.complete and (self.frozen or not frozen)
 
     # ----------------------------------------------------------------------------------------------------------- events
 
     def on_reconfigure(self, event: Reconfigure) -> None:
-        """An operator wants other members."""
+        """Handle a reconfiguration request."""
         self._choice.on_reconfigure(event)
-        self._wake()
+        self._schedule()
 
     def on_message(self, sender: ReplicaId, message: Message) -> None:
-        """Something that this package's messages say."""
-        self._heard_at[sender] = self._turn.now
+        """Handle one of this package's messages."""
+        self._heard_at[sender] = self._state.now
         if isinstance(message, Complete):
-            self._told(sender, message)
+            self._on_complete(sender, message)
         else:
-            if "copied before it is frozen" in self._bugs and isinstance(message, DecreePrepare):
-                self._estate.copy(sender, frozen=False)
             self._choice.hear(sender, message)
             self._close_if_decided()
-        self._wake()
+        self._schedule()
 
     def on_timer(self) -> None:
-        """A pause has passed."""
+        """Retransmit, once per interval."""
         self._timer_at = None
-        self._pauses += 1
+        self._intervals += 1
         self._choice.repeat()
-        if not self.serves or self.closing or (self._turn.epoch > 1 and self._pauses % GOSSIP_INTERVALS == 0):
-            self._tell()
+        if not self.serves or self.closing or (self._state.epoch > 1 and self._intervals % GOSSIP_INTERVALS == 0):
+            self._broadcast_complete()
         self._copy()
 
-    def _told(self, sender: ReplicaId, message: Complete) -> None:
-        turn = self._turn
-        if message.epoch != turn.epoch + self.closing:
+    def _on_complete(self, sender: ReplicaId, message: Complete) -> None:
+        state = self._state
+        if message.epoch != state.epoch + self.closing:
             return
         self._known.update(message.replicas)
-        if turn.replica not in message.replicas and turn.replica in self._known:
-            turn.send(sender, Complete(message.epoch, tuple(sorted(self._known))), turn.written)
+        if state.replica not in message.replicas and state.replica in self._known:
+            state.send(sender, Complete(message.epoch, tuple(sorted(self._known))), state.written)
 
-    def _tell(self) -> None:
-        turn = self._turn
-        turn.broadcast(Complete(turn.epoch + self.closing, tuple(sorted(self._known))), turn.written)
+    def _broadcast_complete(self) -> None:
+        state = self._state
+        state.broadcast(Complete(state.epoch + self.closing, tuple(sorted(self._known))), state.written)
 
-    # ---------------------------------------------------------------------------------------------------------- the end
+    # ---------------------------------------------------------------------------------------------------------- closing
 
     def _close_if_decided(self) -> None:
         if not self.closing and self._choice.successor is not None:
             self.closing = True
             self._ready = None
             self._known = set()
-            self._pauses = 0
-            if self._estate.rehearses:
+            self._intervals = 0
+            if self._data.rehearses:
                 self._copy()
 
     def settle(self) -> None:
-        """The turn ends, and there is something to do."""
-        turn = self._turn
+        """Advance the handover at the end of a step. Call while `active`."""
+        state = self._state
         self._choice.settle()
         self._close_if_decided()
-        if self.closing and not self.frozen and self._has_rehearsed():
-            self.frozen = self._estate.freeze()
+        if self.closing and not self.frozen and self._is_precopied():
+            self.frozen = self._data.freeze()
             if self.frozen:
                 self._copy()
         if self.closing and not self.complete and self._has_joined():
-            # The epoch ends before this replica could join it. It holds what came before now, and others may copy that.
-            turn.writes.append(Put(TABLE, subject_key(turn.epoch, COMPLETE), CompleteRecord()))
+            # The epoch is closing before this replica could join it. It now has the earlier state, which peers may
+            # copy.
+            state.writes.append(Put(TABLE, subject_key(state.epoch, COMPLETE), CompleteRecord()))
             self.complete = True
-        if self._ready is None and self._has_everything():
-            turn.writes.append(Put(TABLE, subject_key(turn.epoch + self.closing, COMPLETE), CompleteRecord()))
-            self._ready = turn.written
-        if self._ready is not None and self._ready <= turn.durable and turn.replica not in self._known:
-            self._known.add(turn.replica)
+        if self._ready is None and self._is_complete_for_target():
+            state.writes.append(Put(TABLE, subject_key(state.epoch + self.closing, COMPLETE), CompleteRecord()))
+            self._ready = state.written
+        if self._ready is not None and self._ready <= state.durable and state.replica not in self._known:
+            self._known.add(state.replica)
             self.complete = self.complete or not self.closing
-            self._tell()
+            self._broadcast_complete()
         if self.frozen and self._may_leave():
             assert self._choice.successor is not None
-            self._tell()
-            turn.effects.sealed = Sealed(self._estate.frontier(), self._choice.successor)
-        self._wake()
+            self._broadcast_complete()
+            state.effects.sealed = Sealed(self._data.frontier(), self._choice.successor)
+        self._schedule()
 
     def _sources(self) -> list[ReplicaId]:
-        """Whom to copy from: as few as will do, and one more each time that nothing has come of it for long."""
-        turn = self._turn
+        """Return the peers to copy from: as few as suffice, and one more for each stalled period."""
+        state = self._state
         heard_at = self._heard_at
-        others = sorted(turn.others, key=lambda each: (-heard_at.get(each, -1.0), each < turn.replica, each))
-        spare = self._pauses // STALLED_INTERVALS
+        others = sorted(state.others, key=lambda each: (-heard_at.get(each, -1.0), each < state.replica, each))
+        extra = self._intervals // STALLED_INTERVALS
         if self.closing:
-            own = {turn.replica} if self.complete else set()
+            own = {state.replica} if self.complete else set()
             count = next((n for n in range(len(others)) if self._quorums.phase1(own | set(others[:n]))), len(others))
-            return others[: count + spare]
+            return others[: count + extra]
         known = [replica for replica in others if replica in self._known]
-        return known[: 1 + spare]
+        return known[: 1 + extra]
 
     def _copy(self) -> None:
         if self._ready is None and (self.closing or not self.complete):
-            frozen = self.frozen and "copied before it is frozen" not in self._bugs
             for source in self._sources():
-                if not self._estate.copied(source, frozen=frozen):
-                    self._estate.copy(source, frozen=frozen)
+                self._request_copy(source, frozen=self.frozen)
 
-    def _has_rehearsed(self) -> bool:
-        """Is as much copied as can be while everybody is served?
+    def _request_copy(self, source: ReplicaId, *, frozen: bool) -> None:
+        if not self._data.copied(source, frozen=frozen):
+            self._data.copy(source, frozen=frozen)
 
-        Any quorum will do. Whoever is asked besides may be gone for good, and to wait for it would hold up the change.
+    def _is_precopied(self) -> bool:
+        """Return True if pre-copying is finished.
+
+        Any quorum suffices. Additional sources may be gone for good, and waiting for them would block the change.
         """
         return (
-            not self._estate.rehearses
-            or self._pauses >= PRECOPY_INTERVALS_MAX
-            or self._quorums.phase1(self._held(frozen=False))
+            not self._data.rehearses
+            or self._intervals >= PRECOPY_INTERVALS_MAX
+            or self._quorums.phase1(self._copied_from(frozen=False))
         )
 
-    def _held(self, *, frozen: bool) -> set[ReplicaId]:
-        """Of whom is everything here, this replica included?"""
-        held = {other for other in self._turn.others if self._estate.copied(other, frozen=frozen)}
-        return held | {self._turn.replica} if self.complete else held
+    def _copied_from(self, *, frozen: bool) -> set[ReplicaId]:
+        """Return the members whose state is here in full, including this replica if it is complete."""
+        held = {other for other in self._state.others if self._data.copied(other, frozen=frozen)}
+        return held | {self._state.replica} if self.complete else held
 
     def _has_joined(self) -> bool:
-        """Is there a whole copy of what one complete member holds?"""
-        copied = self._estate.copied
-        return any(copied(other, frozen=False) or copied(other, frozen=True) for other in self._turn.others)
+        """Return True if the state of one complete member has been copied in full."""
+        copied = self._data.copied
+        return any(copied(other, frozen=False) or copied(other, frozen=True) for other in self._state.others)
 
-    def _has_everything(self) -> bool:
-        """Is this replica complete for what it is preparing for?"""
+    def _is_complete_for_target(self) -> bool:
+        """Return True if this replica is complete for the target epoch."""
         if not self.closing:
             return not self.complete and self._has_joined()
-        if not self.frozen:
-            return False
-        held = self._held(frozen="copied before it is frozen" not in self._bugs)
-        return bool(held) if "gathered from too few" in self._bugs else self._quorums.phase1(held)
+        return self.frozen and self._has_copied_quorum()
+
+    def _has_copied_quorum(self) -> bool:
+        return self._quorums.phase1(self._copied_from(frozen=True))
 
     def _may_leave(self) -> bool:
-        """Do enough of those who stay hold everything?"""
+        """Return True if enough of the remaining members are complete."""
         assert self._choice.successor is not None
         staying = self._choice.staying
         known = self._known & staying
@@ -277,11 +281,11 @@ class StateHandover:
 
     # ------------------------------------------------------------------------------------------------------------ timer
 
-    def _wake(self) -> None:
-        """See whether there is anything to do, and have time pass if so."""
-        turn = self._turn
-        waits = turn.epoch > 1 and not self._known.issuperset(self._configuration.replicas)
+    def _schedule(self) -> None:
+        """Update `active`, and set the timer if there is work to do."""
+        state = self._state
+        waits = state.epoch > 1 and not self._known.issuperset(self._configuration.replicas)
         self.active = self.closing or not self.complete or self._choice.proposing or waits
         if self.active and self._timer_at is None:
-            self._timer_at = turn.now + self._pause_s
-            turn.timer(TIMER, self._timer_at)
+            self._timer_at = state.now + self._pause_s
+            state.timer(TIMER, self._timer_at)

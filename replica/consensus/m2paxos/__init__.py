@@ -1,24 +1,22 @@
-"""M2Paxos: any replica may own an object, and majorities decide; made of WPaxos without its zones.
+"""M2Paxos: per-object ownership with majority quorums, built as WPaxos without zones.
 
-Theory of operation
--------------------
 **Reference.** Peluso, Turcu, Palmieri, Losa, Ravindran, *Making Fast Consensus Generally Faster* (DSN 2016).
 
-**Idea.** No leader orders everything, and no dependencies are computed. Whoever owns the object of a command has it
-accepted by a majority, in one round trip. Who does not own it passes the command to the owner, or, where there is none
-or it is silent, acquires the object first: a ballot for that object alone, promised by a majority.
+**Idea.** No leader orders all commands, and no dependencies are computed. The owner of a command's object has it
+accepted by a majority in one round trip. Any other replica forwards the command to the owner. If there is none, or it
+is silent, the replica first acquires the object: a majority promises a ballot for that object alone.
 
-**What it is made of.** `replica.consensus.wpaxos` has all of that: an owner, a ballot and a log an object, forwarding,
-and stealing that brings the decided prefix and the sessions along. Its quorums are counted by zones. Here each replica
-is a zone of its own, of which any minority may be lost, so that both phases ask majorities; where replicas stand plays
-no part. In a cluster of an even number the second phase asks one replica fewer than a majority, which still meets it.
+**Implementation.** `replica.consensus.wpaxos` provides all of that: an owner, ballot and log per object, forwarding,
+and stealing that carries over the decided prefix and the sessions. Its quorums count zones. Here each replica is its
+own zone and any minority may fail, so both phases use majorities wherever the replicas are. With an even number of
+members, phase 2 needs one replica less than a majority, which still intersects phase 1.
 
-**When objects move.** The paper leaves an object with its owner while that is up. The default policy moves it after
-three accesses in a row from one other replica, which keeps two that share it from passing it to and fro; ``policy``
-offers others.
+**Migration.** In the paper an object stays with its owner while that is up. The default policy here moves it after
+three consecutive accesses from one other replica, so two replicas that share it do not pass it back and forth. `policy`
+selects others.
 
-**What it can't do.** Commands on several objects, for which the paper's protocol acquires all of them first. Otherwise
-what holds for WPaxos.
+**Limits.** Commands on several objects are not supported; the paper acquires all of them first. The limits of WPaxos
+apply too.
 """
 
 from __future__ import annotations
@@ -49,23 +47,23 @@ ZONES: Final = ("f_z", "f_n", "zones")
 
 
 class M2PaxosOptions(WPaxosOptions, frozen=True, kw_only=True):
-    """Those of WPaxos, but for the zones, which there are none of."""
+    """The options of WPaxos, except those about zones."""
 
 
 def without_zones(configuration: Configuration) -> Configuration:
-    """The members as if nobody had said where they stand."""
+    """Return the configuration without the members' zones and regions."""
     return replace(
         configuration, members=tuple(replace(member, zone="", region="") for member in configuration.members)
     )
 
 
 def by_majority(configuration: Configuration, options: M2PaxosOptions) -> WPaxosOptions:
-    """Each replica a zone, of which any minority may be lost."""
+    """Return WPaxos options in which each replica is a zone and any minority may fail."""
     return replace(options, f_z=(len(configuration.members) - 1) // 2, f_n=0, zones=0)
 
 
 def quorums_of(configuration: Configuration, options: M2PaxosOptions) -> Quorums:
-    """Majorities of the members."""
+    """Return majority quorums over the members."""
     return quorums_by_zone(without_zones(configuration), by_majority(configuration, options))
 
 
@@ -77,15 +75,15 @@ def validate(configuration: Configuration, options: M2PaxosOptions) -> None:
     validate_wpaxos(without_zones(configuration), by_majority(configuration, options))
 
 
-def create(context: Context, options: M2PaxosOptions, make: Callable[..., Protocol] = WPaxos) -> Protocol:
-    """A replica; ``make`` builds the WPaxos that it is."""
+def create(context: Context, options: M2PaxosOptions, *, bugs: frozenset[str] = frozenset()) -> Protocol:
+    """Create a replica. ``bugs`` is for tests only (see `planted`)."""
     configuration = context.configuration
     bare = replace(context, configuration=without_zones(configuration))
-    return make(bare, by_majority(configuration, options), successors=successors)
+    return WPaxos(bare, by_majority(configuration, options), successors=successors, bugs=bugs)
 
 
 def successors(configuration: Configuration) -> Quorums:
-    """Majorities of the members of a configuration that may follow."""
+    """Return majority quorums over the members of a proposed configuration."""
     return quorums_of(configuration, parse_options(PROTOCOL, configuration.options))
 
 

@@ -1,39 +1,37 @@
-"""Keys that live in the log of a region, and move from one to another: what `vpaxos` and `wankeeper` share.
+"""Regional logs with key migration: the mechanism shared by `vpaxos` and `wankeeper`.
 
-Theory of operation
--------------------
-**Logs.** Each region has a log, a MultiPaxos that is led there while a replica of the region is up, and there is one
-more, the *master's*, over all. Every replica takes part in all of them and delivers all that they decide
-(`replica.consensus.logs`). A member's region is its zone, or its region where it names no zone; without either, each
-replica is a region of its own.
+**Logs.** Each region has a MultiPaxos log, led in that region while one of its replicas is up. One more log belongs to
+the *master*. Every replica takes part in all logs and delivers all their decisions (`replica.consensus.logs`). A
+member's region is its zone, or its region if it has no zone; with neither, each replica is its own region.
 
-**Moves** (`places`). A key lives in one log at a time. The leader of that log sees who accesses it, and asks the master
-to order the key elsewhere. The order is decided; the key leaves its log behind everything that was under way there; and
-it arrives in the next one, which nobody reads on in before having read the old one up to the departure. So a key has
-one order through all its moves, and nothing acknowledged is left behind. Without a master keys are served where they
-are, and do not move.
+**Moves** (`locations`). A key lives in one log at a time. That log's leader tracks where its accesses come from, and
+asks the master to move it. The master decides the move. The key then departs from its log, after all commands in flight
+there, and arrives in the next log. No replica reads past the arrival before it has read the old log up to the
+departure. So a key has a single order across its moves, and no acknowledged write is left behind. Without a master,
+keys are served where they are and do not move.
 
-**Strays.** A command that finds its key gone is executed nowhere, and everybody agrees on that. The replica where its
-client waits passes it on to where the key lives.
+**Strays.** A command that is decided in a log that its key has left is a *stray*: every replica skips it. The replica
+at which its client waits resubmits it to the key's current log.
 
-**Quorums** (`options`). With ``f_z`` of 1 or more, every log is decided by majorities in ``f_z + 1`` regions and taken
-over with majorities in all but ``f_z``: no write is lost with a region, and others lead its log until it is back. With
-``f_z = 0`` a majority of the region decides and elects, and nobody else is waited for; the loss of the region stops its
-keys. The master's log then asks a majority of all replicas, or with ``local_master`` one of its own region. What came
-from elsewhere is on a quorum of the new region before a key arrives there, so that the loss of one region stops no
-other; that of a local master stops all moves, and may stop the regions that keys are on their way from or to.
+**Quorums** (`options`). With `f_z >= 1`, every log is decided by majorities in `f_z + 1` regions, and its leader is
+elected by majorities in all but `f_z`. Losing a region loses no write, and other regions lead its log until it returns.
+With `f_z = 0`, a majority of the region alone decides and elects, and losing the region stops its keys. The master's
+log then needs a majority of all replicas, or with `local_master` a majority of its own region. A key's history reaches
+a quorum of its new region before the key arrives there, so losing one region stops no other. Losing a local master
+stops all moves, and may stop the regions that keys are moving from or to.
 
-**Snapshots.** One says where the keys live besides what they hold: as its mark.
+**Snapshots** record the keys' locations in their mark.
 
-**Members** change as `replica.consensus.logs` says. Keys stay in their region, under the number that its log has in the
-next epoch. Where a region is gone with its last member, they begin anew. A region without a leader cannot end its log:
-with ``f_z = 0`` no region may be down while members change.
+**Reconfiguration** works as in `replica.consensus.logs`. Keys stay in their region, under its log's number in the next
+epoch. The keys of a region that loses its last member return to their initial log. A region without a leader cannot end
+its log, so with `f_z = 0` no region may be down during a change.
 
-**What it can't do.** Order commands on several keys. Each key that ever moved takes a few bytes in the header of every
-snapshot; when they add up to 16 MiB, keys that have never moved stay where they are.
+**Limits.** Commands on several keys are not supported. Each key that has ever moved takes a few bytes in the header of
+every snapshot; once they total 16 MiB, keys that have never moved stay where they are.
 """
 
+from ._compat import Placed
 from .options import PlacementOptions
 from .protocol import RegionalLogs
 
-__all__ = ["RegionalLogs", "PlacementOptions"]
+__all__ = ["Placed", "RegionalLogs", "PlacementOptions"]

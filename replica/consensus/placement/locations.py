@@ -1,14 +1,14 @@
-"""Where each key lives. Pure, and the same on every replica, because the logs themselves say it.
+"""Key locations: the log that each key lives in, derived deterministically from the logs themselves.
 
-A key lives in one log at a time, from its arrival there up to its departure; commands on it that another log holds, or
-this one outside of that stretch, are *strays* and are executed nowhere. Whether one is a stray follows from what stands
-before it in its own log, so that all replicas say the same, whichever log they are further in.
+A key lives in one log at a time, from its arrival there to its departure. Commands on it in any other log, or outside
+that interval, are *strays* and are never executed. Whether a command is a stray depends only on the earlier entries of
+its own log, so all replicas agree, however far they are in the other logs.
 
-A move takes three entries. The master's log *orders* the key to its next log, under the next number. In the log where
-the key lives it *leaves*, behind everything that was under way there. In the next one it *arrives*, and names the place
-where it left: a replica goes no further in that log before it has delivered the old one up to there. So everybody
-executes what was decided in the old log before what is decided in the new one. Entries that come again, or late, have a
-number that has passed, and mean nothing.
+A move takes three entries. A `MoveOrder` in the master's log names the next log and the move's number. A `Departure` in
+the key's current log follows all commands in flight there. An `Arrival` in the next log names the position of the
+departure, and a replica delivers nothing past it before it has delivered the old log up to there. So every replica
+executes the old log's commands before the new one's. Duplicate and late entries have an outdated number and are
+ignored.
 """
 
 from __future__ import annotations
@@ -22,20 +22,22 @@ from msgspec.structs import replace
 
 from replica.consensus.interface import Command
 from replica.consensus.logs import key_of
+from replica.consensus.planting import plant
 
 MASTER: Final = 0
 """The number of the master's log."""
 
 LOCATIONS_BYTES_MAX: Final = 16 << 20
-"""Of keys whose place is remembered: all of it travels in the header of a snapshot. Beyond that, keys that have never
-moved stay where they are."""
+"""Maximum size of the location table, which is stored in a snapshot's header. Beyond it, keys that have never moved
+stay where they are.
+"""
 
 LOCATION_BYTES: Final = 12
-"""What a place adds to its key."""
+"""Size of a location, without its key."""
 
 
 class MoveOrder(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The master: the ``number``-th move of the key takes it to the log ``to``."""
+    """The master's decision that move ``number`` of the key takes it to log ``to``."""
 
     key: bytes
     number: int
@@ -43,7 +45,7 @@ class MoveOrder(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Departure(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The key leaves this log with its ``number``-th move."""
+    """The key leaves this log in move ``number``."""
 
     key: bytes
     number: int
@@ -62,32 +64,32 @@ Entry: TypeAlias = MoveOrder | Departure | Arrival
 
 
 class Location(msgspec.Struct, frozen=True, array_like=True):
-    """What is known of one key."""
+    """The location of one key, and the state of its move."""
 
     moves: int
-    """How often it has arrived somewhere."""
+    """The number of completed moves."""
     log: int
-    """Where it lives, or lived last."""
+    """The log that it lives in, or last lived in."""
     left: int = 0
-    """Where in that log it left; 0: it lives there."""
+    """The position of its departure from that log; 0 if it still lives there."""
     ordered: int = 0
-    """How many moves the master has ordered."""
+    """The number of moves that the master has ordered."""
     to: int = 0
-    """Where the last of them goes."""
+    """The destination of the last of them."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _entries: Final = msgspec.msgpack.Decoder(Entry)
-_places: Final = msgspec.msgpack.Decoder(dict[bytes, Location])
+_locations: Final = msgspec.msgpack.Decoder(dict[bytes, Location])
 
 
 def to_command(entry: Entry) -> Command:
-    """The command that carries an entry. No client sends one without operations."""
+    """Wrap an entry in a command without operations, which no client sends."""
     return Command(_encoder.encode(entry), 0, 0, 0)
 
 
 class KeyLocations:
-    """The logs from a place on, and where the keys live there."""
+    """Tracks the keys' locations, and orders deliveries across the logs accordingly."""
 
     def __init__(
         self,
@@ -96,36 +98,37 @@ class KeyLocations:
         delivered: Sequence[int],
         bugs: frozenset[str] = frozenset(),
     ) -> None:
-        """``birthplace``: where a key lives that has never moved. ``mark``: what `mark` said when the logs had been
-        delivered so far. ``bugs`` are planted mistakes."""
+        """``birthplace`` returns the log of a key that has never moved. ``mark`` is the result of `mark` at the
+        frontier ``delivered``. ``bugs`` is for tests only.
+        """
         self._birthplace = birthplace
-        self._bugs = bugs
-        self._known: dict[bytes, Location] = _places.decode(mark) if mark else {}
+        self._known: dict[bytes, Location] = _locations.decode(mark) if mark else {}
         self._bytes = sum(map(len, self._known)) + LOCATION_BYTES * len(self._known)
         self._changes: deque[tuple[int, int, bytes, Location | None]] = deque()
-        """What has changed since the last snapshot: where, and the place of the key before."""
+        """Undo log since the last snapshot: the log, position, key and previous location of each change."""
         self._waiting: list[deque[tuple[int, list[Entry | Command]]]] = [deque() for _ in delivered]
         self.delivered = list(delivered)
-        """Up to where each log has been gone through."""
+        """The last processed position of each log."""
         self.changed: dict[bytes, bool] = {}
-        """Keys of which something is new, until somebody has looked: have they arrived anywhere?"""
+        """Keys that changed since the caller last cleared this, and whether each has arrived in a log."""
         self.moving = {key: None for key in self._known if self.next_step(key) is not None}
         """Keys whose next step is due."""
+        plant(self, bugs, __package__)
 
     def of(self, key: bytes) -> Location:
-        """What is known of a key."""
+        """Return the location of a key."""
         return self._known.get(key) or Location(0, self._birthplace(key))
 
     @property
     def full(self) -> bool:
-        """Is there no room for the place of another key?"""
+        """True if the table cannot take another key."""
         return self._bytes >= LOCATIONS_BYTES_MAX
 
     def next_step(self, key: bytes) -> tuple[int, Entry] | None:
-        """What takes the key further on its way: a log, and what it should say."""
+        """Return the next entry of a key's move and the log to propose it in, if the key is moving."""
         place = self.of(key)
         if place.ordered != place.moves + 1:
-            return None  # it has arrived, or has gone on without this replica's having heard all of it
+            return None  # it has arrived, or has moved again and this replica lags
         if place.left:
             return place.to, Arrival(key, place.ordered, place.log, place.left)
         return place.log, Departure(key, place.ordered)
@@ -133,56 +136,56 @@ class KeyLocations:
     # ------------------------------------------------------------------------------------------------------- the logs
 
     def decided(self, log: int, position: int, commands: tuple[Command, ...]) -> None:
-        """The next slot of a log."""
+        """Queue the next decided slot of a log."""
         content = [command if command.count else _entries.decode(command.payload) for command in commands]
         self._waiting[log].append((position, content))
 
     def due(self) -> Iterator[tuple[int, int, tuple[Command, ...], int]]:
-        """Slots that may be delivered now: log, position, what is to be executed, and how many strays there were."""
-        went_on = True
-        while went_on:
-            went_on = False
+        """Yield the deliverable slots as (log, position, commands to execute, number of strays)."""
+        progressed = True
+        while progressed:
+            progressed = False
             for log, waiting in enumerate(self._waiting):
-                while waiting and self._may_follow(waiting[0][1]):
+                while waiting and self._may_deliver(waiting[0][1]):
                     position, content = waiting.popleft()
                     kept: list[Command] = []
                     strays = 0
                     for each in content:
                         if not isinstance(each, Command):
-                            self._take(log, position, each)
+                            self._apply(log, position, each)
                         elif self.lives(each, log):
                             kept.append(each)
                         else:
                             strays += 1
                     self.delivered[log] = position
-                    went_on = True
+                    progressed = True
                     yield log, position, tuple(kept), strays
 
-    def _may_follow(self, content: list[Entry | Command]) -> bool:
-        return "an arrival does not wait for the departure" in self._bugs or all(
-            self.delivered[each.log] >= each.position for each in content if isinstance(each, Arrival)
-        )
+    def _may_deliver(self, content: list[Entry | Command]) -> bool:
+        return all(self.delivered[each.log] >= each.position for each in content if isinstance(each, Arrival))
 
     def lives(self, command: Command, log: int) -> bool:
-        """Does the key of a command live in this log, as far as it has been gone through?"""
+        """Return True if a command's key lives in ``log``, as far as that log has been processed."""
         place = self.of(key_of(command) or b"")
         return place.log == log and not place.left
 
-    def _take(self, log: int, position: int, entry: Entry) -> None:
+    def _implicit_departure(self, place: Location, position: int) -> int:
+        """Return ``position`` for a key in the master's own log, which departs with its move order; otherwise 0."""
+        return position if place.log == MASTER else 0
+
+    def _apply(self, log: int, position: int, entry: Entry) -> None:
         place = self.of(entry.key)
         match entry:
             case MoveOrder(key, number, to) if number == place.ordered + 1:
                 place = replace(place, ordered=number, to=to)
-                at_once = place.log == MASTER or "a key is taken away at once" in self._bugs
-                if at_once and not place.left and place.moves + 1 == number:
-                    # What lives with the master itself leaves with the order.
-                    place = replace(place, left=position if place.log == MASTER else self.delivered[place.log])
+                if not place.left and place.moves + 1 == number:
+                    place = replace(place, left=self._implicit_departure(place, position))
             case Departure(key, number) if place.log == log and not place.left and number == place.moves + 1:
                 place = replace(place, left=position)
             case Arrival(key, number) if number > place.moves:
                 place = replace(place, moves=number, log=log, left=0)
             case _:
-                return  # for the second time, or too late
+                return  # a duplicate or late entry
         before = self._known.get(key)
         if before is None:
             self._bytes += len(key) + LOCATION_BYTES
@@ -197,8 +200,7 @@ class KeyLocations:
     # ------------------------------------------------------------------------------------------------------- snapshots
 
     def mark(self, frontier: Sequence[int]) -> bytes:
-        """Where the keys lived when the logs had been delivered up to ``frontier``, not before that of the last
-        `forget`."""
+        """Encode the locations as of ``frontier``, which must not precede that of the last `forget`."""
         known: dict[bytes, Location | None] = {**self._known}
         for log, position, key, before in reversed(self._changes):
             if position <= frontier[log]:
@@ -207,10 +209,10 @@ class KeyLocations:
         return _encoder.encode({key: place for key, place in known.items() if place is not None})
 
     def bequeath(self, logs: Sequence[int | None]) -> bytes:
-        """The first mark of the next epoch, in which each log has that number; None: it is there no more.
+        """Return the first mark of the next epoch. ``logs`` maps each log to its new number, or to None if it is gone.
 
-        Nothing is under way between two epochs: who has left has arrived, and who has not stays. Keys of a log that is
-        gone begin anew, as do those that have never moved.
+        No move spans epochs: a key that has departed counts as arrived, and any other stays. Keys of a removed log
+        return to their initial log, like keys that have never moved.
         """
         known: dict[bytes, Location] = {}
         for key, place in self._known.items():
@@ -220,11 +222,11 @@ class KeyLocations:
         return _encoder.encode(known)
 
     def forget(self, frontier: Sequence[int]) -> None:
-        """Nobody will ask for an earlier place any more."""
+        """Drop the undo log up to ``frontier``."""
         while self._changes and self._changes[0][1] <= frontier[self._changes[0][0]]:
             self._changes.popleft()
 
     def check(self) -> None:
-        """Assert that nobody forgets a key on its way, and that the sum is right."""
+        """Assert that every moving key is tracked, and that the size is right."""
         assert self.moving.keys() == {key for key in self._known if self.next_step(key) is not None}
         assert self._bytes == sum(map(len, self._known)) + LOCATION_BYTES * len(self._known)

@@ -1,52 +1,50 @@
-"""Options of logs by region: how many regions may be lost, when keys move, and the quorums that follow."""
+"""Options of VPaxos and WanKeeper, their validation, and the regions and quorums that they define."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 
-import msgspec
-
 from replica.consensus.interface import Configuration, ConfigurationError, ReplicaId
 from replica.consensus.multipaxos import MultiPaxosOptions
 from replica.consensus.options import validate_log_options
 from replica.consensus.quorums import Majority, Quorums, checked
-from replica.consensus.wpaxos.options import zones_of
-from replica.consensus.wpaxos.policies import POLICIES
+from replica.consensus.wpaxos.options import validate_policy, zones_of
 
 
 class PlacementOptions(MultiPaxosOptions, frozen=True, kw_only=True):
-    """MultiPaxos for the master and for each region."""
+    """The options of MultiPaxos, for the master's and each region's log, plus those of key placement."""
 
     commit_delay_s: float = 0.0
-    """What was decided is announced at once: clients of the other replicas wait for it."""
+    """Decisions are announced at once by default, because clients of other replicas wait for them."""
     f_z: int = -1
-    """Regions that may be lost without losing a write or the service. -1: one where there are three regions or more,
-    else none. With 0 a region decides by itself what concerns its keys, which stand still while it is away."""
+    """Number of regions that may fail without losing writes or availability. -1: one if there are at least three
+    regions, else none. With 0, a region decides alone on its keys, which are unavailable while it is down.
+    """
     zones: int = 0
-    """Where no member says in which zone or region it stands: deal the members into so many, in turn. 0: each of them
-    is a region of its own."""
+    """If no member has a zone or region, assign the members round-robin to this many. 0: one region per member."""
     master: str = ""
-    """The region whose replicas lead the master's log while they are up. Empty: that of the first member."""
+    """The region whose replicas lead the master's log while they are up. Empty: the first member's region."""
     local_master: bool = False
-    """With ``f_z = 0``: the master's region decides the master's log by itself, too. What that log decides is then as
-    near as that region, and stands still while it is away."""
+    """With ``f_z = 0``, the master's region also decides the master's log alone. That log then has the latency of the
+    region, and is unavailable while the region is down.
+    """
     begin_at_master: bool = False
-    """``vpaxos``: keys begin in the master's region, not in one by their hash. Those of ``wankeeper`` always begin with
-    the master."""
+    """For ``vpaxos``: keys start in the master's region, not in one chosen by hash. In ``wankeeper`` they always start
+    at the master.
+    """
     policy: str = "consecutive"
-    """When a key moves: ``immediate``, ``consecutive``, ``majority`` or ``average``."""
+    """The migration policy: ``immediate``, ``consecutive``, ``majority`` or ``average``."""
     steal_after: int = 3
-    """``consecutive``: accesses in a row from one region after which it gets the key."""
+    """For ``consecutive``: the number of consecutive accesses from one region that moves a key there."""
     steal_window: int = 16
-    """``majority``: so many accesses are counted before it is decided who gets the key. ``average``: how many of the
-    last accesses have a say."""
+    """For ``majority``: the accesses counted per decision. For ``average``: the span of the moving average."""
     steal_rest_s: float = 0.5
-    """A key that has moved stays for so long: the hysteresis against duelling regions."""
+    """Minimum time that a key stays after a move: hysteresis against duelling regions."""
 
 
 class RegionMajorities(Quorums):
-    """Majorities of so many regions. Any two majorities of a region meet, and so do quorums that share a region."""
+    """Majorities in a number of regions. Two quorums intersect if they share a region."""
 
     def __init__(
         self,
@@ -56,7 +54,7 @@ class RegionMajorities(Quorums):
         q1_regions: int,
         q2_regions: int,
     ) -> None:
-        """``regions``: those that count, which need not hold all members. Raises `ConfigurationError`."""
+        """``regions`` are those that count; they need not cover all members. Raises `ConfigurationError`."""
         super().__init__(members)
         self._regions = [frozenset(region) for region in regions]
         self._majorities = sorted(len(region) // 2 + 1 for region in regions)
@@ -66,14 +64,14 @@ class RegionMajorities(Quorums):
                 f"regions: quorums in {q1_regions} and in {q2_regions} of {len(regions)} regions need not intersect"
             )
 
-    def _held(self, acks: AbstractSet[ReplicaId]) -> int:
+    def _count_majorities(self, acks: AbstractSet[ReplicaId]) -> int:
         return sum(2 * len(acks & region) > len(region) for region in self._regions)
 
     def phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return self._held(acks) >= self._q1
+        return self._count_majorities(acks) >= self._q1
 
     def phase2(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return self._held(acks) >= self._q2
+        return self._count_majorities(acks) >= self._q2
 
     @property
     def phase1_size(self) -> int:
@@ -85,46 +83,38 @@ class RegionMajorities(Quorums):
 
 
 def regions_of(configuration: Configuration, options: PlacementOptions) -> dict[str, list[ReplicaId]]:
-    """The members of each region, in the order of the regions' logs. Raises `ConfigurationError`."""
+    """Return the members of each region, in the order of the regions' logs. Raises `ConfigurationError`."""
     rows: dict[str, list[ReplicaId]] = {}
     for replica, region in sorted(zones_of(configuration, options).items()):
         rows.setdefault(region, []).append(replica)
     return {region: rows[region] for region in sorted(rows)}
 
 
-def parse_options(configuration: Configuration) -> PlacementOptions:
-    """The options of any configuration. Raises `ConfigurationError`."""
-    try:
-        return msgspec.convert(configuration.options, PlacementOptions)
-    except msgspec.ValidationError as error:
-        raise ConfigurationError(f"protocol.options: {error}") from None
-
-
-def _lost(regions: int, options: PlacementOptions) -> int:
+def _tolerated(regions: int, options: PlacementOptions) -> int:
     return options.f_z if options.f_z >= 0 else int(regions >= 3)
 
 
 def survives_region_loss(configuration: Configuration, options: PlacementOptions) -> bool:
-    """Does every log outlive the loss of a region?"""
-    return _lost(len(regions_of(configuration, options)), options) > 0
+    """Return True if every log survives the loss of a region."""
+    return _tolerated(len(regions_of(configuration, options)), options) > 0
 
 
 def quorums_of(configuration: Configuration, options: PlacementOptions) -> Quorums:
-    """What may be counted on in any log: the smallest quorums that there are. Raises `ConfigurationError`."""
+    """Return the smallest quorums of any log, which is what all logs guarantee. Raises `ConfigurationError`."""
     rows = list(regions_of(configuration, options).values())
-    lost = _lost(len(rows), options)
-    if len(rows) < 2 * lost + 1:
+    f_z = _tolerated(len(rows), options)
+    if len(rows) < 2 * f_z + 1:
         raise ConfigurationError(
-            f"protocol.options.f_z: losing {lost} regions needs {2 * lost + 1} regions or more; there are {len(rows)}"
+            f"protocol.options.f_z: losing {f_z} regions needs {2 * f_z + 1} regions or more; there are {len(rows)}"
         )
-    return checked(RegionMajorities(configuration.replicas, rows, q1_regions=len(rows) - lost, q2_regions=lost + 1))
+    return checked(RegionMajorities(configuration.replicas, rows, q1_regions=len(rows) - f_z, q2_regions=f_z + 1))
 
 
 def quorums_by_log(configuration: Configuration, options: PlacementOptions) -> list[Quorums]:
-    """Those of the master's log, then of each region's. Raises `ConfigurationError`."""
+    """Return the quorums of the master's log, then of each region's. Raises `ConfigurationError`."""
     common = quorums_of(configuration, options)
     rows = list(regions_of(configuration, options).values())
-    if _lost(len(rows), options):
+    if _tolerated(len(rows), options):
         return [common] * (1 + len(rows))
     replicas = configuration.replicas
     alone = [checked(RegionMajorities(replicas, [row], q1_regions=1, q2_regions=1)) for row in rows]
@@ -133,14 +123,14 @@ def quorums_by_log(configuration: Configuration, options: PlacementOptions) -> l
 
 
 def master_log(configuration: Configuration, options: PlacementOptions) -> int:
-    """The log of the region that the master is at home in."""
+    """Return the log of the master's home region."""
     regions = regions_of(configuration, options)
     first = regions[options.master][0] if options.master in regions else configuration.replicas[0]
     return next(log for log, members in enumerate(regions.values(), 1) if first in members)
 
 
 def homes_by_log(configuration: Configuration, options: PlacementOptions) -> list[tuple[ReplicaId, ...]]:
-    """Who is to lead each log: the master's, then each region's."""
+    """Return the preferred leaders of the master's log, then of each region's."""
     regions = regions_of(configuration, options)
     first = list(regions.values())[master_log(configuration, options) - 1]
     others = [replica for replica in configuration.replicas if replica not in first]
@@ -152,20 +142,14 @@ def validate(configuration: Configuration, options: PlacementOptions) -> None:
     validate_log_options(options)
     if options.f_z < -1:
         raise ConfigurationError("protocol.options.f_z: must be 0 or more, or -1 for the default")
-    if options.policy not in POLICIES:
-        raise ConfigurationError(
-            f"protocol.options.policy: {options.policy!r} is none of {', '.join(sorted(POLICIES))}"
-        )
-    for name in ("steal_after", "steal_window"):
-        if getattr(options, name) < 1:
-            raise ConfigurationError(f"protocol.options.{name}: must be at least 1")
-    if not 0 <= options.steal_rest_s < 3600:
-        raise ConfigurationError("protocol.options.steal_rest_s: must be 0 or more and below 3600 seconds")
+    validate_policy(options)
     regions = regions_of(configuration, options)
     if options.master and options.master not in regions:
         raise ConfigurationError(
             f"protocol.options.master: there is no region {options.master!r} (there are: {', '.join(regions)})"
         )
     if options.local_master and survives_region_loss(configuration, options):
-        raise ConfigurationError("protocol.options.local_master: needs f_z = 0; else no region decides by itself")
+        raise ConfigurationError(
+            "protocol.options.local_master: needs f_z = 0, because otherwise no region decides alone"
+        )
     quorums_by_log(configuration, options)

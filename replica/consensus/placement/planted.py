@@ -1,30 +1,43 @@
-"""Bugs, planted on purpose: for tests of the tests. Neither an option nor the registry reaches them."""
+"""Planted bugs of VPaxos and WanKeeper: faulty overrides that the tests must catch. No option enables them."""
 
 from __future__ import annotations
 
-from typing import Any, Final
-
-from msgspec.structs import replace
+from typing import Final
 
 from replica.consensus.composition.planted import BUGS as ENDING_BUGS
-from replica.consensus.interface import Context, Protocol, ProtocolSpec
+from replica.consensus.interface import Command, Frontier, ProtocolSpec
+from replica.consensus.planting import bug, with_bugs
+
+from .locations import Entry, KeyLocations, Location
+from .protocol import RegionalLogs
 
 BUGS: Final[dict[str, str]] = {
-    "an arrival does not wait for the departure": "what was decided in the old log is lost where the new one is ahead",
-    "a key is taken away at once": "it is revoked while commits are in flight: some execute them, others do not",
-    "a snapshot does not say where keys live": "who restarts on it takes commands for strays, and strays for commands",
+    "an arrival does not wait for the departure": "writes in the old log are lost at a replica whose new log is ahead",
+    "a key is taken away at once": "it is revoked while commits are in flight: some replicas execute them, others do not",
+    "a snapshot does not say where keys live": "a replica that restarts from it confuses strays and valid commands",
     **ENDING_BUGS,
 }
-"""The bugs by name, with what comes of them."""
+"""The consequence of each bug, by name."""
 
 
 def planted(*names: str, base: ProtocolSpec) -> ProtocolSpec:
-    """``base`` with the bugs of these names. Raises `ValueError` for an unknown name."""
-    unknown = sorted(set(names) - BUGS.keys())
-    if unknown:
-        raise ValueError(f"no bug of the name {', '.join(map(repr, unknown))} (there are: {', '.join(sorted(BUGS))})")
+    """Return the protocol with the named bugs. Raises `ValueError` for an unknown name."""
+    return with_bugs(base, base.create, BUGS, names)
 
-    def create(context: Context, options: Any) -> Protocol:
-        return base.create(context, options, bugs=frozenset(names))  # type: ignore[call-arg]
 
-    return replace(base, summary=f"{base.summary} With planted bugs: {', '.join(sorted(names))}.", create=create)
+@bug("an arrival does not wait for the departure")
+class _EarlyArrival(KeyLocations):
+    def _may_deliver(self, content: list[Entry | Command]) -> bool:
+        return True
+
+
+@bug("a key is taken away at once")
+class _ImmediateRevocation(KeyLocations):
+    def _implicit_departure(self, location: Location, position: int) -> int:
+        return super()._implicit_departure(location, position) or self.delivered[location.log]
+
+
+@bug("a snapshot does not say where keys live")
+class _IgnoredMark(RegionalLogs):
+    def _begin(self, applied: Frontier, snapshot: Frontier, mark: bytes) -> None:
+        super()._begin(applied, snapshot, b"")

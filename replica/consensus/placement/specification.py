@@ -1,4 +1,4 @@
-"""How protocols whose keys move between regions present themselves."""
+"""The `ProtocolSpec` shared by VPaxos and WanKeeper."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CAPABILITIES: Final = Capabilities(
 
 
 def specify(name: str, summary: str, create: Callable[[Context, Any], Protocol]) -> ProtocolSpec:
-    """The protocol of that name."""
+    """Return the specification of a protocol that is built on `RegionalLogs`."""
     return ProtocolSpec(
         name=name,
         summary=summary,

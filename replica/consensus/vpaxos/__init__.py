@@ -1,19 +1,18 @@
-"""VPaxos: a log for each region, and a master that decides in which of them each key lives.
+"""VPaxos (Vertical Paxos): one log per region, and a master that assigns each key to one of them.
 
-Theory of operation
--------------------
-**Reference.** Lamport, Malkhi, Zhou, *Vertical Paxos and Primary-Backup Replication* (PODC 2009), used by key as in
-Ailijiang, Charapko, Demirbas, *Dissecting the Performance of Strongly-Consistent Replication Protocols* (SIGMOD 2019).
+**References.** Lamport, Malkhi, Zhou, *Vertical Paxos and Primary-Backup Replication* (PODC 2009), applied per key as
+in Ailijiang, Charapko, Demirbas, *Dissecting the Performance of Strongly-Consistent Replication Protocols* (SIGMOD
+2019).
 
-**Idea.** What decides commands and what decides who does so are kept apart. The *configuration* of a key is the region
-whose log orders its commands. The master, which is replicated itself, decides each next one, and executes nothing. A
-new configuration begins by reading its predecessor to the end.
+**Idea.** Deciding commands is separate from deciding which replicas do so. A key's *configuration* is the region whose
+log orders its commands. A replicated master decides each next configuration and executes no commands. A new
+configuration begins by reading its predecessor to the end.
 
-**What it is made of.** `replica.consensus.placement` has the logs, the moves and the quorums. A key begins in a region
-by its hash, or with ``begin_at_master`` in the master's; the master need not be asked for either. By default it moves
-after three accesses in a row from one other region; ``policy`` offers others.
+**Implementation.** `replica.consensus.placement` provides the logs, moves and quorums. A key starts in a region chosen
+by its hash, or with `begin_at_master` in the master's region; neither involves the master. By default it moves after
+three consecutive accesses from one other region; `policy` selects other rules.
 
-**What it can't do.** What holds for `replica.consensus.placement`.
+**Limits.** Those of `replica.consensus.placement`.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ __all__ = ["PROTOCOL", "PlacementOptions"]
 
 
 class VPaxos(RegionalLogs):
-    """One replica."""
+    """One VPaxos replica."""
 
     def _birthplace(self, key: bytes) -> int:
         if self._options.begin_at_master:

@@ -1,19 +1,17 @@
-"""WanKeeper: a master executes what regions contend for, and lends them the tokens of what one uses alone.
+"""WanKeeper: a master orders contended keys, and lends a region the tokens of keys that only it uses.
 
-Theory of operation
--------------------
 **Reference.** Ailijiang, Charapko, Demirbas, Kosar, *Efficient Distributed Coordination at WAN-Scale* (ICDCS 2017).
 
-**Idea.** Two tiers. There is a *token* for each key, and whoever has it orders the commands on that key. All tokens
-begin with the upper tier, the master's log. It lends one to a region that has made the last accesses alone, and from
-then on they are served there. When another region wants the key, the master calls the token back: it returns behind
-what was under way in the region, and the upper tier serves both.
+**Idea.** There are two tiers. Each key has a *token*, whose holder orders the commands on that key. All tokens start in
+the upper tier, the master's log. The master lends a token to a region that made all the recent accesses, and that
+region then serves the key. When another region accesses the key, the master recalls the token. It returns after the
+commands in flight in the region, and the upper tier serves both regions.
 
-**What it is made of.** `replica.consensus.placement` has the logs, the moves and the quorums; a token is a key's right
-to live in a log. By default it is lent after three accesses in a row from one region; ``policy`` offers others. Until a
-token is back its region serves the others, too, and it stays for ``steal_rest_s`` at least.
+**Implementation.** `replica.consensus.placement` provides the logs, moves and quorums; the token is wherever the key
+lives. By default it is lent after three consecutive accesses from one region; `policy` selects other rules. A region
+keeps a token for at least `steal_rest_s`, and serves other regions too until it has returned it.
 
-**What it can't do.** What holds for `replica.consensus.placement`.
+**Limits.** Those of `replica.consensus.placement`.
 """
 
 from __future__ import annotations
@@ -29,18 +27,18 @@ __all__ = ["PROTOCOL", "PlacementOptions"]
 
 
 class RecallPolicy:
-    """The policy of a region that has a token: whoever else wants the key has the master call it back."""
+    """The policy of a region that holds a token: any access from another region recalls it to the master."""
 
     def __init__(self, own: str) -> None:
         self._own = own
 
     def accessed(self, zone: str) -> str | None:
-        """See `Policy`; the master's name is empty."""
+        """Return the master's name, which is empty, for an access from another region."""
         return "" if zone != self._own else None
 
 
 class WanKeeper(RegionalLogs):
-    """One replica."""
+    """One WanKeeper replica."""
 
     def _birthplace(self, key: bytes) -> int:
         return MASTER
@@ -53,5 +51,5 @@ class WanKeeper(RegionalLogs):
 
 
 PROTOCOL: Final = specify(
-    "wankeeper", "WanKeeper: a master serves what regions contend for, and lends them what one uses alone.", WanKeeper
+    "wankeeper", "WanKeeper: a master serves contended keys, and lends a region the keys that only it uses.", WanKeeper
 )

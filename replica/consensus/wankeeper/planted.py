@@ -1,4 +1,4 @@
-"""The mistakes that can be planted in the moves of keys: for tests of the tests."""
+"""Planted bugs of WanKeeper: those of `replica.consensus.placement`, which moves its keys."""
 
 from replica.consensus.placement.planted import BUGS, planted
 

@@ -1,69 +1,60 @@
-"""WPaxos: every key has an owner, a ballot and a log of its own, and moves to where it is used.
+"""WPaxos: each key has its own owner, ballot and log, and migrates to the zone that uses it.
 
-Reference
----------
-Ailijiang, Charapko, Demirbas, Kosar: "WPaxos: Wide Area Network Flexible Consensus", IEEE TPDS 2020 (online 2019). The
-quorums are those of Howard, Malkhi, Spiegelman: "Flexible Paxos", OPODIS 2016, counted on a grid of zones.
+**References.** Ailijiang, Charapko, Demirbas, Kosar, *WPaxos: Wide Area Network Flexible Consensus* (IEEE TPDS 2020,
+online 2019). The quorums are those of Howard, Malkhi, Spiegelman, *Flexible Paxos* (OPODIS 2016), on a grid of zones.
 
-Roles
------
-Every replica may own objects, votes for all owners, and learns everything. An *object* is a key. It has a ballot, and
-the replica that the highest promised ballot names owns it, or is about to. Clients talk to the nearest replica; a
-command on an object that is owned elsewhere is *forwarded* to its owner, and its result comes back by being delivered
-at the replica of the client, since all replicas deliver everything.
+**Roles.** Every replica may own objects, is an acceptor for all owners, and learns every decision. An *object* is a
+key. The replica named by its highest promised ballot owns it, or is about to. Clients use the nearest replica. A
+command on an object that is owned elsewhere is *forwarded* to the owner; since all replicas deliver everything, the
+client's replica gets the result by delivering it.
 
-Quorums
--------
-``Z`` zones of ``l`` replicas (a member's zone, or its region). A phase-1 quorum is ``l - f_n`` replicas in each of
-``Z - f_z`` zones, a phase-2 quorum ``f_n + 1`` replicas in each of ``f_z + 1`` zones, with ``l >= 2 f_n + 1`` and
-``Z >= 2 f_z + 1``; zones have one size. In a zone that both ask, ``l - f_n + f_n + 1 > l``; and ``Z - f_z + f_z + 1 >
-Z`` zones can't be all different. What is built is checked again for two quorums that miss each other. Quorums are
-predicates over whoever has answered; nobody picks the members of a quorum beforehand, which is where the set-builders
-of the paper can go wrong. By default ``f_z = 1`` from three zones on. Everything goes on while ``f_z`` zones are lost
-and ``f_n`` replicas in each of the others; with more than that lost, objects are still written by owners that reach a
-phase-2 quorum, but not stolen.
+**Quorums.** There are `Z` zones of `l` replicas each; a member's zone defaults to its region.
 
-Flow
-----
-1. *Claim* (phase 1, `stealing`): an object is asked for and has no owner, its owner offers it, or its owner is
-   suspected. The claimant mints a ballot, durably, and asks everybody to promise. It proposes nothing before it has
-   delivered as far as any member of its quorum.
-2. *Replicate* (phase 2, `replication`): the owner puts commands into positions, everybody writes them down and votes;
-   a phase-2 quorum near the owner decides, and the decision is announced. A window of positions is under way at once.
-   Where nothing is amiss, proposals that travel together go through all this as one (`bundles`).
-3. *Offer* (`policies`): the owner watches from which zones its objects are accessed, and offers one to a replica that
-   uses it more. The owner serves on until the object is claimed. One that has just moved rests.
-4. *Relay*: a replica that reaches neither an owner nor a phase-1 quorum turns to one that does, as signs of life tell,
-   and hands over to it what it has claimed or owns in vain. Where there is none it refuses, rather than let clients
-   wait.
-5. *Catch up* (`catchup`): whoever sees that it is behind compares and is handed objects as they stand, sessions
-   included; the log of an object before that is of no use to anybody.
+    phase 1    l - f_n replicas in each of Z - f_z zones
+    phase 2    f_n + 1 replicas in each of f_z + 1 zones
+    requires   l >= 2 f_n + 1 and Z >= 2 f_z + 1
 
-What is always true
--------------------
-- A ballot is minted once: it is durable as a promise of the replica that it names before anybody hears of it.
-- What is decided at a position of an object is decided for good: a claimant's quorum meets every quorum that may have
-  decided, and each of its members tells what it accepted or, where it has delivered, that the claimant is behind.
-- An owner proposes one value at a position and ballot. After a restart it owns nothing, and claims anew.
-- A mark "decided up to" applies to what was accepted at that very ballot.
-- Commands on a key are delivered in one order, everywhere; what makes a command take effect once is in the key's record
-  and moves with it. A command that was forwarded twice may be decided twice, and is executed once.
+The two share a zone because `(Z - f_z) + (f_z + 1) > Z`, and intersect in it because `(l - f_n) + (f_n + 1) > l`. The
+constructed system is also checked for disjoint quorums. Quorums are predicates over the replicas that have replied.
+Their members are never chosen in advance, which is where the paper's set-builder definitions can go wrong. By default
+`f_z = 1` with three or more zones. The protocol stays available with `f_z` zones down and `f_n` replicas down in each
+of the others. Beyond that, owners that reach a phase-2 quorum can still write, but objects cannot be stolen.
 
-Durable before it is told
--------------------------
-Promise, before `Prepare` and `Promised` leave; vote, before `Accepted` leaves and before the own vote counts; an image,
-before it is installed. The mark of what is decided rides along with the next vote, or is written when the object is
-quiet: it spares a restart the claims, and is no matter of safety.
+**Flow.**
 
-What it can't do
-----------------
-Nothing spans two objects: no transactions, no order between keys, no revision of the whole. Reads are commands in the
-object's log.
+1. *Claim* (phase 1, `stealer`). A replica claims a requested object that has no owner, or whose owner offers it or is
+   suspected. It durably creates a ballot and asks all replicas to promise. It proposes nothing until it has delivered
+   as far as every member of its quorum.
+2. *Replicate* (phase 2, `replication`). The owner assigns positions to commands, and all replicas persist them and
+   vote. A phase-2 quorum near the owner decides, and the owner announces the decision. A window of positions is
+   pipelined. In the common case, the proposals of one message are processed as one (`bundles`).
+3. *Offer* (`policies`). The owner tracks the zones that access its objects, and offers an object to a replica that uses
+   it more. It keeps serving until the object is claimed. A cooldown follows each move.
+4. *Relay.* A replica that reaches neither the owner nor a phase-1 quorum relays commands to a replica whose heartbeats
+   show that it does, and offers that replica its own stuck claims and objects. If there is none, it rejects commands so
+   that clients do not wait.
+5. *Catch up* (`catchup`). A lagging replica compares positions with its peers and fetches the current *image* of each
+   object, including its sessions. The object's earlier log is not needed.
 
-Members
--------
-They change by `replica.consensus.handover`; the objects, and what was accepted for them, are the inheritance
-(`estate`). A ballot of the old epoch owns nothing in the next: objects are claimed anew when they are asked for.
+**Invariants.**
+
+- A ballot is created once: it is durable as its replica's own promise before it is sent.
+- A decision at a position of an object is final. A claimant's quorum intersects every quorum that may have decided, and
+  each member reports what it accepted or, if it has delivered the position, that the claimant is behind.
+- An owner proposes one value per position and ballot. After a restart it owns nothing and must claim again.
+- An announcement "decided up to" applies only to values accepted at that same ballot.
+- All replicas deliver a key's commands in the same order. The sessions that make commands exactly-once are in the key's
+  record and move with it, so a command that is forwarded and decided twice is executed once.
+
+**Durability.** A promise is durable before `Prepare` or `Promised` is sent, a vote before `Accepted` is sent or the
+owner counts its own, and an image before it is installed. The decided position is written with the next vote, or when
+the object is idle. It only saves claims after a restart, and is not needed for safety.
+
+**Reconfiguration** uses `replica.consensus.handover` to carry over the objects and their accepted values (`handover`).
+Ballots of the old epoch own nothing in the new one, so objects are claimed again on demand.
+
+**Limits.** Nothing spans two objects: no transactions, no order between keys and no global revision. Reads are commands
+in the object's log.
 """
 
 from replica.consensus.wpaxos.options import WPaxosOptions

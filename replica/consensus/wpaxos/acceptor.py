@@ -1,8 +1,7 @@
-"""The voter: promises, votes, and what it is told of decisions.
+"""The WPaxos acceptor: promises, votes and learns decisions for each object.
 
-A promise and a vote are durable before the answer leaves (`state.GATED`). A promise tells everything that is held
-beyond what was delivered; how far that is, the candidate has to reach before it proposes anything, so nothing that was
-decided is ever forgotten by a steal.
+Promises and votes are durable before the reply is sent (`state.GATED`). A promise reports the delivered position, which
+the claimant must reach before it proposes, and every value accepted beyond it. So a steal never loses a decision.
 """
 
 from __future__ import annotations
@@ -30,51 +29,51 @@ from .stealing import ObjectStealer
 
 
 class Acceptor:
-    """Answers candidates and owners."""
+    """Answers claimants and owners."""
 
-    def __init__(self, core: WPaxosState, logs: Logs, replication: Replication, stealing: ObjectStealer) -> None:
-        self._core = core
+    def __init__(self, state: WPaxosState, logs: Logs, replication: Replication, stealer: ObjectStealer) -> None:
+        self._state = state
         self._logs = logs
         self._replication = replication
-        self._stealing = stealing
+        self._stealer = stealer
 
     def on_prepare(self, sender: ReplicaId, message: Prepare) -> None:
-        """Somebody wants to own objects."""
-        core = self._core
-        if not core.serving:
+        """Phase 1: promise each claim, unless a higher ballot was promised."""
+        state = self._state
+        if not state.serving:
             return
         for claim in message.claims:
             log = self._logs[claim.name]
             if claim.ballot < log.promised:
-                core.post(sender, Nack, ObjectBallot(log.name, log.promised))
+                state.post(sender, Nack, ObjectBallot(log.name, log.promised))
                 continue
             if claim.ballot > log.promised:
-                log.news_at = core.now  # a claim that is repeated may be one that can't succeed
+                log.progress_at = state.now  # a retransmitted claim is not progress: it may never succeed
             self._yield_to(log, claim)
-            self._tell(sender, log)
+            self._send_promise(sender, log)
 
     def _yield_to(self, log: ObjectLog, claim: ObjectBallot) -> None:
-        """A ballot at least as high as any that was promised has come."""
+        """Promise a higher ballot, and give up any ownership or claim of the object."""
         if claim.ballot > log.promised:
             self._logs.promise(log, claim.ballot)
             self._replication.deposed(log)
-            self._stealing.overtaken(log)
+            self._stealer.preempted(log)
 
-    def _tell(self, to: ReplicaId, log: ObjectLog) -> None:
-        """Say what is held, a value at a time: the outbox cuts messages by bytes."""
-        core, total = self._core, len(log.entries)
+    def _send_promise(self, to: ReplicaId, log: ObjectLog) -> None:
+        """Send the promise, one accepted value per item, so that the outbox can split it by size."""
+        state, total = self._state, len(log.entries)
         if not total:
-            core.post(to, Promised, Promise(log.name, log.promised, log.delivered, 0))
+            state.post(to, Promised, Promise(log.name, log.promised, log.delivered, 0))
         for position in sorted(log.entries):
             entry = log.entries[position]
             held = AcceptedValue(position, entry.ballot, entry.value, entry.decided)
             promise = Promise(log.name, log.promised, log.delivered, total, (held,))
-            core.post(to, Promised, promise, len(entry.value))
+            state.post(to, Promised, promise, len(entry.value))
 
     def on_accept(self, sender: ReplicaId, message: Accept) -> None:
-        """An owner asks for votes."""
-        core, logs = self._core, self._logs
-        if not core.serving:
+        """Phase 2: vote for each proposal, unless a higher ballot was promised."""
+        state, logs = self._state, self._logs
+        if not state.serving:
             return
         by_name = logs.by_name
         fresh: list[Proposal] = []
@@ -84,9 +83,9 @@ class Acceptor:
             log = by_name.get(name) or logs[name]
             if ballot != log.promised:
                 if ballot < log.promised:
-                    core.post(sender, Nack, ObjectBallot(name, log.promised))
+                    state.post(sender, Nack, ObjectBallot(name, log.promised))
                     continue
-                # What stands before it in the message was accepted before this is promised.
+                # Record the earlier proposals of the message before this promise.
                 logs.accept(fresh)
                 fresh.clear()
                 self._yield_to(log, ObjectBallot(name, ballot))
@@ -96,17 +95,17 @@ class Acceptor:
                 fresh.append(proposal)
             votes.append(Slot(name, ballot, position))
         logs.accept(fresh)
-        core.post_many((sender,), Accepted, votes)
+        state.post_many((sender,), Accepted, votes)
 
     def on_decided(self, sender: ReplicaId, message: Decided) -> None:
-        """An owner has counted votes."""
+        """Learn an owner's decisions."""
         self._logs.decide(message.places)
-        self._stealing.announced(sender, message.places)
+        self._stealer.announced(sender, message.places)
 
-    def on_owned(self, sender: ReplicaId, message: Nack | Redirect) -> None:
-        """Somebody has promised more than this replica has: so does this one, and turns to the owner."""
+    def on_higher_ballots(self, sender: ReplicaId, message: Nack | Redirect) -> None:
+        """Promise the higher ballots that a peer reports, and reroute waiting commands to their owners."""
         for owned in message.owned:
             log = self._logs[owned.name]
-            if self._core.serving and owned.ballot > log.promised:
+            if self._state.serving and owned.ballot > log.promised:
                 self._yield_to(log, owned)
-            self._stealing.reroute(owned.name)
+            self._stealer.reroute(owned.name)

@@ -1,13 +1,13 @@
-"""The common case in one piece: proposals that travel together are voted for, decided and delivered together.
+"""WPaxos's fast path: the proposals of one message are voted on, decided and delivered as a single bundle.
 
-A run of a client touches many objects, and an entry, a count of votes and a waiting command for each are dear. So a
-*bundle* is held as it came, as MultiPaxos holds a batch; but each object keeps its own ballot and position. On the wire
-and on the disk nothing differs: peers can't tell who bundles.
+A client batch touches many objects, and a log entry, vote count and pending command for each are expensive. So a
+*bundle* is kept as it arrived, like a MultiPaxos batch, although each object keeps its own ballot and position. The
+wire and disk formats are the same, and peers cannot tell whether a replica bundles.
 
-A bundle is work that is put off. `Bundles.untie` does it, and leaves what the other concerns would have made of the
-same messages. They do not see bundles, so everything is untied before one of them may change a promise or an
-entry, or tell what is held. Votes and decisions for positions that are not bundled are the one exception: a bundled
-position lies behind all entries of its object, so these do not bear on it.
+A bundle is deferred work. `Bundles.unpack` performs it, leaving the state that the other components would have built
+from the same messages. They cannot see bundles, so all bundles are unpacked before any of them changes a promise or an
+entry, or reports accepted values. The exception is votes and decisions for unbundled positions: a bundled position
+follows all entries of its object, so those cannot affect it.
 """
 
 from __future__ import annotations
@@ -29,60 +29,60 @@ from .state import ITEMS_MAX, WPaxosState
 from .stealing import ObjectStealer, objects_in
 
 BUNDLES_MAX: Final = 16
-"""Bundles held at a time. Each is one message, so this also bounds what a turn delivers of them."""
+"""Bundles held at a time. Each is one message, so this also bounds how much of them a step delivers."""
 
 
 class Bundle(msgspec.Struct, eq=False, gc=False):
-    """Proposals that this replica has voted for; each list has an item for each."""
+    """Proposals that this replica has voted for. The sequences have one item per proposal."""
 
     proposals: tuple[Proposal, ...]
     places: tuple[Slot, ...]
     logs: list[ObjectLog]
     at: float
     batches: list[tuple[Command, ...]] | None = None
-    """What the values hold; None unless this replica has proposed them. The rest is the owner's too, but `decided`."""
+    """The decoded commands; None unless proposed here. The fields below, except `decided`, are also the owner's."""
     ticket: Ticket = NO_TICKET
-    """Under which the own votes are durable."""
+    """The ticket under which this replica's votes are durable."""
     voters: frozenset[ReplicaId] = frozenset()
-    """The others who have voted for all of it."""
+    """The peers that have voted for the whole bundle."""
     operations: int = 0
     size: int = 0
     decided: bool = False
 
 
 class Bundles:
-    """What one replica holds in bundles. A method that returns False has left the event to the other concerns."""
+    """One replica's bundles. A handler that returns False has left the event to the other components."""
 
     def __init__(
         self,
-        core: WPaxosState,
+        state: WPaxosState,
         logs: Logs,
-        contacts: FailureDetector,
+        detector: FailureDetector,
         replication: Replication,
-        stealing: ObjectStealer,
+        stealer: ObjectStealer,
+        on_delivered: Callable[[list[Deliver]], None],
     ) -> None:
-        self._core = core
+        self._state = state
         self._logs = logs
-        self._contacts = contacts
+        self._detector = detector
         self._replication = replication
-        self._stealing = stealing
-        options = core.options
+        self._stealer = stealer
+        options = state.options
         self._bytes_max = min(options.chunk_bytes_max, options.batch_bytes_max, COMMAND_BYTES_MAX)
-        self._put_off = False
-        """Have decided bundles been left over from the last turn?"""
+        self._deferred = False
+        """True if the last step deferred the delivery of decided bundles."""
         self.own: list[Bundle] = []
-        """Proposed here, the oldest first."""
+        """Bundles proposed here, oldest first."""
         self.foreign: list[Bundle] = []
-        """Proposed by others, the oldest first."""
-        self.on_delivered: Callable[[list[Deliver]], None] = lambda deliveries: None
-        """Told of the positions that a bundle delivers."""
+        """Bundles proposed by peers, oldest first."""
+        self._on_delivered = on_delivered
 
     # ----------------------------------------------------------------------------------------------------------- owner
 
     def propose(self, commands: Sequence[Command]) -> bool:
         """Propose commands at once, if all their objects are owned here and nothing has to wait."""
-        core, replication = self._core, self._replication
-        if not (core.serving and commands) or len(commands) > ITEMS_MAX or replication.waiting:
+        state, replication = self._state, self._replication
+        if not (state.serving and commands) or len(commands) > ITEMS_MAX or replication.waiting:
             return False
         batches: dict[str | None, tuple[Command, ...]] = {}
         operations, size = 0, COMMAND_OVERHEAD_BYTES * len(commands)
@@ -90,43 +90,43 @@ class Bundles:
             batches[name] = (*batches[name], command) if name in batches else (command,)
             operations += command.count
             size += len(command.payload)
-        if not self._has_room(operations, size) or (
-            operations > core.options.batch_max and len(batches) < len(commands)
+        if not self._has_capacity(operations, size) or (
+            operations > state.options.batch_max and len(batches) < len(commands)
         ):
             return False
-        window, owned = core.options.window_slots, replication.tenures
-        tenures = []
+        window, owned = state.options.window_slots, replication.ownerships
+        ownerships = []
         for name in batches:
-            tenure = None if name is None else owned.get(name)
-            if tenure is None or tenure.next - tenure.log.decided > window:
+            ownership = None if name is None else owned.get(name)
+            if ownership is None or ownership.next - ownership.log.decided > window:
                 return False
-            tenures.append(tenure)
-        if self._stealing.waits_for(commands) or self._contacts.cut_off():
+            ownerships.append(ownership)
+        if self._stealer.waits_for(commands) or self._detector.cut_off():
             return False
-        proposals, places, logs, zone = [], [], [], core.zone
-        for tenure, batch in zip(tenures, batches.values(), strict=True):
-            log, ballot, position = tenure.log, tenure.ballot, tenure.next
-            tenure.next = position + 1
-            tenure.policy.accessed(zone)
+        proposals, places, logs, zone = [], [], [], state.zone
+        for ownership, batch in zip(ownerships, batches.values(), strict=True):
+            log, ballot, position = ownership.log, ownership.ballot, ownership.next
+            ownership.next = position + 1
+            ownership.policy.accessed(zone)
             proposals.append(Proposal(log.name, ballot, position, encode_batch(batch)))
             places.append(Slot(log.name, ballot, position))
             logs.append(log)
         self._logs.record(proposals, logs)
-        bundle = Bundle(tuple(proposals), tuple(places), logs, core.now, list(batches.values()), core.vote_ticket)
+        bundle = Bundle(tuple(proposals), tuple(places), logs, state.now, list(batches.values()), state.vote_ticket)
         bundle.operations, bundle.size = operations, size
         self.own.append(bundle)
-        core.broadcast(Accept(bundle.proposals))
+        state.broadcast(Accept(bundle.proposals))
         return True
 
-    def _has_room(self, operations: int, size: int) -> bool:
+    def _has_capacity(self, operations: int, size: int) -> bool:
         if size > self._bytes_max or len(self.own) >= BUNDLES_MAX:
             return False
         for bundle in self.own:
             operations += bundle.operations
             size += bundle.size
         return (
-            self._stealing.has_room(operations, size)
-            and self._replication.undecided_bytes + size <= self._core.options.window_bytes_max
+            self._stealer.has_capacity(operations, size)
+            and self._replication.undecided_bytes + size <= self._state.options.window_bytes_max
         )
 
     def count(self, voter: ReplicaId, message: Accepted) -> bool:
@@ -135,16 +135,16 @@ class Bundles:
             if bundle.places == message.votes:
                 bundle.voters |= {voter}
                 return True
-        if self.own and not self._are_apart(message.votes):
-            self.untie()
+        if self.own and not self._precede_bundles(message.votes):
+            self.unpack()
         return False
 
-    # ----------------------------------------------------------------------------------------------------------- voter
+    # --------------------------------------------------------------------------------------------------------- acceptor
 
     def vote(self, owner: ReplicaId, message: Accept) -> bool:
-        """Vote for all proposals, if each is at the promised ballot and behind what is held of its object."""
-        core, by_name = self._core, self._logs.by_name
-        if not (core.serving and message.proposals) or len(self.foreign) >= BUNDLES_MAX:
+        """Vote for all proposals, if each has the promised ballot and follows all entries of its object."""
+        state, by_name = self._state, self._logs.by_name
+        if not (state.serving and message.proposals) or len(self.foreign) >= BUNDLES_MAX:
             return False
         reach = self._logs.reach
         places, logs = [], []
@@ -157,25 +157,25 @@ class Bundles:
             places.append(Slot(proposal.name, proposal.ballot, position))
             logs.append(log)
         self._logs.record(message.proposals, logs)
-        bundle = Bundle(message.proposals, tuple(places), logs, core.now)
+        bundle = Bundle(message.proposals, tuple(places), logs, state.now)
         self.foreign.append(bundle)
-        core.effects.sends.append(Send((owner,), Accepted(bundle.places), core.vote_ticket))
+        state.effects.sends.append(Send((owner,), Accepted(bundle.places), state.vote_ticket))
         return True
 
     def decide(self, message: Decided) -> bool:
-        """Take note that a whole bundle is decided."""
+        """Mark a whole bundle as decided."""
         for bundle in self.foreign:
             if bundle.places == message.places:
                 bundle.decided = True
                 return True
-        if (self.foreign or self.own) and not self._are_apart(message.places):
-            self.untie()
+        if (self.foreign or self.own) and not self._precede_bundles(message.places):
+            self.unpack()
         return False
 
     # ------------------------------------------------------------------------------------------------------------ both
 
-    def _are_apart(self, places: Iterable[Slot]) -> bool:
-        """Is it certain that these lie before all that is bundled of their objects?"""
+    def _precede_bundles(self, places: Iterable[Slot]) -> bool:
+        """Return True if these slots certainly precede every bundled position of their objects."""
         by_name = self._logs.by_name
         for place in places:
             log = by_name.get(place.name)
@@ -184,83 +184,85 @@ class Bundles:
         return True
 
     def deliver(self) -> bool:
-        """Deliver what is decided, behind what the logs have. False: one was not next in turn, and all are untied."""
+        """Deliver decided bundles, after the logs' entries. If one is out of order, unpack all and return False."""
         if not (self.own or self.foreign):
             return True
-        core = self._core
+        state = self._state
         for bundle in self.own:
-            voters = bundle.voters | {core.replica} if bundle.ticket <= core.durable else bundle.voters
-            if voters and core.quorums.phase2(voters):
-                bundle.decided, core.quorum = True, voters
+            voters = bundle.voters | {state.replica} if bundle.ticket <= state.durable else bundle.voters
+            if voters and state.quorums.phase2(voters):
+                bundle.decided, state.quorum = True, voters
         foreign = [each for each in self.foreign if each.decided]
-        # An owner waits for the votes of this turn, and nobody here for its deliveries: they take the next.
-        self._put_off = bool(foreign and core.writes) and not (self._put_off or self._stealing.pending)
-        if self._put_off:
-            core.timer(DELIVER_TIMER, core.now)
+        # An owner waits for this step's votes, but no local client for its deliveries: defer those to the next step.
+        self._deferred = bool(foreign and state.writes) and not (self._deferred or self._stealer.pending)
+        if self._deferred:
+            state.timer(DELIVER_TIMER, state.now)
             foreign = []
         for bundle in [each for each in self.own if each.decided] + foreign:
-            deliveries = self._logs.pass_on(bundle.proposals, bundle.logs, bundle.batches)
-            self.on_delivered(deliveries)
+            deliveries = self._logs.deliver_bundle(bundle.proposals, bundle.logs, bundle.batches)
+            self._on_delivered(deliveries)
             if bundle.batches is not None:
                 self._announce(bundle, deliveries)
             if len(deliveries) < len(bundle.proposals):
-                self.untie()
+                self.unpack()
                 return False
             (self.foreign if bundle.batches is None else self.own).remove(bundle)
         return True
 
     def _announce(self, bundle: Bundle, deliveries: list[Deliver]) -> None:
-        """No sooner than it is delivered: "decided" speaks of all earlier positions too."""
+        """Announce only delivered positions, because `Decided` covers all earlier positions too."""
         if deliveries:
-            self._core.broadcast(Decided(bundle.places[: len(deliveries)]))
-            self._core.counters["bundles"] += 1
+            self._state.broadcast(Decided(bundle.places[: len(deliveries)]))
+            self._state.counters["bundles"] += 1
 
-    def untie(self) -> None:
-        """Hand all that is bundled to the other concerns, object by object."""
+    def unpack(self) -> None:
+        """Hand all bundles to the other components, object by object."""
         if not (self.own or self.foreign):
             return
         own, foreign, self.own, self.foreign = self.own, self.foreign, [], []
-        self._core.counters["untied"] += len(own) + len(foreign)
+        self._state.counters["untied"] += len(own) + len(foreign)
         for bundle in (*own, *foreign):
             left = [at for at, log in enumerate(bundle.logs) if bundle.places[at].position > log.delivered]
             proposals = [bundle.proposals[at] for at in left]
             if bundle.batches is None:
                 self._logs.hold(proposals)
                 continue
-            untied = UnpackedBundle(
+            unpacked = UnpackedBundle(
                 proposals, [bundle.batches[at] for at in left], bundle.at, bundle.ticket, bundle.voters
             )
-            self._stealing.adopt(untied)
-            self._replication.adopt(untied)
+            self._stealer.adopt(unpacked)
+            self._replication.adopt(unpacked)
         self._logs.decide([place for bundle in foreign if bundle.decided for place in bundle.places])
 
     # --------------------------------------------------------------------------------------------------------- queries
 
     def older_than(self, moment: float) -> bool:
-        """Has any been held since before then?"""
+        """Return True if a bundle has been held since before ``moment``."""
         return any(held and held[0].at < moment for held in (self.own, self.foreign))
 
     @property
     def needs_others(self) -> bool:
-        """Is it certain that the own votes on their way to the disk decide no bundle?"""
-        core = self._core
-        return not any(core.quorums.phase2(bundle.voters | {core.replica}) for bundle in self.own)
+        """True if this replica's pending votes certainly cannot decide a bundle."""
+        state = self._state
+        return not any(state.quorums.phase2(bundle.voters | {state.replica}) for bundle in self.own)
 
     @property
     def operations(self) -> int:
-        """Operations of this replica's clients that are bundled."""
+        """The number of bundled operations of this replica's clients."""
         return sum(bundle.operations for bundle in self.own)
 
     @property
     def names(self) -> list[str]:
-        """Owned objects with a bundled position."""
+        """The owned objects that have a bundled position."""
         return [log.name for bundle in self.own for log in bundle.logs]
 
     def check(self) -> None:
-        """Assert that nothing has touched what is bundled."""
+        """Assert that no other component has touched a bundled position."""
         for bundle in (*self.own, *self.foreign):
-            assert self._put_off or not bundle.decided, "a decided bundle was not delivered"
+            assert self._deferred or not bundle.decided, "a decided bundle was not delivered"
             for log, place in zip(bundle.logs, bundle.places, strict=True):
-                assert place.ballot == log.promised, f"{log.name!r} was promised anew while it was bundled"
-                assert all(held < place.position for held in log.entries), f"{log.name!r} holds what is bundled"
-                assert (log.name in self._replication.tenures) == (bundle.batches is not None)
+                assert place.ballot == log.promised, f"{log.name!r} got a new promise while it was bundled"
+                assert all(held < place.position for held in log.entries), (
+                    f"{log.name!r} has an entry at a bundled position"
+                )
+                assert (log.name in self._replication.ownerships) == (bundle.batches is not None)

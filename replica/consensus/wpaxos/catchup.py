@@ -1,9 +1,9 @@
-"""Learning what one has missed: comparing how far objects are, and handing over those that somebody lacks.
+"""WPaxos catch-up: compares object positions with peers and fetches images of the objects that lag.
 
-A decision is announced once. Every replica counts the changes of its objects; whoever sees that a peer's objects stand
-elsewhere than its own asks which have changed since it last asked, by name, and an object that stays behind for a while
-is fetched as it stands there: value, version and sessions, made durable and then installed. So a replica that has
-missed everything is brought up object by object, and nothing that it knows better is ever taken back.
+A decision is announced only once. Each replica numbers the changes of its objects and sends a checksum of their
+positions in its heartbeats. A replica whose checksum differs asks which objects have changed since it last asked. An
+object that stays behind is fetched as an image (value, version and sessions), which is made durable and then installed.
+So a replica that has missed everything catches up object by object, and no object ever moves backwards.
 """
 
 from __future__ import annotations
@@ -19,56 +19,56 @@ from .messages import Changes, Compare, Fetch, FetchReply, Heartbeat, ObjectImag
 from .state import ITEMS_MAX, WPaxosState
 
 LAGGING_MAX: Final = 8192
-"""Objects known to be behind; while there are so many nobody is asked for more."""
+"""Objects known to lag. At this number, no more changes are requested."""
 
 FETCHED_MAX: Final = 256
-"""Objects asked for in one tick."""
+"""Objects fetched in one tick."""
 
 IMAGE_BYTES_MAX: Final = 8 << 20
-"""Bytes of images handed out for one question; the rest is asked for again."""
+"""Bytes of images sent for one request; the peer requests the rest again."""
 
 BUSY_POSITIONS: Final = 512
-"""Whoever has delivered more since it last compared is in touch, and a comparison names many objects that it has."""
+"""A replica that delivered more than this since its last comparison is keeping up, so comparing is mostly wasted."""
 
 BUSY_PAUSE: Final = 4
-"""It then compares again after so many times ``retransmit_s``, instead of half of it."""
+"""Such a replica compares after this many times ``retransmit_s``, instead of half of it."""
 
 _MASK: Final = (1 << 64) - 1
 
 
 class _Lag:
-    """An object that is behind."""
+    """An object that is behind a peer's copy."""
 
-    __slots__ = ("due", "fetched", "peer", "position", "told")
+    __slots__ = ("due", "fetched", "peer", "position", "reported")
 
     def __init__(self, peer: ReplicaId, position: int, due: float) -> None:
         self.peer = peer
         self.position = position
         self.due = due
         self.fetched = 0
-        """The position that was lacking when the object was last asked for."""
-        self.told = {peer: position}
-        """How far it is at each peer that has said so: the one that is furthest may be lost."""
+        """The target position of the last fetch."""
+        self.reported = {peer: position}
+        """The position that each peer reported. The peer that is furthest may fail."""
 
-    def hear(self, peer: ReplicaId, position: int) -> None:
-        """A peer says how far it is there."""
-        self.told[peer] = max(position, self.told.get(peer, 0))
+    def record(self, peer: ReplicaId, position: int) -> None:
+        """Record a peer's position."""
+        self.reported[peer] = max(position, self.reported.get(peer, 0))
         if position > self.position:
             self.peer, self.position = peer, position
 
 
 class CatchUp:
-    """What this replica tells, asks for and is asked for."""
+    """Sends heartbeats, and requests and serves changes and images."""
 
-    def __init__(self, core: WPaxosState, logs: Logs, contacts: FailureDetector, objects: Objects) -> None:
-        self._core = core
+    def __init__(self, state: WPaxosState, logs: Logs, detector: FailureDetector, objects: Objects) -> None:
+        self._state = state
         self._logs = logs
-        self._contacts = contacts
+        self._detector = detector
         self._objects = objects
         self._feed: list[str] = []
         """Objects in the order in which they changed."""
         self._base = 0
-        """Changes before the feed begins."""
+        """The number of changes before the feed begins."""
         self._latest: dict[str, int] = {}
         """By object, the number of its last change among the first ``_numbered`` of the feed."""
         self._numbered = 0
@@ -76,183 +76,179 @@ class CatchUp:
         """The objects in the feed."""
         self._peers: dict[ReplicaId, Heartbeat] = {}
         self._cursors: dict[ReplicaId, tuple[int, int]] = {}
-        """By peer: its incarnation, and up to which change it has told."""
-        self._lacking: dict[str, _Lag] = {}
+        """For each peer, its incarnation and the last change that it has reported."""
+        self._lagging: dict[str, _Lag] = {}
         self._compare_at = 0.0
         self._delivered_then = 0
-        """Positions that had been delivered when peers were last asked."""
-        self.hurries = False
-        """Nothing is on its way any more: what is lacking is fetched at once."""
+        """The number of delivered positions at the last comparison."""
+        self.urgent = False
+        """True during a handover: no decisions are in flight, so lagging objects are fetched at once."""
 
     def start(self) -> None:
-        """Everything that there is counts as changed."""
+        """Put every existing object in the feed."""
         self.changed([log.name for log in self._logs.by_name.values() if log.delivered])
 
     def changed(self, names: list[str]) -> None:
-        """Objects have got further."""
+        """Add objects that have advanced to the feed."""
         self._feed += names
         self._names.update(names)
         if len(self._feed) > 2 * len(self._names) + ITEMS_MAX:
-            # Only the last change of each object counts; those that are kept get numbers of their own.
+            # Compact the feed to the last change of each object, under new numbers.
             self._base += len(self._feed)
             self._feed = list(reversed(dict.fromkeys(reversed(self._feed))))
             self._latest, self._numbered = {}, 0
 
-    # --------------------------------------------------------------------------------------------------------- telling
+    # -------------------------------------------------------------------------------------------------------- comparing
 
     def tick(self) -> None:
-        """Give a sign of life; ask a peer what has changed, and for what has been lacking for a while."""
-        core = self._core
-        core.broadcast(
-            Heartbeat(
-                core.incarnation,
-                self._base + len(self._feed),
-                self._logs.standing & _MASK,
-                self._contacts.present(),
-            )
-        )
-        if core.now >= self._compare_at and len(self._lacking) < LAGGING_MAX:
-            busy = self._logs.delivered - self._delivered_then > BUSY_POSITIONS and not self.hurries
+        """Send a heartbeat, ask peers for changes, and fetch the objects that have lagged for a while."""
+        state = self._state
+        state.broadcast(Heartbeat(state.incarnation, *self.progress(), self._detector.present()))
+        if state.now >= self._compare_at and len(self._lagging) < LAGGING_MAX:
+            busy = self._logs.delivered - self._delivered_then > BUSY_POSITIONS and not self.urgent
             self._delivered_then = self._logs.delivered
-            self._compare_at = core.now + core.options.retransmit_s * (BUSY_PAUSE if busy else 0.5)
+            self._compare_at = state.now + state.options.retransmit_s * (BUSY_PAUSE if busy else 0.5)
             for peer in self._peers:
                 self._compare(peer)
-        due = [name for name, lack in self._lacking.items() if lack.due <= core.now]
+        due = [name for name, lag in self._lagging.items() if lag.due <= state.now]
         for name in islice(due, FETCHED_MAX):
-            lack, log = self._lacking[name], self._logs[name]
-            if log.delivered >= lack.position:
-                del self._lacking[name]
+            lag, log = self._lagging[name], self._logs[name]
+            if log.delivered >= lag.position:
+                del self._lagging[name]
             else:
-                self._fetch(log, lack)
+                self._fetch(log, lag)
 
-    def account(self) -> tuple[int, int]:
-        """How many changes there have been, and how far all objects are, as `Heartbeat` says it."""
-        return self._base + len(self._feed), self._logs.standing & _MASK
+    def progress(self) -> tuple[int, int]:
+        """Return the number of changes and the checksum of positions, as sent in a `Heartbeat`."""
+        return self._base + len(self._feed), self._logs.checksum & _MASK
 
-    def pursue(self, peer: ReplicaId, incarnation: int, sequence: int, standing: int) -> None:
-        """Catch up with what a peer had applied after so many changes."""
-        self.on_alive(peer, Heartbeat(incarnation, sequence, standing, ()))
+    def catch_up_with(self, peer: ReplicaId, incarnation: int, sequence: int, checksum: int) -> None:
+        """Start catching up with a peer's state as of change ``sequence``."""
+        self.on_heartbeat(peer, Heartbeat(incarnation, sequence, checksum, ()))
         self._compare(peer)
 
     def knows(self, peer: ReplicaId, incarnation: int) -> bool:
-        """Is that the run of a peer that was last heard of?"""
-        alive = self._peers.get(peer)
-        return alive is None or alive.incarnation == incarnation
+        """Return False if the peer's last heartbeat came from another incarnation."""
+        heartbeat = self._peers.get(peer)
+        return heartbeat is None or heartbeat.incarnation == incarnation
 
     def caught_up(self, peer: ReplicaId, incarnation: int, sequence: int) -> bool:
-        """Is everything here that a peer had applied by then?"""
-        known, told = self._cursors.get(peer, (0, 0))
+        """Return True if this replica has everything that a peer had applied as of change ``sequence``."""
+        known, cursor = self._cursors.get(peer, (0, 0))
         return (
             known == incarnation
-            and told >= sequence
-            and all(self._logs[name].delivered >= lack.told.get(peer, 0) for name, lack in self._lacking.items())
+            and cursor >= sequence
+            and all(self._logs[name].delivered >= lag.reported.get(peer, 0) for name, lag in self._lagging.items())
         )
 
-    def on_alive(self, sender: ReplicaId, message: Heartbeat) -> None:
-        """How a peer's objects stand."""
+    def on_heartbeat(self, sender: ReplicaId, message: Heartbeat) -> None:
+        """Record a peer's heartbeat."""
         before = self._peers.get(sender)
         self._peers[sender] = message
         if before is None or before.incarnation != message.incarnation:
             self._forget(sender)
 
     def _forget(self, peer: ReplicaId) -> None:
-        """A peer has started again. What it had applied may have gone with its power: it is asked anew."""
+        """Forget what a restarted peer reported: it may have lost applied state in a power failure."""
         self._cursors.pop(peer, None)
-        for name, lack in list(self._lacking.items()):
-            if lack.told.pop(peer, None) is None:
+        for name, lag in list(self._lagging.items()):
+            if lag.reported.pop(peer, None) is None:
                 continue
-            if lack.told:
-                lack.peer, lack.position = max(lack.told.items(), key=lambda told: told[1])
+            if lag.reported:
+                lag.peer, lag.position = max(lag.reported.items(), key=lambda item: item[1])
             else:
-                del self._lacking[name]
+                del self._lagging[name]
 
     def _compare(self, peer: ReplicaId) -> None:
-        alive = self._peers[peer]
-        incarnation, told = self._cursors.get(peer, (0, 0))
-        if incarnation != alive.incarnation:
-            told = 0
-        if alive.standing == self._logs.standing & _MASK:
-            told = alive.sequence
-        self._cursors[peer] = (alive.incarnation, told)
-        if told < alive.sequence:
-            self._core.send(peer, Compare(alive.incarnation, told))
+        heartbeat = self._peers[peer]
+        incarnation, cursor = self._cursors.get(peer, (0, 0))
+        if incarnation != heartbeat.incarnation:
+            cursor = 0
+        if heartbeat.checksum == self._logs.checksum & _MASK:
+            cursor = heartbeat.sequence
+        self._cursors[peer] = (heartbeat.incarnation, cursor)
+        if cursor < heartbeat.sequence:
+            self._state.send(peer, Compare(heartbeat.incarnation, cursor))
 
     def on_compare(self, sender: ReplicaId, message: Compare) -> None:
-        """A peer asks which objects have changed."""
-        core = self._core
-        if message.incarnation != core.incarnation:
+        """Reply with the objects that have changed."""
+        state = self._state
+        if message.incarnation != state.incarnation:
             return
         self._latest.update(zip(self._feed[self._numbered :], count(self._base + self._numbered + 1)))
         self._numbered = len(self._feed)
         start = max(0, message.after - self._base)
-        stretch = self._feed[start : start + ITEMS_MAX]
+        page = self._feed[start : start + ITEMS_MAX]
         first = self._base + start + 1
         reached = tuple(
             ObjectPosition(name, self._logs.by_name[name].delivered)
-            for number, name in enumerate(stretch, first)
+            for number, name in enumerate(page, first)
             if self._latest[name] == number
         )
-        core.send(sender, Changes(core.incarnation, message.after, first + len(stretch) - 1, reached))
+        state.send(sender, Changes(state.incarnation, message.after, first + len(page) - 1, reached))
 
     def on_changes(self, sender: ReplicaId, message: Changes) -> None:
-        """Which have. What is only on its way will have come before it is asked for."""
+        """Record lagging objects. Their fetch is delayed, so that decisions in flight can arrive first."""
         if self._cursors.get(sender) != (message.incarnation, message.after):
             return
         self._cursors[sender] = (message.incarnation, message.upto)
-        due = self._core.now + (0.0 if self.hurries else self._core.options.retransmit_s)
+        due = self._state.now + (0.0 if self.urgent else self._state.options.retransmit_s)
         for reached in message.reached:
             log = self._logs[reached.name]
-            lack = self._lacking.get(reached.name)
+            lag = self._lagging.get(reached.name)
             if reached.position > log.delivered:
-                if lack is None:
-                    self._lacking[reached.name] = _Lag(sender, reached.position, due)
+                if lag is None:
+                    self._lagging[reached.name] = _Lag(sender, reached.position, due)
                 else:
-                    lack.hear(sender, reached.position)
-        alive = self._peers.get(sender)
-        if alive is not None and message.upto < alive.sequence and len(self._lacking) < LAGGING_MAX:
-            self._core.send(sender, Compare(message.incarnation, message.upto))
+                    lag.record(sender, reached.position)
+        heartbeat = self._peers.get(sender)
+        if heartbeat is not None and message.upto < heartbeat.sequence and len(self._lagging) < LAGGING_MAX:
+            self._state.send(sender, Compare(message.incarnation, message.upto))
 
     # -------------------------------------------------------------------------------------------------------- fetching
 
-    def lacks(self, log: ObjectLog, peer: ReplicaId, position: int) -> None:
-        """A claim can't go on without what ``peer`` has delivered up to ``position``."""
-        lack = self._lacking.get(log.name)
-        if lack is None:
-            self._lacking[log.name] = lack = _Lag(peer, position, self._core.now)
-        elif lack.position < position:
-            lack.hear(peer, position)
-        if lack.due <= self._core.now or lack.fetched < position:
-            lack.peer = peer
-            self._fetch(log, lack)
+    def fetch_now(self, log: ObjectLog, peer: ReplicaId, position: int) -> None:
+        """Fetch an object now: a claim or client needs what ``peer`` has delivered up to ``position``."""
+        lag = self._lagging.get(log.name)
+        if lag is None:
+            self._lagging[log.name] = lag = _Lag(peer, position, self._state.now)
+        elif lag.position < position:
+            lag.record(peer, position)
+        if lag.due <= self._state.now or lag.fetched < position:
+            lag.peer = peer
+            self._fetch(log, lag)
 
-    def _fetch(self, log: ObjectLog, lack: _Lag) -> None:
-        core = self._core
-        lack.due, lack.fetched = core.now + core.options.retransmit_s, lack.position
-        peer = lack.peer
-        if self._contacts.suspects(peer):
-            # Whoever told may be gone; what is decided, others may have heard of as well.
-            present = self._contacts.present()
+    def _fetch(self, log: ObjectLog, lag: _Lag) -> None:
+        state = self._state
+        lag.due, lag.fetched = state.now + state.options.retransmit_s, lag.position
+        peer = lag.peer
+        if self._detector.suspects(peer):
+            # That peer may be down, and others may have learned the decision too.
+            present = self._detector.present()
             if present:
-                peer = present[core.randomness.randrange(0, len(present))]
-        core.post(peer, Fetch, ObjectPosition(log.name, log.delivered))
+                peer = present[state.randomness.randrange(0, len(present))]
+        state.post(peer, Fetch, ObjectPosition(log.name, log.delivered))
 
     def on_fetch(self, sender: ReplicaId, message: Fetch) -> None:
-        """A peer can't go on: hand it the objects that are further here."""
+        """Send images of the requested objects that are further ahead here."""
         size = 0
         for reached in message.reached:
-            position, image = self._objects.export(reached.name)
+            position, image = self._export(reached.name)
             if position > reached.position:
-                self._core.post(sender, FetchReply, ObjectImage(reached.name, position, image), len(image))
+                self._state.post(sender, FetchReply, ObjectImage(reached.name, position, image), len(image))
                 size += len(image)
                 if size >= IMAGE_BYTES_MAX:
                     return
 
-    def on_handed(self, sender: ReplicaId, message: FetchReply) -> None:
-        """Objects have come."""
-        for handing in message.objects:
-            self._logs.keep_image(self._logs[handing.name], handing.position, handing.image)
+    def _export(self, name: str) -> tuple[int, bytes]:
+        return self._objects.export(name)
+
+    def on_fetch_reply(self, sender: ReplicaId, message: FetchReply) -> None:
+        """Persist the received images."""
+        for item in message.objects:
+            self._logs.keep_image(self._logs[item.name], item.position, item.image)
 
     def check(self) -> None:
-        """Assert the bounds of what is kept."""
+        """Assert the memory bounds."""
         assert len(self._feed) <= 2 * len(self._names) + ITEMS_MAX
-        assert len(self._lacking) <= LAGGING_MAX + len(self._peers) * ITEMS_MAX + len(self._names) + ITEMS_MAX
+        assert len(self._lagging) <= LAGGING_MAX + len(self._peers) * ITEMS_MAX + len(self._names) + ITEMS_MAX

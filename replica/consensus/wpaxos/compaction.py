@@ -1,8 +1,8 @@
-"""Discarding what a snapshot of the own state covers.
+"""WPaxos log compaction: discards the votes and images that a local snapshot covers.
 
-Votes that were given together are one record, which goes when all of them are covered. After each snapshot the records
-are gone through, a stretch at a time so that no turn takes long. Of those since the last one the objects and positions
-are remembered, within a bound; all else is read from the disk.
+Votes that were cast together share a record, which is discarded once all of them are covered. After each snapshot the
+records are scanned incrementally, so that no step takes long. The objects and positions of the records written since
+the previous snapshot are cached, within a bound; the rest is read from disk.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from .state import WPaxosState
 DISCARD_TIMER: Final = "discard"
 
 PAUSE_S: Final = 0.02
-"""Between two stretches, however seldom the ticks are: votes must go faster than they can come."""
+"""The pause between increments, independent of the tick: compaction must outpace new votes."""
 
 STEP_ITEMS_MAX: Final = 8192
-"""Votes and images looked at in one turn, or a record more."""
+"""Votes and images examined in one step, plus at most one record."""
 
 STEP_BYTES_MAX: Final = 16 << 20
-"""And their bytes."""
+"""Bytes examined in one step."""
 
 RECENT_MAX: Final = 1 << 18
-"""Votes that are remembered, at some 50 bytes each; a record counts as `RECORD_VOTES` more."""
+"""Cached votes, at about 50 bytes each. A record counts as `RECORD_VOTES` more."""
 
 RECORD_VOTES: Final = 4
 
@@ -40,7 +40,7 @@ _name = attrgetter("name")
 
 
 class _VoteSummary(NamedTuple):
-    """A record of votes."""
+    """The objects and positions in a record of votes."""
 
     number: int
     logs: Sequence[ObjectLog]
@@ -48,19 +48,19 @@ class _VoteSummary(NamedTuple):
 
 
 class LogCompactor:
-    """What one replica has yet to look through."""
+    """The progress of one replica's compaction."""
 
-    def __init__(self, core: WPaxosState, logs: Logs) -> None:
-        self._core = core
+    def __init__(self, state: WPaxosState, logs: Logs) -> None:
+        self._state = state
         self._logs = logs
         self._frontier: dict[str, int] = {}
         self._left: deque[tuple[str, bytes, bytes]] = deque()
-        """Tables, with the interval of keys that is left of each."""
+        """The key range that remains to be scanned in each table."""
         self._recent: deque[_VoteSummary] = deque()
-        """The last records, without gaps, as far as they were written since the last snapshot."""
+        """Summaries of the latest consecutive records written since the last snapshot."""
         self._recent_votes = 0
-        self._recalled: deque[_VoteSummary] = deque()
-        """What is left of those before it."""
+        self._cached: deque[_VoteSummary] = deque()
+        """Summaries from before the last snapshot that remain to be examined."""
         logs.on_recorded = self._remember
 
     def _remember(self, number: int, logs: Sequence[ObjectLog], positions: list[int]) -> None:
@@ -70,56 +70,58 @@ class LogCompactor:
             self._recent_votes -= RECORD_VOTES + len(self._recent.popleft().positions)
 
     def covered(self, frontier: dict[str, int]) -> None:
-        """A durable snapshot of the own state covers ``frontier``: nothing at or before it is needed on disk."""
+        """Start discarding everything up to ``frontier``, which a durable local snapshot covers."""
         self._frontier = frontier
-        self._recalled, self._recent, self._recent_votes = self._recent, deque(), 0
-        end = slot_key(self._recalled[0].number) if self._recalled else self._logs.next_key
+        self._cached, self._recent, self._recent_votes = self._recent, deque(), 0
+        end = slot_key(self._cached[0].number) if self._cached else self._logs.next_key
         self._left = deque([(LOG_TABLE, b"", LAST_KEY), (IMAGES_TABLE, b"", LAST_KEY), (VOTES_TABLE, b"", end)])
 
     def forget(self) -> None:
-        """The state is another: what the last snapshot of the own one covered may be needed again."""
+        """Stop, because a peer's snapshot replaced the state and the covered records may be needed again."""
         self._frontier = {}
         self._left.clear()
-        self._recalled.clear()
+        self._cached.clear()
 
     def tick(self) -> None:
-        """Go on for a stretch."""
+        """Perform one increment."""
         items, size = STEP_ITEMS_MAX, STEP_BYTES_MAX
         while self._left and items > 0 and size > 0:
             table, first, last = self._left.popleft()
-            runs: list[list[bytes]] = [[]]
-            for key, record in self._core.scan(table, first, last):
+            spans: list[list[bytes]] = [[]]
+            for key, record in self._state.scan(table, first, last):
                 if items <= 0 or size <= 0:
                     self._left.appendleft((table, key, last))
                     break
-                count, length, covered = self._judge(key, record)
+                count, length, covered = self._inspect(key, record)
                 items -= count
                 size -= length
                 if covered:
-                    runs[-1].append(key)
-                elif runs[-1]:
-                    runs.append([])
-            self._core.writes += [Discard(table, run[0], run[-1] + b"\x00") for run in runs if run]
-        if self._recalled:
-            self._go_through_recalled(items)
-        if self._left or self._recalled:
-            self._core.timer(DISCARD_TIMER, self._core.now + PAUSE_S)
+                    spans[-1].append(key)
+                elif spans[-1]:
+                    spans.append([])
+            self._state.writes += [Discard(table, span[0], span[-1] + b"\x00") for span in spans if span]
+        if self._cached:
+            self._scan_cached(items)
+        if self._left or self._cached:
+            self._state.timer(DISCARD_TIMER, self._state.now + PAUSE_S)
         else:
             self._frontier = {}
 
-    def _go_through_recalled(self, items: int) -> None:
-        runs: list[list[int]] = [[]]
-        while self._recalled and items > 0:
-            number, logs, positions = self._recalled.popleft()
+    def _scan_cached(self, items: int) -> None:
+        spans: list[list[int]] = [[]]
+        while self._cached and items > 0:
+            number, logs, positions = self._cached.popleft()
             items -= len(positions)
             if all(map(le, positions, map(self._frontier.get, map(_name, logs), repeat(0)))):
-                runs[-1].append(number)
-            elif runs[-1]:
-                runs.append([])
-        self._core.writes += [Discard(VOTES_TABLE, slot_key(run[0]), slot_key(run[-1] + 1)) for run in runs if run]
+                spans[-1].append(number)
+            elif spans[-1]:
+                spans.append([])
+        self._state.writes += [
+            Discard(VOTES_TABLE, slot_key(span[0]), slot_key(span[-1] + 1)) for span in spans if span
+        ]
 
-    def _judge(self, key: bytes, record: Record) -> tuple[int, int, bool]:
-        """How many votes or images it holds, their bytes, and whether it may go."""
+    def _inspect(self, key: bytes, record: Record) -> tuple[int, int, bool]:
+        """Return a record's number of votes or images, its size, and whether it can be discarded."""
         reach = self._frontier.get
         if isinstance(record, VotesRecord):
             votes = record.votes(key)

@@ -1,9 +1,9 @@
-"""Who is there: signs of life, and whom to suspect.
+"""WPaxos's failure detector: tracks heartbeats and decides which peers to suspect.
 
-A replica is suspected when it has been silent for a suspicion timeout, or has not heard this replica for as long: one
-that is deaf can own objects and serve nobody. Suspicion is never a matter of safety; it says whose objects may be
-stolen without having been offered, and whether this replica itself may claim any. Where links are cut such that it may
-not, another may be in touch with more: signs of life say with whom.
+A peer is suspected if it has been silent, or has not received this replica's messages, for a suspicion timeout: an
+owner that cannot receive serves no client. Suspicion never affects safety. It determines whose objects may be stolen
+without an offer, and whether this replica may claim any. If broken links prevent that, heartbeats show which peer is
+better connected.
 """
 
 from __future__ import annotations
@@ -17,73 +17,72 @@ from .state import WPaxosState
 
 
 class FailureDetector:
-    """What this replica knows of the others' health."""
+    """This replica's view of its peers' health."""
 
-    def __init__(self, core: WPaxosState) -> None:
-        self._core = core
+    def __init__(self, state: WPaxosState) -> None:
+        self._state = state
         self._heard_at: dict[ReplicaId, float] = {}
         self._hears_at: dict[ReplicaId, float] = {}
-        self._asked_at = dict.fromkeys(core.others, -inf)
+        self._asked_at = dict.fromkeys(state.others, -inf)
         self._hears: dict[ReplicaId, tuple[ReplicaId, ...]] = {}
-        """Whom each of the others has heard, as it last said."""
+        """The peers that each peer receives from, as it last reported."""
 
     def start(self) -> None:
-        """Everybody is given a suspicion timeout to show up."""
-        self._heard_at = dict.fromkeys(self._core.others, self._core.now)
-        self._hears_at = dict.fromkeys(self._core.others, self._core.now)
+        """Give every peer one suspicion timeout to make contact."""
+        self._heard_at = dict.fromkeys(self._state.others, self._state.now)
+        self._hears_at = dict.fromkeys(self._state.others, self._state.now)
 
     def heard(self, replica: ReplicaId, *, asking: bool = False) -> None:
-        """Something has come from a replica; ``asking``: something that it wants an answer to soon."""
-        self._heard_at[replica] = self._core.now
+        """Record a message from a peer; ``asking`` means that it expects a prompt reply."""
+        self._heard_at[replica] = self._state.now
         if asking:
-            self._asked_at[replica] = self._core.now
+            self._asked_at[replica] = self._state.now
 
-    def resting(self) -> list[ReplicaId]:
-        """Those that have asked for nothing within a suspicion timeout."""
-        oldest = self._core.now - self._core.options.suspicion_timeout_s
+    def idle_peers(self) -> list[ReplicaId]:
+        """Return the peers that have sent no request within a suspicion timeout."""
+        oldest = self._state.now - self._state.options.suspicion_timeout_s
         return [replica for replica, at in self._asked_at.items() if at < oldest]
 
-    def on_alive(self, sender: ReplicaId, message: Heartbeat) -> None:
-        """It says whom it has heard."""
+    def on_heartbeat(self, sender: ReplicaId, message: Heartbeat) -> None:
+        """Record which replicas a peer receives from."""
         self._hears[sender] = message.heard
-        if self._core.replica in message.heard:
-            self._hears_at[sender] = self._core.now
+        if self._state.replica in message.heard:
+            self._hears_at[sender] = self._state.now
 
     def present(self) -> tuple[ReplicaId, ...]:
-        """Those that have been heard within a suspicion timeout."""
-        oldest = self._core.now - self._core.options.suspicion_timeout_s
-        return tuple(replica for replica in self._core.others if self._heard_at[replica] >= oldest)
+        """Return the peers from which a message arrived within a suspicion timeout."""
+        oldest = self._state.now - self._state.options.suspicion_timeout_s
+        return tuple(replica for replica in self._state.others if self._heard_at[replica] >= oldest)
 
     def healthy(self) -> set[ReplicaId]:
-        """This replica, and those that it does not suspect."""
-        return {replica for replica in self._core.others if not self.suspects(replica)} | {self._core.replica}
+        """Return this replica and the peers that it does not suspect."""
+        return {replica for replica in self._state.others if not self.suspects(replica)} | {self._state.replica}
 
     def may_claim(self) -> bool:
-        """Are enough in touch with this replica for a claim to succeed?"""
-        return self._core.quorums.phase1(self.healthy())
+        """Return True if the healthy replicas form a phase-1 quorum."""
+        return self._state.quorums.phase1(self.healthy())
 
     def may_decide(self) -> bool:
-        """Are enough in touch with this replica for what it proposes to be decided?"""
-        return self._core.quorums.phase2(self.healthy())
+        """Return True if the healthy replicas form a phase-2 quorum."""
+        return self._state.quorums.phase2(self.healthy())
 
     def helper(self) -> ReplicaId | None:
-        """A replica that this one is in touch with and that is itself in touch with enough for a claim, as far as is
-        known: in the same zone, if there is one."""
-        core = self._core
+        """Return a healthy peer that appears to reach a phase-1 quorum, preferably in this zone."""
+        state = self._state
         able = [
             replica
-            for replica in core.others
-            if not self.suspects(replica) and core.quorums.phase1({replica, *self._hears.get(replica, ())})
+            for replica in state.others
+            if not self.suspects(replica) and state.quorums.phase1({replica, *self._hears.get(replica, ())})
         ]
-        return min(able, key=lambda replica: (core.zones[replica] != core.zone, replica), default=None)
+        return min(able, key=lambda replica: (state.zones[replica] != state.zone, replica), default=None)
 
     def cut_off(self) -> bool:
-        """Can this replica neither claim nor decide anything, nor turn to one that can?"""
+        """Return True if this replica can neither claim, decide nor relay."""
         return not self.may_claim() and not self.may_decide() and self.helper() is None
 
     def suspects(self, replica: ReplicaId) -> bool:
-        """Is it to be taken for lost? Never this replica itself."""
+        """Return True if a replica is presumed to have failed. A replica never suspects itself."""
         if replica not in self._heard_at:
-            return replica != self._core.replica
-        oldest = self._core.now - self._core.options.suspicion_timeout_s
+            return replica != self._state.replica
+        oldest = self._state.now - self._state.options.suspicion_timeout_s
         return min(self._heard_at[replica], self._hears_at[replica]) < oldest

@@ -1,14 +1,17 @@
-"""What WPaxos leaves to the next epoch: objects as they stand, and what was accepted for them and not delivered.
+"""State handover for WPaxos: copies objects and their accepted but undelivered values into the next epoch.
 
-What was delivered anywhere comes by `catchup`, as always: an object further on takes the place of one that is behind.
-Of what was accepted the highest ballot is kept at each position, which is what a claimant would make of it. Whoever
-claims the object in the next epoch finds it among the promises and decides it.
+Delivered state arrives through `catchup`, where a later image replaces an earlier one. Of the accepted values, the one
+with the highest ballot is kept at each position, as a claimant would choose. The replica that claims the object in the
+next epoch finds it in the promises and decides it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from replica.consensus.handover import HandoverState, StateHandover
-from replica.consensus.interface import Frontier, ReplicaId
+from replica.consensus.interface import Configuration, Frontier, ReplicaId
+from replica.consensus.quorums import Quorums
 
 from .catchup import CatchUp
 from .log import Logs
@@ -19,66 +22,72 @@ from .stealing import ObjectStealer
 
 
 class _CopyProgress:
-    """How far a copy of what one member holds has come."""
+    """Progress of copying one member's state."""
 
     __slots__ = ("after", "ends", "incarnation", "sequence")
 
     def __init__(self) -> None:
         self.after = ("", 0)
-        """Everything accepted up to here is known."""
+        """The accepted values up to this object and position have been copied."""
         self.ends = False
         self.incarnation = 0
         self.sequence = 0
-        """What was delivered after so many changes of that run of the member is still to come."""
+        """The change of the member's ``incarnation`` that catch-up must reach."""
 
 
 class ObjectHandover(HandoverState):
-    """The objects of one replica, as others copy them, and its copies of theirs."""
+    """Copies peers' objects, and serves this replica's objects to them."""
 
     def __init__(
-        self, core: WPaxosState, logs: Logs, replication: Replication, stealing: ObjectStealer, catchups: CatchUp
+        self,
+        state: WPaxosState,
+        logs: Logs,
+        replication: Replication,
+        stealer: ObjectStealer,
+        catchup: CatchUp,
+        *,
+        configuration: Configuration,
+        quorums_of: Callable[[Configuration], Quorums],
     ) -> None:
-        self._core = core
+        self._state = state
         self._logs = logs
         self._replication = replication
-        self._stealing = stealing
-        self._catchups = catchups
+        self._stealer = stealer
+        self._catchup = catchup
         self._copies: dict[tuple[ReplicaId, bool], _CopyProgress] = {}
-        self.inheritance: StateHandover
-        """Knows whether somebody may copy what this replica holds."""
+        self.handover = StateHandover(state, configuration, self, quorums_of, pause_s=state.options.retransmit_s)
 
     def freeze(self) -> bool:
-        """See the base. Clients whose commands are under way ask again; what makes them take effect once lies in the
-        objects."""
-        for name in list(self._replication.tenures):
+        """Give up all objects and claims. Clients retry, and the objects' sessions make that exactly-once."""
+        for name in list(self._replication.ownerships):
             self._replication.deposed(self._logs[name])
-        self._stealing.end()
-        self._catchups.hurries = True
+        self._stealer.end()
+        self._catchup.urgent = True
         return True
 
     def frontier(self) -> Frontier:
-        """See the base."""
+        """Return the delivered position of each object."""
         return {log.name: log.delivered for log in self._logs.by_name.values() if log.delivered}
 
     def copied(self, source: ReplicaId, *, frozen: bool) -> bool:
-        """See the base."""
+        """Return True if the source's accepted values and delivered state are both here."""
         copy = self._copies.get((source, frozen))
-        return copy is not None and copy.ends and self._catchups.caught_up(source, copy.incarnation, copy.sequence)
+        return copy is not None and copy.ends and self._catchup.caught_up(source, copy.incarnation, copy.sequence)
 
     def copy(self, source: ReplicaId, *, frozen: bool) -> None:
-        """See the base."""
-        self._catchups.hurries = True
+        """Request the next page of accepted values, starting over if the source has restarted."""
+        self._catchup.urgent = True
         copy = self._copies.get((source, frozen))
-        if copy is None or (copy.ends and not self._catchups.knows(source, copy.incarnation)):
+        if copy is None or (copy.ends and not self._catchup.knows(source, copy.incarnation)):
             copy = self._copies[source, frozen] = _CopyProgress()
         if not copy.ends:
-            self._core.send(source, ListAccepted(frozen, copy.after))
+            self._state.send(source, ListAccepted(frozen, copy.after))
 
-    def on_survey(self, sender: ReplicaId, message: ListAccepted) -> None:
-        """Somebody copies what this replica holds."""
-        if not self.inheritance.may_tell(frozen=message.frozen):
+    def on_list_accepted(self, sender: ReplicaId, message: ListAccepted) -> None:
+        """Send a page of this replica's accepted values."""
+        if not self.handover.may_tell(frozen=message.frozen):
             return
-        core = self._core
+        state = self._state
         found: list[tuple[str, AcceptedValue]] = []
         size = 0
         ends = True
@@ -87,31 +96,33 @@ class ObjectHandover(HandoverState):
             for position in sorted(position for position in entries if (name, position) > message.after):
                 entry = entries[position]
                 size += len(entry.value)
-                if found and (size > core.options.chunk_bytes_max or len(found) == ITEMS_MAX):
+                if found and (size > state.options.chunk_bytes_max or len(found) == ITEMS_MAX):
                     ends = False
                     break
                 found.append((name, AcceptedValue(position, entry.ballot, entry.value, entry.decided)))
             if not ends:
                 break
         last = (found[-1][0], found[-1][1].position) if found else message.after
-        sequence, standing = self._catchups.account()
+        sequence, checksum = self._catchup.progress()
         answer = AcceptedList(
-            message.frozen, message.after, last, ends, tuple(found), core.incarnation, sequence, standing
+            message.frozen, message.after, last, ends, tuple(found), state.incarnation, sequence, checksum
         )
-        core.send(sender, answer, core.written)
+        state.send(sender, answer, state.written)
 
-    def on_surveyed(self, sender: ReplicaId, message: AcceptedList) -> None:
-        """A part of a copy has come."""
+    def _accepts_copies(self) -> bool:
+        """Return False once this replica serves: a late copy would override its promises and proposals since then."""
+        return not self.handover.serves
+
+    def on_accepted_list(self, sender: ReplicaId, message: AcceptedList) -> None:
+        """Merge a page of a peer's accepted values."""
         copy = self._copies.get((sender, message.frozen))
-        if copy is None or copy.ends or message.after != copy.after:
+        if copy is None or copy.ends or message.after != copy.after or not self._accepts_copies():
             return
-        if self.inheritance.serves and "copied before it is frozen" not in self._core.bugs:
-            return  # another's copy was whole first; this one would overrule what has been promised and proposed since
         for name, held in message.held:
-            self._logs.inherit(self._logs[name], held)
+            self._logs.adopt(self._logs[name], held)
         copy.after, copy.ends = message.last, message.ends
         if copy.ends:
             copy.incarnation, copy.sequence = message.incarnation, message.sequence
-            self._catchups.pursue(sender, message.incarnation, message.sequence, message.standing)
+            self._catchup.catch_up_with(sender, message.incarnation, message.sequence, message.checksum)
         else:
             self.copy(sender, frozen=message.frozen)

@@ -1,13 +1,12 @@
-"""The logs: one for each object, of what was promised, accepted, decided and delivered.
+"""WPaxos's per-object logs: the promise and the accepted, decided and delivered positions of each object.
 
-In memory an object has its marks and the entries that were not delivered yet; what lies behind is in the state, and is
-handed to whoever lacks it as an image of the object. On disk the entries stay until a snapshot of the own state covers
-them (`discarding`), so that a machine that lost its state delivers them again. So what is kept grows with the number of
-objects, and not with how often they are written.
+Memory holds an object's marks and its undelivered entries. Earlier positions are in the state machine, and a lagging
+peer receives them as an image of the object. Entries stay on disk until a local snapshot covers them (`compaction`), so
+that a replica that lost its state can deliver them again. Storage therefore grows with the number of objects, not with
+the number of writes.
 
-Marks, for each object: ``delivered <= decided``; nothing at or before ``delivered`` is held in memory. An entry counts
-as decided when it was accepted at the very ballot of which that was said, or is at or before a mark that was written
-down after it.
+For each object ``delivered <= decided``, and no entry up to ``delivered`` is in memory. An entry counts as decided if
+it was accepted at the ballot of the announcement, or if a decided mark that was persisted after it covers it.
 """
 
 from __future__ import annotations
@@ -51,36 +50,37 @@ from .messages import (
 from .state import WPaxosState
 
 DELIVER_SLOTS_MAX: Final = 1024
-"""Positions delivered in one turn; the next goes on."""
+"""Positions delivered in one step; the next step continues."""
 
 DELIVER_BYTES_MAX: Final = 16 << 20
-"""Bytes of values delivered in one turn."""
+"""Bytes of values delivered in one step."""
 
 DELIVER_TIMER: Final = "deliver"
 
 HELD_MAX: Final = 256
-"""Positions beyond what was delivered that are held at least; twice the window where that is more. What lies further
-ahead is not voted for: an image of the object is on its way."""
+"""Positions accepted beyond the delivered one, or twice the window if that is more. Proposals further ahead get no
+vote; an image of the object will follow.
+"""
 
 MARKS_MAX: Final = 256
-"""Marks of quiet objects written in one tick."""
+"""Marks of idle objects written in one tick."""
 
 
 class Entry(msgspec.Struct, eq=False, gc=False):
-    """What is known of one position. Mutable, and owned by the log that holds it."""
+    """The state of one position. Mutable, and owned by its log."""
 
     ballot: Ballot
     value: bytes
     decided: bool = False
     acks: frozenset[ReplicaId] | None = None
-    """Who has durably accepted this value at this ballot; kept by the owner that proposed it, None everywhere else."""
+    """The replicas that durably accepted this value at this ballot. None except at the owner that proposed it."""
     commands: tuple[Command, ...] | None = None
-    """Spares the proposer the decoding of its own value."""
+    """The decoded value, kept so that the proposer need not decode it."""
     sent_at: float = 0.0
 
 
 class ObjectLog:
-    """One object. Mutable, and owned by `Logs`."""
+    """The log of one object. Mutable, and owned by `Logs`."""
 
     __slots__ = (
         "name",
@@ -91,25 +91,26 @@ class ObjectLog:
         "entries",
         "image",
         "weight",
-        "news_at",
+        "progress_at",
     )
 
     def __init__(self, name: str, promised: Ballot) -> None:
         self.name = name
         self.key = object_key(name)
         self.promised = promised
-        """Nothing below this ballot is accepted any more; its replica is who may own the object."""
+        """The highest promised ballot. Its replica is the only one that may own the object."""
         self.delivered = 0
         self.decided = 0
         """Every position up to here is decided, and delivered or held."""
         self.entries: dict[int, Entry] = {}
-        """What was accepted beyond ``delivered``."""
+        """The accepted entries beyond ``delivered``."""
         self.image = 0
         """The position of the image on disk; 0 for none."""
         self.weight = int.from_bytes(self.key[:8], "big")
-        self.news_at = 0.0
-        """When anything new was last heard of the object: a claim, a value, a decision. Repetitions are no news, or an
-        owner that reaches nobody who could decide would pass for one that serves."""
+        self.progress_at = 0.0
+        """When the object last had a new claim, value or decision. Retransmissions do not count, or an owner without a
+        quorum would appear to be making progress.
+        """
 
     @property
     def highest(self) -> int:
@@ -118,65 +119,67 @@ class ObjectLog:
 
 
 class Logs:
-    """All objects that this replica has heard of."""
+    """The logs of all objects that this replica knows."""
 
-    def __init__(self, core: WPaxosState) -> None:
-        self._core = core
+    def __init__(self, state: WPaxosState) -> None:
+        self._state = state
         self.by_name: dict[str, ObjectLog] = {}
-        self.reach = max(HELD_MAX, 2 * core.options.window_slots)
+        self.reach = max(HELD_MAX, 2 * state.options.window_slots)
         self.unfinished: dict[str, None] = {}
         """Objects with entries that were not delivered."""
-        self.standing = 0
-        """A sum over how far all objects are: equal at two replicas that have delivered the same."""
+        self.checksum = 0
+        """A weighted sum of all delivered positions, equal at replicas that have delivered the same."""
         self.delivered = 0
-        """Positions that were delivered, of all objects together."""
+        """The total number of delivered positions."""
         self.on_delivered: Callable[[list[Deliver]], None] = lambda deliveries: None
-        """Told of the positions that a turn delivers; of an image as of a position without commands."""
+        """Called with a step's deliveries. An image counts as a position without commands."""
         self.before_install: Callable[[ObjectLog, int], None] = lambda log, position: None
-        """Told that the entries up to a position are about to be dropped in favour of an image."""
+        """Called before an image replaces the entries up to a position."""
         self.on_recorded: Callable[[int, Sequence[ObjectLog], list[int]], None] = lambda number, logs, positions: None
-        """Told the number of each record of votes, and what is voted for in it."""
+        """Called with the number, objects and positions of each record of votes."""
         self._ready: dict[str, None] = {}
-        """Objects of which something may be delivered."""
+        """Objects that may have something to deliver."""
         self._next_record = 1
         """The number of the next record of votes."""
         self._unmarked: dict[str, None] = {}
         """Objects whose mark on disk is behind."""
         self._images: deque[tuple[Ticket, str, int, bytes]] = deque()
-        """Images on their way to the disk."""
+        """Images that are not yet durable."""
 
     def __getitem__(self, name: str) -> ObjectLog:
-        """The object of that name, made if nobody has spoken of it yet."""
+        """Return an object's log, creating it if necessary."""
         log = self.by_name.get(name)
         if log is None:
-            log = self.by_name[name] = ObjectLog(name, self._core.unowned)
-            log.news_at = self._core.now
+            log = self.by_name[name] = ObjectLog(name, self._state.unowned)
+            log.progress_at = self._state.now
         return log
 
     # -------------------------------------------------------------------------------------------------------- restart
 
     def restore(self, context: Context) -> None:
-        """Rebuild from the disk. Raises `CorruptRecord`: votes that can't be read are not to be contradicted."""
-        stable = self._core.stable
+        """Rebuild from stable storage. Raises `CorruptRecord`, since unreadable votes could be contradicted."""
+        stable = self._state.stable
         applied = context.applied if isinstance(context.applied, dict) else {}
         for _, record in stable.scan(OBJECTS_TABLE, b"", LAST_KEY):
             assert isinstance(record, ObjectRecord)
             log = self[record.name]
-            if "promise lost on restart" not in self._core.bugs:
-                log.promised = max(log.promised, record.promised)  # of an earlier epoch: nobody owns it in this one
+            self._restore_promise(log, record.promised)
             log.decided = record.decided
         for name in applied:
             self[name].delivered = applied[name]
         for _, record in stable.scan(IMAGES_TABLE, b"", LAST_KEY):
             assert isinstance(record, ImageRecord)
-            self._take_image(self[record.name], record)
+            self._load_image(self[record.name], record)
         for vote, decided in self._votes():
-            self._take_vote(self[vote.name], vote, decided)
+            self._load_vote(self[vote.name], vote, decided)
         for log in self.by_name.values():
-            self._taken(log)
+            self._finish_loading(log)
 
-    def stand_at(self, frontier: dict[str, int]) -> None:
-        """The state of a peer has taken the place of the own one: deliver again what lies beyond it."""
+    def _restore_promise(self, log: ObjectLog, ballot: Ballot) -> None:
+        log.promised = max(log.promised, ballot)  # a ballot of an earlier epoch leaves the object unowned
+
+    def reset_to(self, frontier: dict[str, int]) -> None:
+        """Reset to ``frontier`` after a peer's snapshot replaced the state, and deliver later entries again."""
         self._images.clear()
         for name in frontier:
             self[name]
@@ -188,43 +191,43 @@ class Logs:
             self._move(log, position)
             if (image := self._get(IMAGES_TABLE, log.key)) is not None:
                 assert isinstance(image, ImageRecord)
-                self._take_image(log, image)
+                self._load_image(log, image)
             held[log.name], log.entries = log.entries, {}
         for vote, decided in self._votes():
             if vote.name in held:
-                self._take_vote(self.by_name[vote.name], vote, decided)
+                self._load_vote(self.by_name[vote.name], vote, decided)
         for name, entries in held.items():
             log = self.by_name[name]
-            log.entries.update(entries)  # they know more than their records: who else has voted, what is decided
-            self._taken(log)
+            log.entries.update(entries)  # unlike their records, these know the voters and decisions
+            self._finish_loading(log)
 
     def _votes(self) -> Iterator[tuple[Proposal, int]]:
-        """All votes on the disk, the earlier ones first, each with up to where its object was known to be decided."""
-        for _, record in self._core.scan(LOG_TABLE, b"", LAST_KEY):
+        """Yield all votes on disk, oldest first, each with its object's decided position at the time."""
+        for _, record in self._state.scan(LOG_TABLE, b"", LAST_KEY):
             assert isinstance(record, EntryRecord)
             yield Proposal(record.name, record.ballot, record.position, record.value), record.decided
-        for key, record in self._core.scan(VOTES_TABLE, b"", LAST_KEY):
+        for key, record in self._state.scan(VOTES_TABLE, b"", LAST_KEY):
             assert isinstance(record, VotesRecord)
             self._next_record = max(self._next_record, slot_of(key) + 1)
             yield from record.votes(key)
 
     def _get(self, table: str, key: bytes) -> object:
-        return next((record for _, record in self._core.scan(table, key, key + b"\x00")), None)
+        return next((record for _, record in self._state.scan(table, key, key + b"\x00")), None)
 
-    def _take_image(self, log: ObjectLog, record: ImageRecord) -> None:
+    def _load_image(self, log: ObjectLog, record: ImageRecord) -> None:
         log.image = record.position
         if record.position > log.delivered:
             log.delivered = record.position
-            self._core.effects.installs.append(Install(log.name, record.position, record.image))
+            self._state.effects.installs.append(Install(log.name, record.position, record.image))
 
-    def _take_vote(self, log: ObjectLog, vote: Proposal, decided: int) -> None:
+    def _load_vote(self, log: ObjectLog, vote: Proposal, decided: int) -> None:
         log.promised = max(log.promised, vote.ballot)
         log.decided = max(log.decided, decided)
         if vote.position > log.delivered:
             log.entries[vote.position] = Entry(vote.ballot, vote.value)
 
-    def _taken(self, log: ObjectLog) -> None:
-        """What was known to be decided and is held is decided still; the rest has to be found out again."""
+    def _finish_loading(self, log: ObjectLog) -> None:
+        """Finish loading a log. Entries known to be decided stay decided; the rest must be learned again."""
         marked, log.decided = log.decided, log.delivered
         for position in [position for position in log.entries if position <= log.delivered]:
             del log.entries[position]
@@ -233,7 +236,7 @@ class Logs:
             log.decided += 1
         for position, entry in log.entries.items():
             entry.decided = entry.decided or position <= log.decided
-        self.standing += log.weight * log.delivered
+        self.checksum += log.weight * log.delivered
         self.delivered += log.delivered
         if log.entries:
             self.unfinished[log.name] = self._ready[log.name] = None
@@ -241,15 +244,15 @@ class Logs:
             self.unfinished.pop(log.name, None)
 
     def _move(self, log: ObjectLog, position: int) -> None:
-        """Forget how far an object is, in order to find it out anew from ``position`` on."""
-        self.standing -= log.weight * log.delivered
+        """Set an object's delivered position and remove it from the totals, until it is loaded again."""
+        self.checksum -= log.weight * log.delivered
         self.delivered -= log.delivered
         log.delivered = position
 
     # -------------------------------------------------------------------------------------------------------- writing
 
     def promise(self, log: ObjectLog, ballot: Ballot) -> None:
-        """Accept nothing below ``ballot`` any more."""
+        """Promise to accept nothing below ``ballot``."""
         assert ballot >= log.promised, f"a promise of {log.promised} for {log.name!r} can't be lowered to {ballot}"
         if ballot > log.promised:
             log.promised = ballot
@@ -258,36 +261,36 @@ class Logs:
     def _mark(self, log: ObjectLog) -> None:
         self._unmarked.pop(log.name, None)
         record = ObjectRecord(log.name, log.promised, log.decided)
-        self._core.writes.append(Put(OBJECTS_TABLE, log.key, record))
+        self._state.writes.append(Put(OBJECTS_TABLE, log.key, record))
 
-    def mark_quiet(self) -> None:
-        """Write down how far objects are decided, where nothing else has taken that along for a while."""
-        before = self._core.now - self._core.options.suspicion_timeout_s
+    def mark_idle(self) -> None:
+        """Persist the decided position of idle objects, for which no recent vote has recorded it."""
+        before = self._state.now - self._state.options.suspicion_timeout_s
         for name in list(islice(self._unmarked, MARKS_MAX)):
             log = self.by_name[name]
-            if log.news_at <= before:
+            if log.progress_at <= before:
                 self._mark(log)
             else:
-                self._unmarked[name] = self._unmarked.pop(name)  # to the end of the line
+                self._unmarked[name] = self._unmarked.pop(name)  # move to the back of the queue
 
     def accept(self, proposals: Sequence[Proposal]) -> list[Entry]:
         """Vote for values, each at the ballot that is promised for its object."""
         if proposals:
             self.record(proposals, [self.by_name[proposal.name] for proposal in proposals])
         for proposal in proposals:
-            self._unmarked.pop(proposal.name, None)  # the record has taken the mark along
+            self._unmarked.pop(proposal.name, None)  # the record includes the mark
         return self.hold(proposals)
 
     def record(self, proposals: Sequence[Proposal], logs: Sequence[ObjectLog]) -> None:
-        """The half of `accept` that goes to the disk; ``logs`` are the objects of the proposals."""
+        """Perform the on-disk half of `accept`. ``logs`` are the proposals' objects."""
         number, self._next_record = self._next_record, self._next_record + 1
         record = VotesRecord.of(proposals, [log.decided for log in logs])
-        self._core.writes.append(Put(VOTES_TABLE, slot_key(number), record))
+        self._state.writes.append(Put(VOTES_TABLE, slot_key(number), record))
         self.on_recorded(number, logs, [proposal.position for proposal in proposals])
 
     def hold(self, proposals: Sequence[Proposal]) -> list[Entry]:
-        """The half that stays in memory. What is decided there already stays decided, and has to be the same."""
-        by_name, unfinished, now = self.by_name, self.unfinished, self._core.now
+        """Perform the in-memory half of `accept`. A decided entry stays decided, and its value must match."""
+        by_name, unfinished, now = self.by_name, self.unfinished, self._state.now
         accepted = []
         for proposal in proposals:
             log = by_name[proposal.name]
@@ -295,23 +298,22 @@ class Logs:
             assert position > log.delivered
             entry, entries = Entry(proposal.ballot, proposal.value), log.entries
             if position in entries and entries[position].decided:
-                assert entries[position].value == entry.value, f"another value than was decided: {name!r} at {position}"
+                assert entries[position].value == entry.value, f"the decided value changed: {name!r} at {position}"
                 entry.decided = True
             entries[position] = entry
-            log.news_at = now
+            log.progress_at = now
             unfinished[name] = None
             accepted.append(entry)
         return accepted
 
     @property
     def next_key(self) -> bytes:
-        """Behind the keys of all votes so far."""
+        """A key after those of all records of votes so far."""
         return slot_key(self._next_record)
 
-    def inherit(self, log: ObjectLog, held: AcceptedValue) -> None:
-        """Hold what another member has accepted, as though it had been accepted here: what is decided before all else,
-        then the highest ballot."""
-        core, position = self._core, held.position
+    def adopt(self, log: ObjectLog, held: AcceptedValue) -> None:
+        """Adopt a value that another member accepted. A decided value wins, and otherwise the highest ballot."""
+        state, position = self._state, held.position
         entry = log.entries.get(position)
         if position <= log.delivered or (entry is not None and entry.decided):
             return
@@ -321,22 +323,24 @@ class Logs:
             self.promise(log, held.ballot)
         self.record((Proposal(log.name, held.ballot, position, held.value),), (log,))
         log.entries[position] = Entry(held.ballot, held.value, held.decided)
-        log.news_at = core.now
+        log.progress_at = state.now
         self.unfinished[log.name] = None
         self.advance(log)
 
     def decide(self, places: Iterable[Slot]) -> None:
-        """What was accepted at these ballots, up to these positions, is decided. Entries of other ballots may be of
-        other values, and wait for an image."""
-        by_name, now, unmarked, ready = self.by_name, self._core.now, self._unmarked, self._ready
+        """Mark the entries accepted at each slot's ballot, up to its position, as decided.
+
+        Entries of other ballots may have other values, and wait for an image.
+        """
+        by_name, now, unmarked, ready = self.by_name, self._state.now, self._unmarked, self._ready
         for place in places:
             log = by_name.get(place.name) or self[place.name]
             entries, position = log.entries, place.position
             if position == log.decided + 1 and len(entries) == 1 and (entry := entries.get(position)) is not None:
-                # The one position that is open, which it nearly always is: what follows, without its loops.
+                # Fast path for the usual case of a single open position.
                 if entry.ballot == place.ballot:
                     entry.decided = True
-                    log.decided, log.news_at = position, now
+                    log.decided, log.progress_at = position, now
                     unmarked[log.name] = ready[log.name] = None
                 continue
             for each, entry in entries.items():
@@ -345,38 +349,38 @@ class Logs:
             self.advance(log)
 
     def advance(self, *logs: ObjectLog) -> None:
-        """Move the marks of these objects over what is decided."""
-        now, unmarked, ready = self._core.now, self._unmarked, self._ready
+        """Advance the objects' decided positions over consecutive decided entries."""
+        now, unmarked, ready = self._state.now, self._unmarked, self._ready
         for log in logs:
             entries, after = log.entries, log.decided + 1
             while after in entries and entries[after].decided:
                 after += 1
             if after - 1 > log.decided:
                 log.decided = after - 1
-                log.news_at = now
+                log.progress_at = now
                 unmarked[log.name] = ready[log.name] = None
 
     # -------------------------------------------------------------------------------------------------------- delivery
 
     def keep_image(self, log: ObjectLog, position: int, image: bytes) -> None:
-        """A peer is further with an object: have its image made durable, then installed."""
-        core = self._core
+        """Persist a peer's later image of an object. `install` applies it once it is durable."""
+        state = self._state
         if position <= max(log.delivered, log.image):
             return
-        core.writes.append(Put(IMAGES_TABLE, log.key, ImageRecord(log.name, position, image)))
+        state.writes.append(Put(IMAGES_TABLE, log.key, ImageRecord(log.name, position, image)))
         log.image = position
-        self._images.append((core.written, log.name, position, image))
+        self._images.append((state.written, log.name, position, image))
 
     def install(self) -> None:
-        """Images that are durable take the place of what is older. To be done before anything is delivered."""
-        core = self._core
-        while self._images and self._images[0][0] <= core.durable:
+        """Install the durable images. Call before delivering."""
+        state = self._state
+        while self._images and self._images[0][0] <= state.durable:
             _, name, position, image = self._images.popleft()
             log = self.by_name[name]
             if position <= log.delivered:
                 continue
-            core.counters["images"] += 1
-            core.effects.installs.append(Install(name, position, image))
+            state.counters["images"] += 1
+            state.effects.installs.append(Install(name, position, image))
             self.before_install(log, position)
             for each in [each for each in log.entries if each <= position]:
                 del log.entries[each]
@@ -386,13 +390,13 @@ class Logs:
             self.on_delivered([Deliver(position, (), name)])
 
     def deliver(self) -> None:
-        """Hand out what is decided, in the order of each object, within the bounds of a turn."""
+        """Deliver decided entries in each object's order, within the limits of a step."""
         if not self._ready:
             return
-        core, by_name, unfinished = self._core, self.by_name, self.unfinished
+        state, by_name, unfinished = self._state, self.by_name, self.unfinished
         deliveries: list[Deliver] = []
         slots, size = DELIVER_SLOTS_MAX, DELIVER_BYTES_MAX
-        standing = 0
+        checksum = 0
         ready = self._ready
         for done, name in enumerate(ready):
             log = by_name[name]
@@ -401,7 +405,7 @@ class Logs:
                 log.delivered = position = log.delivered + 1
                 entry = entries.pop(position)
                 deliveries.append(Deliver(position, entry.commands or self._decode(log, position, entry.value), name))
-                standing += log.weight
+                checksum += log.weight
                 slots -= 1
                 size -= len(entry.value)
             if log.delivered < log.decided:
@@ -412,38 +416,40 @@ class Logs:
                 unfinished.pop(name, None)
         else:
             ready.clear()
-        self._hand_out(deliveries, standing)
+        self._emit(deliveries, checksum)
         self.on_delivered(deliveries)
         if self._ready:
-            core.timer(DELIVER_TIMER, core.now)
+            state.timer(DELIVER_TIMER, state.now)
 
-    def pass_on(
+    def deliver_bundle(
         self, proposals: Sequence[Proposal], logs: Sequence[ObjectLog], batches: Sequence[tuple[Command, ...]] | None
     ) -> list[Deliver]:
-        """Deliver decided proposals that were never held, up to the first that is not the next of its object.
-        `on_delivered` is not told."""
-        now, unmarked = self._core.now, self._unmarked
+        """Deliver a decided bundle's proposals, up to the first that is not the next of its object.
+
+        This does not call `on_delivered`.
+        """
+        now, unmarked = self._state.now, self._unmarked
         deliveries: list[Deliver] = []
-        standing = 0
+        checksum = 0
         for proposal, log, commands in zip(proposals, logs, batches or self._decode_all(proposals), strict=True):
             name, position = log.name, proposal.position
             if position != log.delivered + 1 or log.entries:
                 break
             deliveries.append(Deliver(position, commands, name))
             log.decided = log.delivered = position
-            log.news_at = now
-            standing += log.weight
+            log.progress_at = now
+            checksum += log.weight
             unmarked[name] = None
-        self._hand_out(deliveries, standing)
+        self._emit(deliveries, checksum)
         return deliveries
 
-    def _hand_out(self, deliveries: list[Deliver], standing: int) -> None:
-        self.standing += standing
+    def _emit(self, deliveries: list[Deliver], checksum: int) -> None:
+        self.checksum += checksum
         self.delivered += len(deliveries)
-        self._core.effects.deliveries += deliveries
+        self._state.effects.deliveries += deliveries
 
     def _reach(self, log: ObjectLog, position: int) -> None:
-        self.standing += log.weight * (position - log.delivered)
+        self.checksum += log.weight * (position - log.delivered)
         self.delivered += position - log.delivered
         log.delivered = position
         if not log.entries:
@@ -461,27 +467,27 @@ class Logs:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             reason = f"the value decided for {log.name!r} at {position} is malformed: {error}"
             raise CorruptRecord(VOTES_TABLE, b"", reason) from None
-        assert not isinstance(content, Seal), "nobody proposes a seal"
+        assert not isinstance(content, Seal), "WPaxos never proposes a seal"
         return content.commands
 
     # -------------------------------------------------------------------------------------------------------- queries
 
     @property
     def decided(self) -> int:
-        """Positions that are decided, of all objects together."""
+        """The total number of decided positions."""
         unfinished = map(self.by_name.__getitem__, self.unfinished)
         return self.delivered + sum([log.decided - log.delivered for log in unfinished])
 
     @property
     def awaits_images(self) -> bool:
-        """Is an image on its way to the disk?"""
+        """True if an image is not yet durable."""
         return bool(self._images)
 
     def idle_since(self, before: float) -> Iterator[ObjectLog]:
-        """Objects with entries that were not delivered, of which nothing has been heard since ``before``."""
+        """Yield the objects with undelivered entries that have made no progress since ``before``."""
         for name in self.unfinished:
             log = self.by_name[name]
-            if log.news_at <= before:
+            if log.progress_at <= before:
                 yield log
 
     def check(self) -> None:
@@ -489,11 +495,11 @@ class Logs:
         for name in self.unfinished:
             log = self.by_name[name]
             assert log.delivered <= log.decided, f"{name!r} was delivered beyond what is decided"
-            assert all(position > log.delivered for position in log.entries), f"{name!r} holds what was delivered"
+            assert all(position > log.delivered for position in log.entries), f"{name!r} still holds a delivered entry"
             assert all(entry.ballot <= log.promised for entry in log.entries.values()), f"{name!r} broke a promise"
             for position in range(log.delivered + 1, log.decided + 1):
                 assert position in log.entries, f"{name!r} has lost the decided position {position}"
         total = sum(log.weight * log.delivered for log in self.by_name.values())
-        assert total == self.standing, "the sum over all objects is wrong"
+        assert total == self.checksum, "the checksum of positions is wrong"
         assert sum(log.delivered for log in self.by_name.values()) == self.delivered, "positions were miscounted"
-        assert sum(log.decided for log in self.by_name.values()) == self.decided, "an object is forgotten as unfinished"
+        assert sum(log.decided for log in self.by_name.values()) == self.decided, "an unfinished object is not tracked"

@@ -1,8 +1,7 @@
-"""What replicas of WPaxos send to one another and write down.
+"""WPaxos's messages and durable records.
 
-Everything is said of objects, by name, and many objects share a message: what a turn has to say to the same replicas
-goes out together. Tags are part of the wire and disk format: they are never reused, and fields are only appended, with
-defaults.
+Every item names its object, and one message batches a step's items for the same recipients. Tags are part of the wire
+and disk format: they are never reused, and fields are only appended, with defaults.
 """
 
 from __future__ import annotations
@@ -19,27 +18,26 @@ from replica.consensus.handover.messages import TABLES as HANDOVER_TABLES
 from replica.consensus.interface import Command, CorruptRecord, Message, Record, ReplicaId
 
 VOTES_TABLE: Final = "votes"
-"""What was accepted, in the order of accepting: a later vote at a position takes the place of an earlier one."""
+"""Accepted values in the order of acceptance. A later vote at a position replaces an earlier one."""
 
 LOG_TABLE: Final = "log"
-"""What was accepted in a folder of format 4 or less, by object and position. Read before the votes, never written."""
+"""Accepted values by object and position, in data directories up to format 4. Read before the votes; never written."""
 
 OBJECTS_TABLE: Final = "objects"
-"""What was promised and how much is known to be decided, by object."""
+"""The promise and decided position of each object."""
 
 IMAGES_TABLE: Final = "images"
-"""Objects as peers exported them, by object, until a snapshot holds them."""
+"""Images received from peers, by object, until a snapshot covers them."""
 
 KEY_BYTES: Final = 16
-"""Bytes of a name's fingerprint in the keys of records. Names may be longer than a disk's keys; records state the name
-itself."""
+"""Size of a name's hash in record keys. Names may exceed the key size limit, so records contain the full name."""
 
 LAST_KEY: Final = b"\xff" * 32
-"""Sorts behind every key."""
+"""Sorts after every key."""
 
 
 def object_key(name: str) -> bytes:
-    """The key of an object's records."""
+    """Return the key of an object's records."""
     return blake2b(name.encode("latin-1"), digest_size=KEY_BYTES).digest()
 
 
@@ -47,14 +45,14 @@ def object_key(name: str) -> bytes:
 
 
 class ObjectBallot(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Who may own an object: the highest ballot that the sender knows of."""
+    """The highest ballot that the sender knows for an object, which names its possible owner."""
 
     name: str
     ballot: Ballot
 
 
 class AcceptedValue(msgspec.Struct, frozen=True, array_like=True):
-    """What a member holds at a position; ``decided``: it knows that this is the decided value."""
+    """A member's value at a position; ``decided`` if it knows that this is the decided value."""
 
     position: int
     ballot: Ballot
@@ -63,7 +61,7 @@ class AcceptedValue(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Promise(msgspec.Struct, frozen=True, array_like=True):
-    """A part of what a member holds of an object beyond ``delivered``, which it has applied: of ``total`` values."""
+    """A promise, with some of the ``total`` values that the sender has accepted beyond position ``delivered``."""
 
     name: str
     ballot: Ballot
@@ -82,7 +80,7 @@ class Proposal(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Slot(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A position of an object at a ballot: a vote for what was proposed there, or "decided up to here"."""
+    """A position of an object at a ballot: a vote for the value proposed there, or "decided up to here"."""
 
     name: str
     ballot: Ballot
@@ -90,14 +88,14 @@ class Slot(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ObjectPosition(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How far an object has been applied at the sender."""
+    """The sender's applied position of an object."""
 
     name: str
     position: int
 
 
 class ObjectImage(msgspec.Struct, frozen=True, array_like=True):
-    """An object as it stands at the sender: value, version and sessions."""
+    """The sender's state of an object: value, version and sessions."""
 
     name: str
     position: int
@@ -108,25 +106,25 @@ class ObjectImage(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Prepare(Message, frozen=True, tag=1):
-    """The sender wants to own these objects, at these ballots of its own."""
+    """Phase 1a: the sender claims these objects at these ballots."""
 
     claims: tuple[ObjectBallot, ...]
 
 
 class Promised(Message, frozen=True, tag=2):
-    """The sender will accept nothing below these ballots any more; and this is what it holds."""
+    """Phase 1b: the sender's promises and accepted values."""
 
     promises: tuple[Promise, ...]
 
 
 class Accept(Message, frozen=True, tag=3):
-    """The owner asks for votes."""
+    """Phase 2a: the owner's proposals."""
 
     proposals: tuple[Proposal, ...]
 
 
 class Accepted(Message, frozen=True, tag=4):
-    """The sender has these durably, or has already applied what was decided there."""
+    """Phase 2b: the sender has durably accepted these slots, or has already applied their decided values."""
 
     votes: tuple[Slot, ...]
 
@@ -138,49 +136,53 @@ class Nack(Message, frozen=True, tag=5):
 
 
 class Decided(Message, frozen=True, tag=6):
-    """What was accepted at the ballot is decided up to the position."""
+    """The values accepted at each ballot are decided up to its position."""
 
     places: tuple[Slot, ...]
 
 
 class Forward(Message, frozen=True, tag=7):
-    """Clients of the sender ask for these commands, on objects that the recipient owns as far as the sender knows."""
+    """Commands of the sender's clients, on objects that it believes the recipient owns."""
 
     commands: tuple[Command, ...]
 
 
 class Redirect(Message, frozen=True, tag=8):
-    """Somebody else owns these objects."""
+    """Another replica owns these objects."""
 
     owned: tuple[ObjectBallot, ...]
 
 
 class Offer(Message, frozen=True, tag=9):
-    """The sender owns these objects at these ballots, or has tried to; they are used where the recipient is, or nothing
-    can be decided where the sender is: the recipient should take them."""
+    """An invitation to claim objects that the sender owns, or has tried to claim, at these ballots.
+
+    Either the recipient's zone uses them, or the sender cannot reach a quorum.
+    """
 
     owned: tuple[ObjectBallot, ...]
 
 
 class Heartbeat(Message, frozen=True, tag=10):
-    """A sign of life. ``sequence`` counts the changes of the sender's objects since its start, ``standing`` is a sum
-    over how far they all are, ``heard`` names those from whom it has heard lately."""
+    """A heartbeat. ``heard`` lists the peers that the sender recently received from.
+
+    ``sequence`` counts its object changes since it started, and ``checksum`` is a checksum of all their positions.
+    """
 
     incarnation: int
     sequence: int
-    standing: int
+    checksum: int
     heard: tuple[ReplicaId, ...]
 
 
 class Compare(Message, frozen=True, tag=11):
-    """Which objects have changed at the recipient, in that incarnation, after that many changes?"""
+    """A request for the objects that changed after change ``after`` of the recipient's ``incarnation``."""
 
     incarnation: int
     after: int
 
 
 class Changes(Message, frozen=True, tag=12):
-    """These, among the changes up to ``upto``."""
+    """The reply to `Compare`, covering the changes up to ``upto``."""
 
     incarnation: int
     after: int
@@ -189,33 +191,32 @@ class Changes(Message, frozen=True, tag=12):
 
 
 class Fetch(Message, frozen=True, tag=13):
-    """The sender can't get further than this with these objects: what is decided there has passed it by."""
+    """A request for images of objects whose later decisions the sender has missed."""
 
     reached: tuple[ObjectPosition, ...]
 
 
 class FetchReply(Message, frozen=True, tag=14):
-    """Objects as they stand at the sender."""
+    """Images of the requested objects."""
 
     objects: tuple[ObjectImage, ...]
 
 
 class Relay(Message, frozen=True, tag=15):
-    """Clients of the sender ask for these commands, on objects whose owners it does not reach and which it cannot claim
-    either; the recipient, which is in touch with more, is to own them."""
+    """Commands on objects that the sender can neither forward nor claim. The recipient should claim them."""
 
     commands: tuple[Command, ...]
 
 
 class ListAccepted(Message, frozen=True, tag=16):
-    """What have you accepted and not delivered, behind this place? With ``frozen``: since you froze."""
+    """Handover: a request for undelivered values after ``after``. With ``frozen``, only a frozen replica answers."""
 
     frozen: bool
     after: tuple[str, int]
 
 
 class AcceptedList(Message, frozen=True, tag=17):
-    """This, up to ``last``. With ``ends`` there is no more; and the sender's objects stand as in `Heartbeat`."""
+    """The values up to ``last``; ``ends`` marks the last page. The final fields are as in `Heartbeat`."""
 
     frozen: bool
     after: tuple[str, int]
@@ -224,28 +225,28 @@ class AcceptedList(Message, frozen=True, tag=17):
     held: tuple[tuple[str, AcceptedValue], ...]
     incarnation: int
     sequence: int
-    standing: int
+    checksum: int
 
 
 # ------------------------------------------------------------------------------------------------------------ records
 
 
 class VotesRecord(Record, frozen=True, tag=1):
-    """Votes that were given together; a record for each would cost more than all else that a voter does.
+    """Votes that were cast together. One record per vote would cost more than all of an acceptor's other work.
 
-    They are encoded at once, because the log holds on to its newest records for seconds.
+    They are encoded immediately, because the storage layer keeps its newest records in memory for seconds.
     """
 
     encoded: bytes
-    """The proposals, and for each up to where its object was known to be decided."""
+    """The proposals, and for each the decided position of its object at the time."""
 
     @classmethod
     def of(cls, proposals: Sequence[Proposal], decided: Sequence[int]) -> VotesRecord:
-        """The record of these votes."""
+        """Return the record of these votes."""
         return cls(_encode((proposals, decided)))
 
     def votes(self, key: bytes) -> list[tuple[Proposal, int]]:
-        """What `of` was given, in pairs. Raises `CorruptRecord`, naming ``key``."""
+        """Return the (proposal, decided position) pairs. Raises `CorruptRecord` naming ``key``."""
         try:
             return list(zip(*_decode_votes(self.encoded), strict=True))
         except (msgspec.DecodeError, ValueError) as error:
@@ -257,7 +258,7 @@ _decode_votes: Final = msgspec.msgpack.Decoder(tuple[list[Proposal], list[int]])
 
 
 class EntryRecord(Record, frozen=True, tag=1):
-    """A single vote. ``decided`` is up to where the object was known to be decided when it was written."""
+    """A single vote, with the object's decided position at the time."""
 
     name: str
     position: int
@@ -267,7 +268,7 @@ class EntryRecord(Record, frozen=True, tag=1):
 
 
 class ObjectRecord(Record, frozen=True, tag=1):
-    """A promise, and up to where the object is known to be decided."""
+    """An object's promise and decided position."""
 
     name: str
     promised: Ballot
@@ -275,7 +276,7 @@ class ObjectRecord(Record, frozen=True, tag=1):
 
 
 class ImageRecord(Record, frozen=True, tag=1):
-    """An object as a peer exported it."""
+    """An image of an object, received from a peer."""
 
     name: str
     position: int

@@ -1,9 +1,9 @@
-"""When an object should move: what its owner makes of where the accesses come from. Pure, and knows no messages.
+"""Migration policies: decide from the zones of an object's accesses when it should move.
 
-A policy is told the zone of every access, the owner's own among them, and says which other zone should own the object,
-if one should. `Consecutive` is the study's choice (three in a row): two zones that take turns move nothing, so they do
-not duel. `Majority` judges a window of accesses at a time. `MovingAverage` weighs each access a little less than the
-next, and wants a clear lead.
+A policy sees the zone of every access, including the owner's, and names the zone that should own the object, if any.
+`Consecutive` is the study's choice (three in a row): two zones that alternate move nothing, so they do not duel.
+`Majority` evaluates one window of accesses at a time. `MovingAverage` weights recent accesses more, and requires a
+clear lead.
 """
 
 from __future__ import annotations
@@ -12,37 +12,38 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 LEAD: Final = 0.6
-"""The share of the weighed accesses that a zone must have under `MovingAverage`; above one half, so that two zones of
-the same weight do not pass an object to and fro."""
+"""The weighted share that a zone needs under `MovingAverage`. It exceeds one half, so that two equally active zones do
+not pass an object back and forth.
+"""
 
 
 class Policy(Protocol):
-    """What an owner keeps for one object while it owns it."""
+    """An owner's access statistics for one object."""
 
     def accessed(self, zone: str) -> str | None:
-        """An access from ``zone``: the zone that should own the object now, or None to leave it where it is."""
+        """Record an access from ``zone``. Return the zone that should own the object, or None to keep it."""
 
 
 class Consecutive:
-    """``count`` accesses in a row from one other zone. With 1, the object goes to whoever asked last."""
+    """Moves after ``count`` consecutive accesses from one other zone. With 1, it follows the last access."""
 
-    __slots__ = ("_own", "_count", "_zone", "_row")
+    __slots__ = ("_own", "_count", "_zone", "_streak")
 
     def __init__(self, own: str, count: int) -> None:
         self._own = own
         self._count = count
         self._zone = own
-        self._row = 0
+        self._streak = 0
 
     def accessed(self, zone: str) -> str | None:
-        """See the base."""
-        self._row = self._row + 1 if zone == self._zone else 1
+        """See `Policy.accessed`."""
+        self._streak = self._streak + 1 if zone == self._zone else 1
         self._zone = zone
-        return zone if zone != self._own and self._row >= self._count else None
+        return zone if zone != self._own and self._streak >= self._count else None
 
 
 class Majority:
-    """More than half of a window of accesses."""
+    """Moves to a zone that made more than half of a window of accesses."""
 
     def __init__(self, own: str, window: int) -> None:
         self._own = own
@@ -51,7 +52,7 @@ class Majority:
         self._accesses = 0
 
     def accessed(self, zone: str) -> str | None:
-        """See the base."""
+        """See `Policy.accessed`."""
         self._seen[zone] = self._seen.get(zone, 0) + 1
         self._accesses += 1
         if self._accesses < self._window:
@@ -64,7 +65,7 @@ class Majority:
 
 
 class MovingAverage:
-    """An exponential average over about ``window`` accesses, in which one zone has a clear lead."""
+    """Moves to a zone that clearly leads an exponential moving average over about ``window`` accesses."""
 
     def __init__(self, own: str, window: int) -> None:
         self._own = own
@@ -72,7 +73,7 @@ class MovingAverage:
         self._shares: dict[str, float] = {own: 1.0}
 
     def accessed(self, zone: str) -> str | None:
-        """See the base."""
+        """See `Policy.accessed`."""
         shares = {each: share * (1 - self._weight) for each, share in self._shares.items()}
         shares[zone] = shares.get(zone, 0.0) + self._weight
         self._shares = shares
@@ -85,4 +86,4 @@ POLICIES: Final[dict[str, Callable[[str, int, int], Policy]]] = {
     "majority": lambda own, after, window: Majority(own, window),
     "average": lambda own, after, window: MovingAverage(own, window),
 }
-"""By name: made of the own zone, ``steal_after`` and ``steal_window``."""
+"""Policy factories by name. Each takes the owner's zone, ``steal_after`` and ``steal_window``."""

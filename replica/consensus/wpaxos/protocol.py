@@ -1,13 +1,11 @@
-"""The protocol object: hands events to the concerns, and settles them at the end of each turn."""
+"""The WPaxos replica: dispatches events to its components and advances them at the end of each step."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from collections.abc import Set as AbstractSet
 from typing import Any, Final
 
 from replica.consensus.handover import TIMER as HANDOVER_TIMER
-from replica.consensus.handover import StateHandover
 from replica.consensus.handover.messages import MESSAGES as HANDOVER_MESSAGES
 from replica.consensus.interface import (
     Admitted,
@@ -34,6 +32,7 @@ from replica.consensus.interface import (
     TimerFired,
     Yield,
 )
+from replica.consensus.planting import plant
 from replica.consensus.quorums import Quorums
 
 from .acceptor import Acceptor
@@ -68,14 +67,14 @@ from .state import TICK_TIMER, WPaxosState
 from .stealing import ObjectStealer
 
 _PASSIVE_MESSAGES: Final = (Accepted, Promised, Heartbeat, Compare, Changes)
-"""All that a replica says while no client asks it for anything."""
+"""The messages that a replica sends even when it has no clients."""
 
 _BUNDLE_SAFE_MESSAGES: Final = (Accept, Accepted, Decided, Heartbeat, Compare, Changes)
-"""Messages whose handlers see to bundles themselves, or look at no more than how far objects are delivered."""
+"""Messages whose handlers deal with bundles themselves, or only read delivered positions."""
 
 
 class WPaxos(Protocol):
-    """One replica of WPaxos; the package's docstring tells the theory."""
+    """One WPaxos replica. The package docstring describes the protocol."""
 
     def __init__(
         self,
@@ -85,109 +84,113 @@ class WPaxos(Protocol):
         successors: Callable[[Configuration], Quorums] = parse_quorums,
         bugs: frozenset[str] = frozenset(),
     ) -> None:
-        """``successors`` are the quorums of a configuration that may follow. ``bugs`` plants known mistakes for tests
-        (see `planted`); no option reaches it.
+        """``successors`` returns the quorums of a proposed configuration. ``bugs`` is for tests only (see
+        `planted`).
         """
-        assert context.objects is not None, "a driver gives protocols that order by object a view of the state"
+        assert context.objects is not None, "a protocol that orders by object needs context.objects"
         configuration = context.configuration
         quorums = quorums_of(configuration, options)
-        if "quorums that do not intersect" in bugs:
-            quorums = _Careless(quorums)
         self._context = context
-        self._core = core = WPaxosState(context, options, quorums, zones_of(configuration, options), bugs)
-        self._contacts = FailureDetector(core)
-        self._logs = logs = Logs(core)
-        self._discarding = LogCompactor(core, logs)
-        self._catchups = CatchUp(core, logs, self._contacts, context.objects)
-        self._replication = Replication(core, logs, self._contacts)
-        self._stealing = ObjectStealer(core, logs, self._contacts, self._replication, self._catchups)
-        self._acceptor = Acceptor(core, logs, self._replication, self._stealing)
-        self._bundles = Bundles(core, logs, self._contacts, self._replication, self._stealing)
-        self._estate = ObjectHandover(core, logs, self._replication, self._stealing, self._catchups)
-        self._estate.inheritance = self._inheritance = StateHandover(
-            core, configuration, self._estate, successors, pause_s=options.retransmit_s, bugs=bugs
+        self._state = state = WPaxosState(context, options, quorums, zones_of(configuration, options))
+        self._detector = FailureDetector(state)
+        self._logs = logs = Logs(state)
+        self._compactor = LogCompactor(state, logs)
+        self._catchup = CatchUp(state, logs, self._detector, context.objects)
+        self._replication = Replication(state, logs, self._detector)
+        self._stealer = ObjectStealer(state, logs, self._detector, self._replication, self._catchup)
+        self._acceptor = Acceptor(state, logs, self._replication, self._stealer)
+        self._bundles = Bundles(state, logs, self._detector, self._replication, self._stealer, self._bundle_delivered)
+        self._object_handover = ObjectHandover(
+            state,
+            logs,
+            self._replication,
+            self._stealer,
+            self._catchup,
+            configuration=configuration,
+            quorums_of=successors,
         )
+        self._handover = self._object_handover.handover
+        plant(self, bugs, __package__, "replica.consensus.handover")
         logs.on_delivered = self._delivered
-        self._bundles.on_delivered = self._bundle_delivered
         logs.before_install = self._replaced
         self._handlers: dict[type[Message], Callable[[ReplicaId, Any], None]] = {
             Prepare: self._acceptor.on_prepare,
-            Promised: self._stealing.on_promised,
+            Promised: self._stealer.on_promised,
             Accept: self._on_accept,
             Accepted: self._on_accepted,
-            Nack: self._acceptor.on_owned,
-            Redirect: self._acceptor.on_owned,
+            Nack: self._acceptor.on_higher_ballots,
+            Redirect: self._acceptor.on_higher_ballots,
             Decided: self._on_decided,
-            Forward: self._stealing.on_forward,
-            Relay: self._stealing.on_relay,
-            Offer: self._stealing.on_offer,
-            Heartbeat: self._on_alive,
-            Compare: self._catchups.on_compare,
-            Changes: self._catchups.on_changes,
-            Fetch: self._catchups.on_fetch,
-            FetchReply: self._catchups.on_handed,
-            ListAccepted: self._estate.on_survey,
-            AcceptedList: self._estate.on_surveyed,
-            **dict.fromkeys(HANDOVER_MESSAGES, self._inheritance.on_message),
+            Forward: self._stealer.on_forward,
+            Relay: self._stealer.on_relay,
+            Offer: self._stealer.on_offer,
+            Heartbeat: self._on_heartbeat,
+            Compare: self._catchup.on_compare,
+            Changes: self._catchup.on_changes,
+            Fetch: self._catchup.on_fetch,
+            FetchReply: self._catchup.on_fetch_reply,
+            ListAccepted: self._object_handover.on_list_accepted,
+            AcceptedList: self._object_handover.on_accepted_list,
+            **dict.fromkeys(HANDOVER_MESSAGES, self._handover.on_message),
         }
 
     def start(self, now: float) -> Effects:
-        """Rebuild from stable storage. Raises `CorruptRecord`: a replica that can't tell its votes must not go on."""
-        core = self._core
-        core.begin(now)
-        self._contacts.start()
+        """Rebuild from stable storage. Raises `CorruptRecord`: a replica that cannot read its votes must stop."""
+        state = self._state
+        state.begin(now)
+        self._detector.start()
         self._logs.restore(self._context)
-        self._catchups.start()
-        core.timer(TICK_TIMER, now + core.options.heartbeat_s)
-        self._inheritance.start()
-        return self._settle()
+        self._catchup.start()
+        state.timer(TICK_TIMER, now + state.options.heartbeat_s)
+        self._handover.start()
+        return self._finish_step()
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """One turn."""
-        core = self._core
-        core.begin(now)
+        """Handle events and return their effects."""
+        state = self._state
+        state.begin(now)
         for event in events:
             if isinstance(event, Received):
-                self._contacts.heard(event.sender, asking=not isinstance(event.message, _PASSIVE_MESSAGES))
+                self._detector.heard(event.sender, asking=not isinstance(event.message, _PASSIVE_MESSAGES))
                 if not isinstance(event.message, _BUNDLE_SAFE_MESSAGES):
-                    self._bundles.untie()
+                    self._bundles.unpack()
                 self._handlers[type(event.message)](event.sender, event.message)
             elif isinstance(event, Proposed):
                 if not self._bundles.propose(event.commands):
-                    self._bundles.untie()
-                    self._stealing.on_proposed(event.commands)
+                    self._bundles.unpack()
+                    self._stealer.on_proposed(event.commands)
             elif isinstance(event, Persisted):
-                core.durable = event.ticket
-                self._stealing.persisted()
+                state.durable = event.ticket
+                self._stealer.persisted()
             elif isinstance(event, TimerFired):
                 self._on_timer(event.name)
             else:
-                self._bundles.untie()
-                self._on_rare(event)
-        return self._settle()
+                self._bundles.unpack()
+                self._on_other_event(event)
+        return self._finish_step()
 
-    def _settle(self) -> Effects:
-        """What follows from the events of a turn, once they are all in: images first, which replace what is older."""
-        if self._logs.awaits_images or self._stealing.unsettled or self._inheritance.active:
-            self._bundles.untie()
+    def _finish_step(self) -> Effects:
+        """Advance the components after a step's events. Images come first, since they replace older entries."""
+        if self._logs.awaits_images or self._stealer.has_work or self._handover.active:
+            self._bundles.unpack()
             self._logs.install()
-            self._stealing.settle()
-        self._replication.settle()
+            self._stealer.advance()
+        self._replication.advance()
         self._logs.deliver()
         if not self._bundles.deliver():
-            self._replication.settle()
+            self._replication.advance()
             self._logs.deliver()
-        if self._inheritance.active:
-            self._inheritance.settle()
-            self._catchups.hurries &= not self._inheritance.serves
-        self._core.serving = self._core.voting and self._inheritance.serves
-        return self._core.finish()
+        if self._handover.active:
+            self._handover.settle()
+            self._catchup.urgent &= not self._handover.serves
+        self._state.serving = self._state.voting and self._handover.serves
+        return self._state.finish()
 
     # --------------------------------------------------------------------------------------------------------- events
 
     def _on_accept(self, sender: ReplicaId, message: Accept) -> None:
         if not self._bundles.vote(sender, message):
-            self._bundles.untie()
+            self._bundles.unpack()
             self._acceptor.on_accept(sender, message)
 
     def _on_accepted(self, sender: ReplicaId, message: Accepted) -> None:
@@ -200,115 +203,117 @@ class WPaxos(Protocol):
 
     def _delivered(self, deliveries: list[Deliver]) -> None:
         self._replication.delivered(deliveries)
-        self._stealing.delivered(deliveries)
-        self._catchups.changed([deliver.object for deliver in deliveries])
+        self._stealer.delivered(deliveries)
+        self._catchup.changed([deliver.object for deliver in deliveries])
 
     def _bundle_delivered(self, deliveries: list[Deliver]) -> None:
         if not self._replication.idle:
             self._replication.delivered(deliveries)
-        self._stealing.delivered(deliveries)
-        self._catchups.changed([deliver.object for deliver in deliveries])
+        self._stealer.delivered(deliveries)
+        self._catchup.changed([deliver.object for deliver in deliveries])
 
     def _replaced(self, log: ObjectLog, position: int) -> None:
-        """An image is about to take the place of what lies up to a position.
+        """Prepare for an image that replaces the entries up to ``position``.
 
-        If this replica owns the object and has not decided so much, somebody else has, at a higher ballot perhaps. From
-        then on nothing may be announced as decided at the own ballot: others may have accepted other values at it.
+        If this replica owns the object and has not decided that far, another has, perhaps at a higher ballot. It must
+        then announce no more decisions at its own ballot, because peers may have accepted other values at it.
         """
-        if position > log.decided and log.name in self._replication.tenures:
+        if position > log.decided and log.name in self._replication.ownerships:
             self._replication.deposed(log)
         self._replication.replaced(log, position)
-        self._stealing.reroute(log.name)  # the image holds no answers for the commands that it covers
+        self._stealer.reroute(log.name)  # the image has no results for the commands that it covers
 
-    def _on_alive(self, sender: ReplicaId, message: Heartbeat) -> None:
-        self._contacts.on_alive(sender, message)
-        self._catchups.on_alive(sender, message)
+    def _on_heartbeat(self, sender: ReplicaId, message: Heartbeat) -> None:
+        self._detector.on_heartbeat(sender, message)
+        self._catchup.on_heartbeat(sender, message)
 
     def _on_timer(self, name: str) -> None:
-        core = self._core
-        if name == HANDOVER_TIMER or (name == TICK_TIMER and not self._calm):
-            self._bundles.untie()
+        state = self._state
+        if name == HANDOVER_TIMER or (name == TICK_TIMER and not self._is_idle):
+            self._bundles.unpack()
         if name == TICK_TIMER:
-            core.timer(TICK_TIMER, core.now + core.options.heartbeat_s)
-            self._stealing.tick()
+            state.timer(TICK_TIMER, state.now + state.options.heartbeat_s)
+            self._stealer.tick()
             self._replication.tick()
-            self._catchups.tick()
-            self._logs.mark_quiet()
-            self._discarding.tick()
+            self._catchup.tick()
+            self._logs.mark_idle()
+            self._compactor.tick()
         elif name == DISCARD_TIMER:
-            self._discarding.tick()
+            self._compactor.tick()
         elif name == HANDOVER_TIMER:
-            self._inheritance.on_timer()
+            self._handover.on_timer()
         else:
-            assert name == DELIVER_TIMER, f"a timer {name!r} that nobody set"  # the turn itself delivers
+            assert name == DELIVER_TIMER, f"unknown timer {name!r}"  # every step delivers
 
     @property
-    def _calm(self) -> bool:
-        """Is there nothing that a tick might claim or repeat?"""
-        if self._logs.unfinished or self._stealing.pending or self._stealing.campaigns:
+    def _is_idle(self) -> bool:
+        """True if a tick has nothing to claim or retransmit."""
+        if self._logs.unfinished or self._stealer.pending or self._stealer.campaigns:
             return False
-        return not self._bundles.older_than(self._core.now - self._core.options.heartbeat_s)
+        return not self._bundles.older_than(self._state.now - self._state.options.heartbeat_s)
 
-    def _on_rare(self, event: Event) -> None:
-        core = self._core
+    def _on_other_event(self, event: Event) -> None:
+        state = self._state
         if isinstance(event, SnapshotTaken):
             if isinstance(event.frontier, dict):
-                self._discarding.covered(event.frontier)
+                self._compactor.covered(event.frontier)
         elif isinstance(event, SnapshotInstalled):
-            self._discarding.forget()
-            self._logs.stand_at(event.frontier if isinstance(event.frontier, dict) else {})
+            self._compactor.forget()
+            self._logs.reset_to(event.frontier if isinstance(event.frontier, dict) else {})
         elif isinstance(event, PeerReset):
             self._replication.reset(event.peer)
         elif isinstance(event, Admitted):
-            core.voting = True
-            core.serving = self._inheritance.serves
+            state.voting = True
+            state.serving = self._handover.serves
         elif isinstance(event, Reconfigure):
-            self._inheritance.on_reconfigure(event)
+            self._handover.on_reconfigure(event)
         elif isinstance(event, ReadRequested):
-            core.effects.refused_reads.append(RejectRead(event.token, Reason.UNSUPPORTED))
-        elif not isinstance(event, Yield | SnapshotUnavailable):  # no leader of everything, and no snapshot asked for
-            raise TypeError(f"{type(event).__name__} is no event")
+            state.effects.refused_reads.append(RejectRead(event.token, Reason.UNSUPPORTED))
+        elif not isinstance(event, Yield | SnapshotUnavailable):  # no global leader, and no snapshot requests
+            raise TypeError(f"{type(event).__name__} is not an event")
 
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
-        """The replica's own view."""
-        core, logs = self._core, self._logs
-        owned = len(self._replication.tenures)
-        queued = self._stealing.operations + self._bundles.operations
+        """Return this replica's status."""
+        state, logs = self._state, self._logs
+        owned = len(self._replication.ownerships)
+        queued = self._stealer.operations + self._bundles.operations
         return Status(
-            role=("owner" if owned else "voter") if core.serving else "learner",
+            role=("owner" if owned else "voter") if state.serving else "learner",
             leader=None,
             ballot="",
             decided=logs.decided,
             delivered=logs.delivered,
-            accepting=core.serving and queued < core.options.queue_max and not self._contacts.cut_off(),
+            accepting=state.serving and queued < state.options.queue_max and not self._detector.cut_off(),
             queued=queued,
             in_flight=self._replication.in_flight(self._bundles.names),
-            counters=dict(core.counters),
+            counters=dict(state.counters),
         )
 
     @property
     def patient(self) -> bool:
-        """A voter has said all that others wait for when its votes have left, and an owner needs theirs as well."""
-        waits = self._stealing.campaigns or self._logs.awaits_images or self._inheritance.active
+        """True if `Persisted` can be deferred: an acceptor's votes are already queued, and an owner needs peers'
+        too.
+        """
+        waits = self._stealer.campaigns or self._logs.awaits_images or self._handover.active
         return not waits and self._replication.needs_others and self._bundles.needs_others
 
     @property
     def spare(self) -> Collection[ReplicaId]:
-        """Those outside the last quorum that decided here, unless they have clients: these wait for decisions."""
-        if self._stealing.campaigns or self._inheritance.active:
+        """The peers outside the last deciding quorum, except those with clients, which wait for decisions."""
+        if self._stealer.campaigns or self._handover.active:
             return ()
-        return [peer for peer in self._contacts.resting() if peer not in self._core.quorum]
+        return [peer for peer in self._detector.idle_peers() if peer not in self._state.quorum]
 
     def can_wait(self, message: Message) -> bool:
-        """Votes for what was decided without them; and decisions, while no command and no claim waits here."""
-        if self._stealing.pending or self._bundles.own or self._stealing.campaigns or self._inheritance.active:
+        """Return True for surplus votes and for decisions, while no command or claim is pending here."""
+        if self._stealer.pending or self._bundles.own or self._stealer.campaigns or self._handover.active:
             return False
         return isinstance(message, Accepted | Decided) and self._replication.idle
 
     def owner_of(self, name: str) -> ReplicaId | None:
-        """Who owns an object, as far as this replica knows; None where nobody has claimed it."""
+        """Return an object's owner as far as this replica knows, or None if it is unclaimed."""
         log = self._logs.by_name.get(name)
         return log.promised.replica or None if log is not None else None
 
@@ -316,28 +321,6 @@ class WPaxos(Protocol):
         """Assert the invariants of this replica."""
         self._logs.check()
         self._replication.check()
-        self._stealing.check()
-        self._catchups.check()
+        self._stealer.check()
+        self._catchup.check()
         self._bundles.check()
-
-
-class _Careless(Quorums):
-    """The planted bug: phase 1 is content with a phase-2 quorum, as if any two of those met."""
-
-    def __init__(self, sound: Quorums) -> None:
-        super().__init__(sound.members)
-        self._sound = sound
-
-    def phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return self._sound.phase2(acks)
-
-    def phase2(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return self._sound.phase2(acks)
-
-    @property
-    def phase1_size(self) -> int:
-        return self._sound.phase2_size
-
-    @property
-    def phase2_size(self) -> int:
-        return self._sound.phase2_size

@@ -1,4 +1,4 @@
-"""How WPaxos presents itself."""
+"""WPaxos's `ProtocolSpec`: its name, capabilities, messages and tables."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""What the concerns of one replica share, beside what every protocol's turn has.
+"""State shared by the components of a WPaxos replica, with the outbox that batches their messages.
 
-A turn speaks of many objects. What it has to say to the same replicas is gathered and leaves together when the turn
-ends, cut by bytes and by number. Whatever a peer may count on (a promise, a vote) waits for everything that the turn
-has written; proposals and news of decisions count on nothing of this replica's disk and leave at once.
+A step concerns many objects. Its items for the same recipients are sent together when it ends, split by size and count.
+Messages that a peer relies on (promises and votes) wait for all the step's writes. Proposals and decisions do not
+depend on this replica's disk and are sent at once.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ ITEMS_MAX: Final = 1024
 """Items in one message."""
 
 GATED: Final = (Prepare, Promised, Accepted, Nack, Redirect, Offer)
-"""Messages that tell of something that the sender must not forget."""
+"""Messages that report state that must be durable before they are sent."""
 
 LAST: Final[dict[type[Message], int]] = {Promised: 1, Prepare: 2}
-"""What goes out behind everything else."""
+"""The sort order of the messages that are sent after all others."""
 
 Kind: TypeAlias = type[
     Prepare | Promised | Accept | Accepted | Nack | Decided | Forward | Redirect | Offer | Fetch | FetchReply | Relay
@@ -49,66 +49,48 @@ Kind: TypeAlias = type[
 
 
 class WPaxosState(StepState):
-    """Shared state. The concerns read it freely; the methods are the only way to write, send or set a timer."""
+    """Shared state. Components read it freely, and write, send and set timers only through its methods."""
 
-    def __init__(
-        self,
-        context: Context,
-        options: WPaxosOptions,
-        quorums: Quorums,
-        zones: dict[ReplicaId, str],
-        bugs: frozenset[str],
-    ) -> None:
+    def __init__(self, context: Context, options: WPaxosOptions, quorums: Quorums, zones: dict[ReplicaId, str]) -> None:
         super().__init__(context)
         self.options = options
         self.quorums = quorums
         self.zones = zones
         self.zone = zones[context.replica]
         self.rank = context.configuration.replicas.index(context.replica)
-        self.bugs = bugs
         self.serving = False
-        """May this replica promise, vote and own? Not before its disk is on record, nor without what it should have
-        inherited, nor once its epoch ends."""
+        """True if this replica may promise, vote and own: it is admitted, complete and not frozen."""
         self.unowned = no_ballot(self.epoch)
-        """The ballot of an object that nobody has claimed."""
+        """The ballot of an object that has never been claimed."""
         self.counters: Counter[str] = Counter()
-        """What happened how often since the start."""
         self._outbox: dict[tuple[tuple[ReplicaId, ...], Kind], tuple[list[Any], list[int]]] = {}
         """By recipients and kind: the items, and the bytes of values in each."""
 
     @property
     def vote_ticket(self) -> Ticket:
-        """From when on the votes that were given so far count."""
-        return NO_TICKET if "vote before its sync" in self.bugs else self.written
+        """The ticket that must be durable before the votes cast so far count."""
+        return self.written
 
     def post(self, to: ReplicaId, kind: Kind, item: Any, size: int = 0) -> None:
-        """Have ``item``, which carries ``size`` bytes of values, said to one other member."""
+        """Queue ``item``, which carries ``size`` bytes of values, for one peer."""
         self.post_many((to,), kind, (item,), (size,))
 
-    def post_all(self, kind: Kind, item: Any, size: int = 0) -> None:
-        """The same to every other member."""
-        self.post_many(self.others, kind, (item,), (size,))
-
-    def post_some(self, to: tuple[ReplicaId, ...], kind: Kind, item: Any, size: int = 0) -> None:
-        """The same to these other members, if any."""
-        self.post_many(to, kind, (item,), (size,))
-
     def post_many(self, to: tuple[ReplicaId, ...], kind: Kind, items: Sequence[Any], sizes: Sequence[int] = ()) -> None:
-        """The same of several items, if any; without ``sizes`` they carry no values."""
+        """Queue items for several peers. Without ``sizes`` they carry no values."""
         if not (to and items):
             return
-        gathered = self._outbox.get((to, kind))
-        if gathered is None:
-            gathered = self._outbox[to, kind] = ([], [])
-        gathered[0].extend(items)
-        gathered[1].extend(sizes or [0] * len(items))
+        queued = self._outbox.get((to, kind))
+        if queued is None:
+            queued = self._outbox[to, kind] = ([], [])
+        queued[0].extend(items)
+        queued[1].extend(sizes or [0] * len(items))
 
     def finish(self) -> Effects:
-        """The turn ends: what it asks for."""
+        """Flush the outbox and return the step's effects."""
         if not self._outbox:
             return super().finish()
         outbox, self._outbox = self._outbox, {}
-        # A vote that was given before a promise of the same turn goes out before it.
+        # A vote cast before a promise in the same step is sent before it.
         for (to, kind), (items, sizes) in sorted(outbox.items(), key=lambda group: LAST.get(group[0][1], 0)):
             after = self.vote_ticket if kind is Accepted else self.written if kind in GATED else NO_TICKET
             build: Callable[[Any], Message] = kind

@@ -1,23 +1,23 @@
-"""Phase 1: becoming the owner of an object, and finding the owner for the commands of this replica's clients.
+"""WPaxos phase 1 (object stealing), and the routing of client commands to each object's owner.
 
-A command goes to the owner of its object, as far as this replica knows: whoever minted the highest ballot that it has
-promised. An object is claimed (stolen, where it had an owner) in four cases:
+A command goes to the replica named by the highest ballot promised here. An object is claimed (stolen, if it had an
+owner) in four cases:
 
-- it is asked for and nobody owns it, or this replica did before it restarted;
-- its owner offers it, because it is used here (`policies`);
-- it is asked for and its owner is suspected: a lost zone's objects move when they are needed;
-- something was accepted and nothing has been heard of it for long: whoever proposed it may be gone, and what it has
-  decided perhaps has to reach everybody.
+- it is requested and has no owner, or this replica owned it before a restart;
+- its owner offers it because it is used here (`policies`);
+- it is requested and its owner is suspected, so a failed zone's objects move on demand;
+- it has accepted values and has made no progress for a long time: their proposer may be gone, and anything that it
+  decided must reach all replicas.
 
-Links may be cut such that this replica reaches too few to claim anything, while another that it does reach can (the
-hub of a star). Then commands are *relayed* to that one, which claims their objects whoever owned them, and claims and
-objects of this replica's that have got stuck are offered to it. Where there is no such replica, commands that were
-given to nobody are refused, definitely, so that clients turn elsewhere.
+Broken links may leave this replica unable to claim while a peer that it reaches can (the hub of a star). Commands are
+then *relayed* to that peer, which claims their objects regardless of the owner, and stuck claims and objects are
+offered to it. Without such a peer, commands that were never sent to an owner are rejected definitely, so that clients
+try another replica.
 
-A ballot is durable as the own promise before anybody hears of it, so it is never minted twice. Once a phase-1 quorum
-has promised, the claimant has to have *delivered* as far as any of them before it proposes anything; beyond that it
-takes up what was decided, what was accepted at the highest ballot, or nothing at all. Two claimants do not duel: the
-lower ballot gives way and turns to the higher, and claims again only if that one is suspected or stays silent.
+A ballot is durable as the claimant's own promise before it is sent, so it is never used twice. After a phase-1 quorum
+has promised, the claimant must have *delivered* as far as each of its members before it proposes. For later positions
+it proposes the decided value, else the value with the highest ballot, else a no-op. Claimants do not duel: the lower
+ballot yields and forwards to the higher, and claims again only if that replica is suspected or stays silent.
 """
 
 from __future__ import annotations
@@ -40,28 +40,29 @@ from .replication import CommandId, Replication, UnpackedBundle
 from .state import WPaxosState
 
 CAMPAIGNS_MAX: Final = 1024
-"""Claims at a time; the next waits for a tick."""
+"""Concurrent claims; further ones wait for a tick."""
 
 RECOVERIES_MAX: Final = 64
-"""Objects claimed in one tick because nothing was heard of them."""
+"""Stalled objects claimed in one tick."""
 
 ROUTED_MAX: Final = 1024
-"""Waiting commands that are looked at in one tick."""
+"""Objects with pending commands that are examined in one tick."""
 
 FORWARDS_MAX: Final = 4
-"""A command is forwarded again after so many times ``retransmit_s`` at the latest."""
+"""The longest interval between forwards of a command, in multiples of ``retransmit_s``."""
 
 SILENT_TIMEOUTS: Final = 3
-"""So many suspicion timeouts without news of an object whose owner is alive, and it is claimed in spite of that."""
+"""An object is claimed from a live owner after this many suspicion timeouts without progress."""
 
 COMMAND_TIMEOUTS: Final = 20
-"""So many suspicion timeouts after which a command is given up; it may be decided even so, if it was given to an owner.
-Where no owner can be reached or made, one is enough for a command that was given to nobody, and ``SILENT_TIMEOUTS`` for
-others."""
+"""A command is abandoned after this many suspicion timeouts. If an owner received it, it may still be decided.
+
+If no owner can be reached or established, the limit is 1 for a command that was never sent, else `SILENT_TIMEOUTS`.
+"""
 
 
 class _PromiseState:
-    """What a member holds of an object that is claimed."""
+    """The parts of one member's promise that have arrived."""
 
     __slots__ = ("delivered", "total", "held")
 
@@ -76,7 +77,7 @@ class _PromiseState:
 
 
 class Campaign:
-    """One object that is being claimed."""
+    """A claim in progress for one object."""
 
     __slots__ = ("ballot", "ticket", "answers", "waiting", "sent_at")
 
@@ -85,7 +86,7 @@ class Campaign:
         self.ticket = ticket
         self.answers: dict[ReplicaId, _PromiseState] = {}
         self.waiting: dict[CommandId, tuple[ReplicaId, Command]] = {}
-        """Commands that others have forwarded meanwhile."""
+        """Commands that peers forwarded during the claim."""
         self.sent_at = now
 
 
@@ -96,74 +97,74 @@ class _PendingCommand(msgspec.Struct, eq=False, gc=False):
     name: str
     since: float
     due: float
-    """When it is to be forwarded next, if it still has to be."""
-    given: bool = False
-    """Has an owner been given it?"""
+    """When to forward it next, if that is still necessary."""
+    submitted: bool = False
+    """True once it has been submitted to an owner."""
     interval: float = 0.0
-    """Between the last forward and the next: every one doubles it, up to a bound, since an owner may be far."""
+    """The forwarding interval. It doubles up to a bound, since the owner may be far away."""
 
-    def may_be_given(self) -> bool:
-        """Nothing makes a write outside any session take effect once, so that it is given to an owner only once."""
+    def may_submit(self) -> bool:
+        """Return False for a submitted write without a session: a duplicate of it would be applied twice."""
         touched = self.command.footprint
         read_only = touched is not None and touched.read_only
-        return not self.given or bool(self.command.session) or read_only
+        return not self.submitted or bool(self.command.session) or read_only
 
 
 class ObjectStealer:
-    """What this replica claims, and what its clients wait for."""
+    """This replica's claims, and the pending commands of its clients."""
 
     def __init__(
-        self, core: WPaxosState, logs: Logs, contacts: FailureDetector, replication: Replication, catchups: CatchUp
+        self, state: WPaxosState, logs: Logs, detector: FailureDetector, replication: Replication, catchup: CatchUp
     ) -> None:
-        self._core = core
+        self._state = state
         self._logs = logs
-        self._contacts = contacts
+        self._detector = detector
         self._replication = replication
-        self._catchups = catchups
+        self._catchup = catchup
         self.campaigns: dict[str, Campaign] = {}
         self.pending: dict[CommandId, _PendingCommand] = {}
         self._by_name: dict[str, dict[CommandId, _PendingCommand]] = {}
         self.operations = 0
-        """Operations that wait here for their delivery."""
+        """The number of pending operations."""
         self._bytes = 0
         self._waiting = 0
-        """Commands of others that wait for a claim, of all objects together."""
-        self._grown: dict[str, None] = {}
+        """The total number of peers' commands that wait for a claim."""
+        self._to_check: dict[str, None] = {}
         """Claims that may have succeeded."""
         self._offered_at = 0.0
-        """When objects on which nothing can be decided here were last offered to another replica."""
+        """When objects that cannot be decided here were last offered to a peer."""
         self._moved: dict[str, None] = {}
-        """Objects that may have another owner than those who wait for them have turned to."""
+        """Objects whose pending commands may have been sent to an outdated owner."""
 
-    def has_room(self, operations: int, size: int) -> bool:
-        """May so many more operations wait here, of so many bytes?"""
-        options = self._core.options
+    def has_capacity(self, operations: int, size: int) -> bool:
+        """Return True if the queue can take ``operations`` more operations of ``size`` bytes."""
+        options = self._state.options
         return self.operations + operations <= options.queue_max and self._bytes + size <= options.queue_bytes_max
 
     def waits_for(self, commands: Sequence[Command]) -> bool:
-        """Does any of these wait here already?"""
+        """Return True if any of these commands is already pending."""
         pending = self.pending
         return bool(pending) and any((command.session, command.sequence) in pending for command in commands)
 
     @property
-    def unsettled(self) -> bool:
-        """Is there anything for `settle` to do?"""
-        return bool(self._moved or self._grown)
+    def has_work(self) -> bool:
+        """True if `advance` has work to do."""
+        return bool(self._moved or self._to_check)
 
     # ------------------------------------------------------------------------------------------------ from the clients
 
     def on_proposed(self, commands: Sequence[Command]) -> None:
-        """Clients of this replica ask for commands."""
-        core, options, reject = self._core, self._core.options, self._core.effects.rejections.append
-        tenures, by_name, pending, now = self._replication.tenures, self._by_name, self.pending, core.now
+        """Admit and route the commands of this replica's clients."""
+        state, options, reject = self._state, self._state.options, self._state.effects.rejections.append
+        ownerships, by_name, pending, now = self._replication.ownerships, self._by_name, self.pending, state.now
         owned: list[tuple[str, Command]] = []
         asked: dict[str, None] = {}
-        cut_off = self._contacts.cut_off()
+        cut_off = self._detector.cut_off()
         for command in commands:
             length = len(command.payload) + COMMAND_OVERHEAD_BYTES
             name = object_in(command)
             identity = (command.session, command.sequence)
-            if not core.serving:
+            if not state.serving:
                 reject(Reject(command, Reason.NOT_LEADER, True))
             elif name is None or length > COMMAND_BYTES_MAX:
                 reject(Reject(command, Reason.UNSUPPORTED, True))
@@ -172,26 +173,26 @@ class ObjectStealer:
             elif cut_off:
                 reject(Reject(command, Reason.NOT_LEADER, True))
             elif self.operations >= options.queue_max or 0 < self._bytes > options.queue_bytes_max - length:
-                reject(Reject(command, Reason.OVERLOADED, True, core.replica))
+                reject(Reject(command, Reason.OVERLOADED, True, state.replica))
             else:
-                pending[identity] = waiting = _PendingCommand(command, name, now, now, name in tenures)
+                pending[identity] = waiting = _PendingCommand(command, name, now, now, name in ownerships)
                 if name in by_name:
                     by_name[name][identity] = waiting
                 else:
                     by_name[name] = {identity: waiting}
                 self.operations += command.count
                 self._bytes += length
-                if waiting.given:
+                if waiting.submitted:
                     owned.append((name, command))
                 else:
                     asked[name] = None
         self._replication.enqueue(owned)
-        self._replication.accessed([name for name in dict(owned) | asked if name in tenures], core.replica)
+        self._replication.accessed([name for name in dict(owned) | asked if name in ownerships], state.replica)
         for name in asked:
             self.route(name)
 
     def adopt(self, bundle: UnpackedBundle) -> None:
-        """Wait for the commands that were proposed as a bundle (`bundles`)."""
+        """Track the commands of an unpacked bundle as pending."""
         for proposal, commands in zip(bundle.proposals, bundle.batches, strict=True):
             for command in commands:
                 identity = (command.session, command.sequence)
@@ -204,60 +205,64 @@ class ObjectStealer:
                     self._bytes += len(command.payload) + COMMAND_OVERHEAD_BYTES
 
     def route(self, name: str, *, lost: bool = False) -> None:
-        """Bring the commands that wait for an object to its owner, those that were just sent excepted; or to this
-        replica, or to one that is in touch with more, if the owner is ``lost``."""
-        core, log = self._core, self._logs[name]
+        """Submit an object's pending commands to its owner, except those sent recently.
+
+        If the owner is ``lost``, claim the object or relay them to a better connected peer.
+        """
+        state, log = self._state, self._logs[name]
         waiting = self._by_name.get(name)
         if not waiting:
             return
-        if name in self._replication.tenures:
-            given = [pending for pending in waiting.values() if pending.may_be_given()]
-            self._replication.enqueue([(name, pending.command) for pending in given])
-            for pending in given:
-                pending.given = True
+        if name in self._replication.ownerships:
+            submitted = [pending for pending in waiting.values() if pending.may_submit()]
+            self._replication.enqueue([(name, pending.command) for pending in submitted])
+            for pending in submitted:
+                pending.submitted = True
             return
         if name in self.campaigns:
             return
         owner = log.promised.replica
         kind: type[Forward | Relay] = Forward
         if lost or self._lost(owner):
-            if self._contacts.may_claim():
+            if self._detector.may_claim():
                 self.claim(log)
                 return
-            helper = self._contacts.helper()
+            helper = self._detector.helper()
             if helper is not None:
                 owner, kind = helper, Relay
             elif self._lost(owner):
                 return
-        first = core.options.retransmit_s
+        first = state.options.retransmit_s
         for pending in waiting.values():
-            if pending.due <= core.now and pending.may_be_given():
-                pending.given = True
-                core.counters["forwarded" if kind is Forward else "relayed"] += 1
+            if pending.due <= state.now and pending.may_submit():
+                pending.submitted = True
+                state.counters["forwarded" if kind is Forward else "relayed"] += 1
                 pending.interval = min(2 * pending.interval, FORWARDS_MAX * first) or first
-                pending.due = core.now + pending.interval
-                core.post(owner, kind, pending.command, len(pending.command.payload))
+                pending.due = state.now + pending.interval
+                state.post(owner, kind, pending.command, len(pending.command.payload))
 
     def _lost(self, owner: ReplicaId) -> bool:
-        """Does whoever minted an object's ballot not serve it? To be asked where this replica doesn't."""
-        return owner in (0, self._core.replica) or self._contacts.suspects(owner)
+        """Return True if ``owner`` cannot be serving an object. Call only for objects that are not owned here."""
+        return owner in (0, self._state.replica) or self._detector.suspects(owner)
 
     def reroute(self, name: str) -> None:
-        """The object may have another owner than a moment ago: at the end of the turn, turn to it."""
+        """Route an object's pending commands again at the end of the step, since its owner may have changed."""
         if name in self._by_name:
             self._moved[name] = None
 
     def announced(self, owner: ReplicaId, places: Iterable[Slot]) -> None:
-        """An owner has decided so far. Clients that wait here behind a gap should not wait for the next comparison:
-        whoever has promised a claimant misses what the old owner decides meanwhile."""
+        """Fetch at once if an owner's decisions reveal a gap that blocks local clients.
+
+        A replica that has promised a claimant misses what the old owner decides in the meantime.
+        """
         for place in places if self._by_name else ():
             if place.name in self._by_name and (log := self._logs[place.name]).decided < place.position:
-                self._catchups.lacks(log, owner, log.decided + 1)
+                self._catchup.fetch_now(log, owner, log.decided + 1)
 
     def delivered(self, deliveries: list[Deliver]) -> None:
-        """Commands have been delivered; or an image was installed, and a claim may go on."""
+        """Complete delivered commands, and recheck claims that waited for a delivery or an image."""
         if self.campaigns:
-            self._grown.update((each.object, None) for each in deliveries if each.object in self.campaigns)
+            self._to_check.update((each.object, None) for each in deliveries if each.object in self.campaigns)
         if self.pending:
             self._drop([(command.session, command.sequence) for each in deliveries for command in each.commands])
 
@@ -275,27 +280,27 @@ class ObjectStealer:
                 del by_name[pending.name][identity]
 
     def end(self) -> None:
-        """The epoch ends: claim nothing more, and keep nobody waiting."""
+        """Abandon all claims and reject all pending commands, because the epoch ends."""
         for name in list(self.campaigns):
-            self.overtaken(self._logs[name])
+            self.preempted(self._logs[name])
         for identity, pending in list(self.pending.items()):
-            reason = Reason.LOST if pending.given else Reason.SEALED
-            self._core.effects.rejections.append(Reject(pending.command, reason, not pending.given))
+            reason = Reason.LOST if pending.submitted else Reason.SEALED
+            self._state.effects.rejections.append(Reject(pending.command, reason, not pending.submitted))
             self._drop([identity])
 
-    # ------------------------------------------------------------------------------------------------- from the others
+    # ------------------------------------------------------------------------------------------------------- from peers
 
     def on_forward(self, sender: ReplicaId, message: Forward) -> None:
-        """Clients of another replica ask for commands on objects that are owned here, or were."""
-        self._asked_elsewhere(sender, message.commands, relayed=False)
+        """Handle commands that a peer forwards for objects that are, or were, owned here."""
+        self._on_peer_commands(sender, message.commands, relayed=False)
 
     def on_relay(self, sender: ReplicaId, message: Relay) -> None:
-        """Another replica can't reach the owners of the objects that its clients ask for, nor claim them."""
-        self._asked_elsewhere(sender, message.commands, relayed=True)
+        """Handle commands from a peer that can neither reach their objects' owners nor claim them."""
+        self._on_peer_commands(sender, message.commands, relayed=True)
 
-    def _asked_elsewhere(self, sender: ReplicaId, commands: Sequence[Command], *, relayed: bool) -> None:
-        core, replication = self._core, self._replication
-        if not core.serving:
+    def _on_peer_commands(self, sender: ReplicaId, commands: Sequence[Command], *, relayed: bool) -> None:
+        state, replication = self._state, self._replication
+        if not state.serving:
             return
         asked: dict[str, None] = {}
         for command in commands:
@@ -303,30 +308,30 @@ class ObjectStealer:
             if name is None:
                 continue
             log = self._logs[name]
-            room = replication.waiting + self._waiting < core.options.queue_max
-            if name in replication.tenures:
-                if not relayed:  # it could not take the object
+            fits = replication.waiting + self._waiting < state.options.queue_max
+            if name in replication.ownerships:
+                if not relayed:  # a relaying peer could not claim the object
                     asked[name] = None
-                if room:
+                if fits:
                     replication.enqueue([(name, command)])
                 continue
             owner = log.promised.replica
             if name not in self.campaigns:
-                if owner not in (0, core.replica) and not relayed:
-                    core.post(sender, Redirect, ObjectBallot(name, log.promised))
+                if owner not in (0, state.replica) and not relayed:
+                    state.post(sender, Redirect, ObjectBallot(name, log.promised))
                     continue
                 self.claim(log)
             campaign = self.campaigns.get(name)
-            if campaign is None and not relayed and not self._contacts.may_claim():
-                core.post(sender, Offer, ObjectBallot(name, log.promised))  # perhaps it may
-            elif campaign is not None and room:
+            if campaign is None and not relayed and not self._detector.may_claim():
+                state.post(sender, Offer, ObjectBallot(name, log.promised))  # the sender may be able to claim it
+            elif campaign is not None and fits:
                 identity = (command.session, command.sequence)
                 self._waiting += identity not in campaign.waiting
                 campaign.waiting[identity] = (sender, command)
         replication.accessed(asked, sender)
 
     def on_offer(self, sender: ReplicaId, message: Offer) -> None:
-        """An owner finds that objects are used here."""
+        """Claim the objects that their owner offers."""
         for owned in message.owned:
             log = self._logs[owned.name]
             if log.promised == owned.ballot and owned.name not in self.campaigns:
@@ -335,34 +340,33 @@ class ObjectStealer:
     # --------------------------------------------------------------------------------------------------------- claiming
 
     def claim(self, log: ObjectLog) -> None:
-        """Ask everybody to promise this replica the object; not while too few are in touch with it to succeed, since
-        a claim that fails stands in the way of owners that could go on."""
-        core = self._core
-        if not core.serving or log.name in self.campaigns or len(self.campaigns) >= CAMPAIGNS_MAX:
+        """Start phase 1, if a quorum is reachable: a failing claim would block an owner that could make progress."""
+        state = self._state
+        if not state.serving or log.name in self.campaigns or len(self.campaigns) >= CAMPAIGNS_MAX:
             return
-        if not self._contacts.may_claim():
+        if not self._detector.may_claim():
             return
-        assert log.name not in self._replication.tenures, f"{log.name!r} is owned already"
-        core.counters["claims"] += 1
-        if log.promised.replica not in (0, core.replica):
-            core.counters["steals"] += 1
-        ballot = log.promised.successor(core.replica)
+        assert log.name not in self._replication.ownerships, f"{log.name!r} is owned already"
+        state.counters["claims"] += 1
+        if log.promised.replica not in (0, state.replica):
+            state.counters["steals"] += 1
+        ballot = log.promised.successor(state.replica)
         self._logs.promise(log, ballot)
-        log.news_at = core.now
-        self.campaigns[log.name] = Campaign(ballot, core.written, core.now)
-        self._grown[log.name] = None
-        core.post_all(Prepare, ObjectBallot(log.name, ballot))
+        log.progress_at = state.now
+        self.campaigns[log.name] = Campaign(ballot, state.written, state.now)
+        self._to_check[log.name] = None
+        state.post_many(state.others, Prepare, [ObjectBallot(log.name, ballot)])
 
-    def overtaken(self, log: ObjectLog) -> None:
-        """Somebody claims the object at a higher ballot: give way, and turn there."""
+    def preempted(self, log: ObjectLog) -> None:
+        """Abandon a claim that a higher ballot has preempted, and reroute its commands."""
         campaign = self.campaigns.pop(log.name, None)
         if campaign is not None:
-            self._core.counters["overtaken"] += 1
+            self._state.counters["overtaken"] += 1
             self._waiting -= len(campaign.waiting)
         self.reroute(log.name)
 
     def on_promised(self, sender: ReplicaId, message: Promised) -> None:
-        """Promises have come, or parts of them."""
+        """Collect promises, or parts of them."""
         for promise in message.promises:
             campaign = self.campaigns.get(promise.name)
             if campaign is None or campaign.ballot != promise.ballot:
@@ -372,41 +376,43 @@ class ObjectStealer:
                 answer.delivered, answer.total = promise.delivered, promise.total
             for held in promise.held:
                 answer.held[held.position] = held
-            self._grown[promise.name] = None
+            self._to_check[promise.name] = None
 
     def persisted(self) -> None:
-        """The own disk has caught up."""
+        """Recheck the claims whose own promise has become durable."""
         for name, campaign in self.campaigns.items():
-            if campaign.ticket <= self._core.durable:
-                self._grown[name] = None
+            if campaign.ticket <= self._state.durable:
+                self._to_check[name] = None
 
-    def settle(self) -> None:
-        """Turn to new owners, and take over what a quorum has promised."""
-        core = self._core
+    def advance(self) -> None:
+        """Reroute commands to new owners, and take ownership of the objects that a quorum has promised."""
+        state = self._state
         moved, self._moved = self._moved, {}
         for name in moved:
             for pending in self._by_name.get(name, {}).values():
-                pending.due = core.now
+                pending.due = state.now
                 pending.interval = 0.0
             self.route(name)
-        grown, self._grown = self._grown, {}
-        for name in grown:
+        to_check, self._to_check = self._to_check, {}
+        for name in to_check:
             campaign = self.campaigns.get(name)
             if campaign is not None:
-                self._try(self._logs[name], campaign)
+                self._try_to_own(self._logs[name], campaign)
 
-    def _try(self, log: ObjectLog, campaign: Campaign) -> None:
-        core = self._core
+    def _is_behind(self, log: ObjectLog, position: int) -> bool:
+        return position > log.delivered
+
+    def _try_to_own(self, log: ObjectLog, campaign: Campaign) -> None:
+        state = self._state
         complete = {replica: answer for replica, answer in campaign.answers.items() if answer.complete}
         acks = set(complete)
-        if campaign.ticket <= core.durable:
-            acks.add(core.replica)
-        if not core.quorums.phase1(acks):
+        if campaign.ticket <= state.durable:
+            acks.add(state.replica)
+        if not state.quorums.phase1(acks):
             return
-        furthest = max(complete, key=lambda replica: complete[replica].delivered, default=core.replica)
-        behind = furthest in complete and complete[furthest].delivered > log.delivered
-        if behind and "steal drops the decided prefix" not in core.bugs:
-            self._catchups.lacks(log, furthest, complete[furthest].delivered)
+        furthest = max(complete, key=lambda replica: complete[replica].delivered, default=state.replica)
+        if furthest in complete and self._is_behind(log, complete[furthest].delivered):
+            self._catchup.fetch_now(log, furthest, complete[furthest].delivered)
             return
         best = {position: AcceptedValue(position, e.ballot, e.value, e.decided) for position, e in log.entries.items()}
         for answer in complete.values():
@@ -417,7 +423,7 @@ class ObjectStealer:
         values = {position: held.value for position, held in best.items() if position > log.delivered}
         del self.campaigns[log.name]
         self._waiting -= len(campaign.waiting)
-        core.counters["owned"] += 1
+        state.counters["owned"] += 1
         self._replication.own(log, campaign.ballot, values)
         self._replication.enqueue([(log.name, command) for _, command in campaign.waiting.values()])
         self.route(log.name)
@@ -425,97 +431,99 @@ class ObjectStealer:
     # ------------------------------------------------------------------------------------------------------------- time
 
     def tick(self) -> None:
-        """Repeat what was not answered, turn to others where an owner is lost, and rescue what was left lying."""
-        core = self._core
-        timeout = core.options.suspicion_timeout_s
-        overdue = core.now - core.options.retransmit_s
-        self._hand_over()
+        """Retransmit claims, reroute commands of failed owners, and recover stalled objects."""
+        state = self._state
+        timeout = state.options.suspicion_timeout_s
+        overdue = state.now - state.options.retransmit_s
+        self._offer_stuck()
         for name, campaign in self.campaigns.items():
             if campaign.sent_at <= overdue:
-                campaign.sent_at = core.now
+                campaign.sent_at = state.now
                 missing = tuple(
                     other
-                    for other in core.others
+                    for other in state.others
                     if (answer := campaign.answers.get(other)) is None or not answer.complete
                 )
-                core.post_some(missing, Prepare, ObjectBallot(name, campaign.ballot))
-                self._grown[name] = None
+                state.post_many(missing, Prepare, [ObjectBallot(name, campaign.ballot)])
+                self._to_check[name] = None
         for name in list(islice(self._by_name, ROUTED_MAX)):
-            self._tend(name)
-        quiet = []
-        for log in self._logs.idle_since(core.now - timeout / 2):
-            if log.name in self._replication.tenures or log.name in self.campaigns:
+            self._check_pending(name)
+        stalled = []
+        for log in self._logs.idle_since(state.now - timeout / 2):
+            if log.name in self._replication.ownerships or log.name in self.campaigns:
                 continue
-            silences = 1 if self._contacts.suspects(log.promised.replica) else SILENT_TIMEOUTS
-            if core.now - log.news_at >= timeout * silences * (
-                1.0 + 0.5 * self._turn(log) + 0.2 * core.randomness.random()
+            silences = 1 if self._detector.suspects(log.promised.replica) else SILENT_TIMEOUTS
+            if state.now - log.progress_at >= timeout * silences * (
+                1.0 + 0.5 * self._recovery_rank(log) + 0.2 * state.randomness.random()
             ):
-                quiet.append(log)
-                if len(quiet) == RECOVERIES_MAX:
+                stalled.append(log)
+                if len(stalled) == RECOVERIES_MAX:
                     break
-        for log in quiet:
-            core.counters["rescues"] += 1
+        for log in stalled:
+            state.counters["rescues"] += 1
             self.claim(log)
 
-    def _hand_over(self) -> None:
-        """Give up claims that can't succeed, and offer what can't go on here to a replica that reaches more."""
-        core, contacts = self._core, self._contacts
-        may_claim, may_decide = contacts.may_claim(), contacts.may_decide()
+    def _offer_stuck(self) -> None:
+        """Abandon claims that cannot succeed, and offer stuck objects to a better connected peer."""
+        state, detector = self._state, self._detector
+        may_claim, may_decide = detector.may_claim(), detector.may_decide()
         if may_claim and may_decide:
             return
-        healthy, helper = contacts.healthy(), contacts.helper()
+        healthy, helper = detector.healthy(), detector.helper()
         offered: list[ObjectBallot] = []
         for name, campaign in [] if may_claim else list(self.campaigns.items()):
             promised = {replica for replica, answer in campaign.answers.items() if answer.complete}
-            if not core.quorums.phase1(healthy | promised):
-                core.counters["claims_given_up"] += 1
+            if not state.quorums.phase1(healthy | promised):
+                state.counters["claims_given_up"] += 1
                 del self.campaigns[name]
                 self._waiting -= len(campaign.waiting)
                 offered.append(ObjectBallot(name, campaign.ballot))
                 self.reroute(name)
-        if not may_decide and core.now >= self._offered_at + core.options.retransmit_s:
-            self._offered_at = core.now
+        if not may_decide and state.now >= self._offered_at + state.options.retransmit_s:
+            self._offered_at = state.now
             busy = islice(self._replication.busy, RECOVERIES_MAX)
-            offered.extend(ObjectBallot(name, self._replication.tenures[name].ballot) for name in busy)
+            offered.extend(ObjectBallot(name, self._replication.ownerships[name].ballot) for name in busy)
         if helper is not None:
             for owned in offered:
-                core.post(helper, Offer, owned)
+                state.post(helper, Offer, owned)
 
-    def _turn(self, log: ObjectLog) -> int:
-        """How many others come before this replica when it comes to rescuing an object: its owner is the first."""
-        members = len(self._core.others) + 1
-        return (self._core.rank + 1 - log.promised.replica) % members
+    def _recovery_rank(self, log: ObjectLog) -> int:
+        """Return this replica's place in the staggered order of recovering an object. Its owner is first."""
+        members = len(self._state.others) + 1
+        return (self._state.rank + 1 - log.promised.replica) % members
 
-    def _tend(self, name: str) -> None:
-        """Look after the commands that wait for an object."""
-        core, log = self._core, self._logs[name]
-        timeout = core.options.suspicion_timeout_s
-        owned = name in self._replication.tenures or name in self.campaigns
+    def _check_pending(self, name: str) -> None:
+        """Time out or reroute an object's pending commands."""
+        state, log = self._state, self._logs[name]
+        timeout = state.options.suspicion_timeout_s
+        owned = name in self._replication.ownerships or name in self.campaigns
         waiting = list(self._by_name[name].items())
         oldest = min(pending.since for _, pending in waiting)
-        stranded = core.now - oldest >= timeout and self._stranded(log)
-        # To the end of the line, so that the next tick looks at others.
+        stranded = state.now - oldest >= timeout and self._stranded(log)
+        # Move to the back of the queue, so that the next tick examines other objects.
         self._by_name[name] = self._by_name.pop(name)
         for identity, pending in waiting:
-            patience = COMMAND_TIMEOUTS if not stranded else SILENT_TIMEOUTS if pending.given else 1
-            if core.now - pending.since >= patience * timeout:
-                reason = Reason.LOST if pending.given else Reason.NOT_LEADER
-                core.effects.rejections.append(Reject(pending.command, reason, not pending.given))
+            timeouts = COMMAND_TIMEOUTS if not stranded else SILENT_TIMEOUTS if pending.submitted else 1
+            if state.now - pending.since >= timeouts * timeout:
+                reason = Reason.LOST if pending.submitted else Reason.NOT_LEADER
+                state.effects.rejections.append(Reject(pending.command, reason, not pending.submitted))
                 self._drop([identity])
         if name not in self._by_name:
             return
         oldest = min(pending.since for pending in self._by_name[name].values())
-        silent = core.now - max(oldest, log.news_at) >= SILENT_TIMEOUTS * timeout * (1.0 + core.randomness.random())
+        silent = state.now - max(oldest, log.progress_at) >= SILENT_TIMEOUTS * timeout * (
+            1.0 + state.randomness.random()
+        )
         self.route(name, lost=not owned and silent)
 
     def _stranded(self, log: ObjectLog) -> bool:
-        """Can nothing come of commands on an object as long as this replica reaches no more than it does?"""
-        contacts = self._contacts
-        if log.name in self._replication.tenures:
-            able = contacts.may_decide()
+        """Return True if commands on an object cannot succeed with the current connectivity."""
+        detector = self._detector
+        if log.name in self._replication.ownerships:
+            able = detector.may_decide()
         else:
-            able = not self._lost(log.promised.replica) or log.name in self.campaigns or contacts.may_claim()
-        return not able and contacts.helper() is None
+            able = not self._lost(log.promised.replica) or log.name in self.campaigns or detector.may_claim()
+        return not able and detector.helper() is None
 
     # -------------------------------------------------------------------------------------------------------- queries
 
@@ -524,14 +532,14 @@ class ObjectStealer:
         assert len(self.campaigns) <= CAMPAIGNS_MAX
         for name, campaign in self.campaigns.items():
             assert campaign.ballot == self._logs.by_name[name].promised, f"the claim of {name!r} was overtaken"
-            assert name not in self._replication.tenures
+            assert name not in self._replication.ownerships
         assert self.operations == sum(pending.command.count for pending in self.pending.values())
         assert sum(map(len, self._by_name.values())) == len(self.pending)
         assert self._waiting == sum(len(campaign.waiting) for campaign in self.campaigns.values())
 
 
 def objects_in(commands: Sequence[Command]) -> list[str | None]:
-    """`object_in` of each, without a call for those that write one key."""
+    """Return `object_in` of each command, inlined for those that write one key."""
     return [
         touched.writes[0].decode("latin-1")
         if (touched := command.footprint) is not None
@@ -543,7 +551,7 @@ def objects_in(commands: Sequence[Command]) -> list[str | None]:
 
 
 def object_in(command: Command) -> str | None:
-    """The object of the one key that a command touches; None when it touches another number of keys."""
+    """Return the object of a command that touches exactly one key, and otherwise None."""
     touched = command.footprint
     if touched is None or touched.ranges or touched.written_ranges:
         return None

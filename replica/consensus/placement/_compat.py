@@ -1,0 +1,5 @@
+"""Names of earlier releases."""
+
+from .protocol import RegionalLogs
+
+Placed = RegionalLogs
