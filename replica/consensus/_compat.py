@@ -10,6 +10,7 @@ MOVED = {
     "replica.consensus.homes": "replica.consensus.composition.preferred_leaders",
     "replica.consensus.merged": "replica.consensus.composition.merged_logs",
     "replica.consensus.rounds": "replica.consensus.leader.read_index",
+    "replica.consensus.succession": "replica.consensus.handover",
     "replica.consensus.tail": "replica.consensus.slots.retention",
     "replica.consensus.turn": "replica.consensus.step",
     "replica.consensus.values": "replica.consensus.slots.values",
@@ -28,6 +29,9 @@ RENAMED = {
     "replica.consensus.embedding": {"Part": "EmbeddedProtocol"},
     "replica.consensus.homes": {"Homes": "PreferredLeaders"},
     "replica.consensus.rounds": {"ReadRounds": "ReadIndexQueue"},
+    "replica.consensus.succession": {
+        name: f"replica.consensus.handover._compat:{name}" for name in ("Choice", "Estate", "Inheritance")
+    },
     "replica.consensus.tail": {"Tail": "LogRetention"},
     "replica.consensus.turn": {"TurnState": "StepState"},
 }

@@ -136,7 +136,7 @@ class ZoneLoss:
         for replica, host in self.simulation.hosts.items():
             assert host.process is not None
             assert host.process.driver is not None
-            tenures = host.process.driver.protocol._replication.tenures  # type: ignore[attr-defined]
+            tenures = host.process.driver.protocol._replication.ownerships  # type: ignore[attr-defined]
             owners.update({name.encode("latin-1"): replica for name in tenures})
         return owners
 
@@ -215,8 +215,8 @@ def test_a_lost_zone_stalls_its_own_objects_for_three_suspicion_timeouts_and_oth
 
 def test_the_measurement_detects_late_suspicion(monkeypatch):
     def suspects(self: FailureDetector, replica: ReplicaId) -> bool:
-        oldest = self._core.now - 3 * OPTIONS.suspicion_timeout_s
-        return replica != self._core.replica and min(self._heard_at[replica], self._hears_at[replica]) < oldest
+        oldest = self._state.now - 3 * OPTIONS.suspicion_timeout_s
+        return replica != self._state.replica and min(self._heard_at[replica], self._hears_at[replica]) < oldest
 
     monkeypatch.setattr(FailureDetector, "suspects", suspects)
     loss = ZoneLoss(5, {}, 0, seed=0)

@@ -135,7 +135,7 @@ class Dynamo(Protocol):
         return self._finish()
 
     def _on_message(self, sender: ReplicaId, message: Message) -> None:
-        if not isinstance(message, DATA_MESSAGES):
+        if type(message) not in DATA_MESSAGES:
             self._copier.on_message(sender, message)
         elif self._voting:
             self._on_data_message(sender, message)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.composition.planted import BUGS as ENDING_BUGS
+from replica.consensus.composition.planted import BUGS as SEALING_BUGS
 from replica.consensus.interface import Command, Frontier, ProtocolSpec
 from replica.consensus.planting import bug, with_bugs
 
@@ -13,9 +13,9 @@ from .protocol import RegionalLogs
 
 BUGS: Final[dict[str, str]] = {
     "an arrival does not wait for the departure": "writes in the old log are lost at a replica whose new log is ahead",
-    "a key is taken away at once": "it is revoked while commits are in flight: some replicas execute them, others do not",
+    "a key is taken away at once": "it is revoked with commits in flight, which only some replicas execute",
     "a snapshot does not say where keys live": "a replica that restarts from it confuses strays and valid commands",
-    **ENDING_BUGS,
+    **SEALING_BUGS,
 }
 """The consequence of each bug, by name."""
 

@@ -60,6 +60,7 @@ class Bundles:
         detector: FailureDetector,
         replication: Replication,
         stealer: ObjectStealer,
+        *,
         on_delivered: Callable[[list[Deliver]], None],
     ) -> None:
         self._state = state

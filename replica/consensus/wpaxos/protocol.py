@@ -99,7 +99,9 @@ class WPaxos(Protocol):
         self._replication = Replication(state, logs, self._detector)
         self._stealer = ObjectStealer(state, logs, self._detector, self._replication, self._catchup)
         self._acceptor = Acceptor(state, logs, self._replication, self._stealer)
-        self._bundles = Bundles(state, logs, self._detector, self._replication, self._stealer, self._bundle_delivered)
+        self._bundles = Bundles(
+            state, logs, self._detector, self._replication, self._stealer, on_delivered=self._bundle_delivered
+        )
         self._object_handover = ObjectHandover(
             state,
             logs,

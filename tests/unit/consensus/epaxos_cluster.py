@@ -198,13 +198,13 @@ class Gathering(Story):
 
     def judge_decisions(self, peer: Peer) -> None:
         # A decision that is not durable has not been told to anybody: a crash may still undo it.
-        durable = peer.inner._core.durable
+        durable = peer.inner._state.durable
         for space in peer.inner._instances.spaces:
             for instance in space.live.values():
                 if instance.decided and instance.ticket <= durable:
                     name = (str(instance.space), instance.number)
                     decision = (instance.noop, instance.dependencies)
-                    known = self.decisions.setdefault(name, (*decision, None if instance.noop else instance.touch))
+                    known = self.decisions.setdefault(name, (*decision, None if instance.noop else instance.access))
                     assert known[:2] == decision, f"agreement: replica {peer.id} has {decision} for {name}, not {known}"
 
     def judge_visibility(self) -> None:
@@ -483,7 +483,7 @@ class Ambush:
         """Let time pass at one replica until it recovers the instance."""
         if not peer.up or peer.inner._instances.has_executed(leader.id, 1):
             return
-        peer.inner._recovery._meet((leader.id, 1))
+        peer.inner._recovery._track((leader.id, 1))
         for member in self.story.replicas:
             peer.inner._recovery.heard_from(member)  # at another time, it may be
         begun = peer.driver.status().counters.get("recoveries", 0)

@@ -359,7 +359,7 @@ def test_a_replica_is_spare_only_while_it_has_no_clients():
 def test_nobody_is_spare_while_the_members_change():
     cluster = Cluster()
     assert spare_without(cluster, 3, put(b"one")) == {3}
-    cluster[1].protocol._inheritance.active = True
+    cluster[1].protocol._handover.active = True
     assert not cluster[1].protocol.spare
 
 
@@ -399,6 +399,6 @@ def test_a_record_that_is_dropped_is_forgotten_in_memory_too():
     """As Dynamo drops what it held for another replica."""
     site = Cluster(1)[1]
     site.ask(put(b"one"))
-    site.protocol._keeper.drop(b"k", site.stamp(b"k"))
+    site.protocol._storage.drop(b"k", site.stamp(b"k"))
     site.disk.clear()
     assert site.protocol.stamp_of(b"k") == Stamp(0, 0, 0)

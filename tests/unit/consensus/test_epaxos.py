@@ -84,7 +84,7 @@ def only(*kinds: type[Message], links: set[tuple[int, int]]) -> Callable[[int, i
 
 def recover(story: Gathering, peer: Peer, number: int = 1, space: int = 1) -> None:
     """Let time pass at one replica until it recovers that instance anew; what it sends waits on the wires."""
-    peer.inner._recovery._meet((space, number))
+    peer.inner._recovery._track((space, number))
     attempts = peer.inner._recovery.attempts
     before = attempts.get((space, number))
     for member in story.replicas:
@@ -1336,7 +1336,7 @@ def test_a_configuration_that_cannot_work_is_refused_by_the_name_of_the_option(n
 )
 def test_quorums_are_as_small_as_can_be(n, fast, classic):
     story = Gathering(n)
-    quorums = story[1].inner._core.quorums
+    quorums = story[1].inner._state.quorums
     assert (quorums.fast_size, quorums.phase2_size) == (fast, classic)
 
 

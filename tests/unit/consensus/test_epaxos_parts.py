@@ -135,7 +135,7 @@ def test_the_highest_that_writes_a_key_stands_for_those_before_it():
     pending = DependencyGraph([space])
     for number in range(1, 6):
         instance = Instance(1, number, 0, no_ballot(1), (number - 1,))
-        instance.touch = touch(Footprint(writes=(b"a",)) if number != 4 else Footprint(reads=(b"a",)))
+        instance.access = touch(Footprint(writes=(b"a",)) if number != 4 else Footprint(reads=(b"a",)))
         space.live[number] = instance
         pending.add(instance)
     assert [other.number for other in pending.edges(space.live[5])] == [4, 3]
@@ -176,7 +176,7 @@ class Executed:
             if trace.rank != rank
             and trace.number > dependencies[trace.rank]
             and trace.dependencies[rank] < number
-            and asked.interferes(trace.touch)
+            and asked.interferes(trace.access)
         }
 
     def tick(self) -> None:

@@ -236,7 +236,7 @@ def leader(estate: Estate, log: int) -> int | None:
 
 def home(estate: Estate, key: bytes) -> set[int]:
     """The logs in which the replicas that are up take the key to live; 0 is the master's."""
-    return {holder.inner._places.of(key).log for holder in estate.holders if holder.up}
+    return {holder.inner._locations.of(key).log for holder in estate.holders if holder.up}
 
 
 def use(estate: Estate, replica: int, key: bytes, times: int = 1) -> None:
@@ -344,7 +344,7 @@ def test_a_key_that_only_a_lost_region_and_one_replica_know_holds_up_no_other():
     for _ in range(4):
         estate[4].put(b"k", b"moves")
         estate.wait(0.5)
-    assert estate[4].inner._places.of(b"k").left, "it is on its way"
+    assert estate[4].inner._locations.of(b"k").left, "it is on its way"
     for replica in (1, 2, 3, 4):
         estate[replica].crash()
     estate.wait(2.0)

@@ -162,7 +162,7 @@ def test_a_set_builder_whose_quorums_can_miss_each_other_is_refused(sizes, q1, q
 def test_quorums_from_elsewhere_are_looked_at_pair_by_pair():
     story = Estate(5, spec=planted("quorums that do not intersect"))
     with pytest.raises(ConfigurationError, match="misses"):
-        checked(story[1].inner._core.quorums)
+        checked(story[1].inner._state.quorums)
 
 
 def test_a_region_stands_for_a_zone_and_members_without_either_are_zones_of_their_own():
@@ -420,8 +420,8 @@ def test_a_new_owner_that_missed_what_was_decided_learns_it_before_it_proposes(s
     # What it missed is not on any wire any more, and it is asked before it has caught up.
     story.lose = lambda sender, to, message: isinstance(message, Accept | Decided) and to == 3 and sender == 1
     done = story[3].put(b"x", b"new")
-    story[3].inner._contacts.start()
-    story[3].inner._stealing.claim(story[3].held(b"x"))
+    story[3].inner._detector.start()
+    story[3].inner._stealer.claim(story[3].held(b"x"))
     story[3].step()
     story.wait(1.0)
     assert story[3].owns(b"x")
@@ -438,7 +438,7 @@ def test_a_retry_at_a_new_owner_that_was_handed_the_object_takes_effect_once(spe
     story.heal()
     # It missed the command, is handed the object as it stands, and only then owns it.
     claims = story.tap(Prepare)
-    story[3].inner._stealing.claim(story[3].held(b"x"))
+    story[3].inner._stealer.claim(story[3].held(b"x"))
     story[3].step()
     story.wait(1.0)
     assert story[3].owns(b"x")
@@ -502,7 +502,7 @@ def test_a_copy_that_comes_when_a_member_serves_already_changes_no_promise():
     story.heal()
     story.lose = lambda sender, to, message: not isinstance(message, ListAccepted | AcceptedList)
     story[1].put(b"x", b"claimed at a lower ballot")
-    story[1].inner._estate.copy(2, frozen=False)  # as it asked before it had joined
+    story[1].inner._object_handover.copy(2, frozen=False)  # as it asked before it had joined
     story[2].step(Received(1, ListAccepted(False, ("", 0))))
     story.deliver_all()
     assert story[1].owner_of(b"x") == 1
@@ -513,7 +513,7 @@ def test_a_claimant_fetches_at_once_what_a_comparison_has_found_lacking_already(
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: to == 3 and isinstance(message, Accept | Decided)
     use(story, 1, b"x", 1)
-    while "x" not in story[3].inner._catchups._lacking:
+    while "x" not in story[3].inner._catchup._lagging:
         story.wait(0.01)
     story.lose = lambda sender, to, message: False
     story[3].step(Received(1, Offer((ObjectBallot("x", story[3].held(b"x").promised),))))
@@ -708,7 +708,7 @@ def test_a_claim_that_was_given_up_does_not_stand_in_the_way_of_others():
     story.wait(0.1)
     for replica, identity in zip((2, 5, 7), done, strict=True):
         assert identity in story[replica].results
-    assert not any(holder.inner._stealing.campaigns for holder in story.holders)
+    assert not any(holder.inner._stealer.campaigns for holder in story.holders)
 
 
 def test_what_is_asked_for_where_its_owner_is_out_of_reach_is_relayed():
@@ -856,7 +856,7 @@ def test_a_member_that_restarted_does_not_vote_for_an_owner_that_it_helped_to_re
     story[2].start()
     story.heal()
     story.cut = {(1, 3), (3, 1)}
-    story[1].inner._contacts.start()  # or it would take itself to be cut off still
+    story[1].inner._detector.start()  # or it would take itself to be cut off still
     done = story[1].put(b"x", b"by 1")
     story.deliver_all()
     decided = done in story[1].results
@@ -972,8 +972,8 @@ def test_a_peer_is_told_of_each_changed_object_once_however_the_changes_were_num
         use(story, 1, key, 1)
     changes = story.tap(Changes)
     for _ in range(3):
-        story[1].inner._catchups.changed(["y", "x"] * ITEMS_MAX)
-        story[1].step(Received(2, Compare(story[1].inner._core.incarnation, 0)))
+        story[1].inner._catchup.changed(["y", "x"] * ITEMS_MAX)
+        story[1].step(Received(2, Compare(story[1].inner._state.incarnation, 0)))
         story.deliver_all()
         assert [each.name for each in changes.pop()[2].reached] == ["y", "x"]
 
@@ -1052,10 +1052,10 @@ def test_a_state_that_was_replaced_by_that_of_a_peer_delivers_the_rest_again():
     use(story, 2, b"y", 3)
     held = story[3]
     inner = held.inner
-    inner._core.begin(held.clock)
-    inner._logs.stand_at({"x": 2})
-    inner._settle_again = inner._settle()
-    again = [(each.object, each.position) for each in inner._settle_again.deliveries]
+    inner._state.begin(held.clock)
+    inner._logs.reset_to({"x": 2})
+    effects = inner._finish_step()
+    again = [(each.object, each.position) for each in effects.deliveries]
     assert again == [("x", 3), ("y", 1), ("y", 2), ("y", 3)]
     inner.check()
 

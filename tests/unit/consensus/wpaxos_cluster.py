@@ -106,7 +106,7 @@ class Holder(Replica):
 
     def owns(self, key: bytes) -> bool:
         """Does it own the key, phase 1 behind it?"""
-        return object_of(key) in self.inner._replication.tenures
+        return object_of(key) in self.inner._replication.ownerships
 
     def held(self, key: bytes) -> Any:
         """What the protocol object holds of a key."""
