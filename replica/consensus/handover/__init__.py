@@ -55,9 +55,6 @@ from .decree import Decree
 from .transfer import HandoverState, StateHandover
 
 __all__ = [
-    "Choice",
-    "Estate",
-    "Inheritance",
     "TIMER",
     "ConfigurationAgreement",
     "Decree",
