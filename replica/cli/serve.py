@@ -80,9 +80,10 @@ def serve(check_config: bool, **flags: Any) -> None:
     if config.log.format == "json":
         # What gRPC's core says in its own format would stand between lines of JSON; its errors reach us anyway.
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    from replica.gateways import make_gateway
     from replica.node.process.main import run
 
-    sys.exit(run(config, lambda: read_config(flags)))
+    sys.exit(run(config, lambda: read_config(flags), make_gateway))
 
 
 @click.command(name="format")

@@ -39,12 +39,12 @@ class Shortcut:
     def take(self, waiter: Waiter, put: Put) -> bool:
         """Propose the write; False, and nothing is done, where it has to go the usual way."""
         core = self._core
-        protocol = core.coordinator.protocol
+        protocol = core.driver.protocol
         # Other protocols hand commands on and repeat them, and count on sessions for that.
         if (
             self._waiter is not None
             or not (isinstance(protocol, LeaderBasedProtocol) and protocol.accepting)
-            or core.refusal()
+            or core.availability.refusal()
         ):
             return False
         if core.loop.sealed:

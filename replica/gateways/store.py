@@ -27,7 +27,6 @@ from replica.kv.machine import StateMachine
 from replica.kv.operations import AnyOperation, Get, KeyValue, Put, ReadOperation
 from replica.kv.ranges import Scan
 from replica.kv.steps import Steps
-from replica.node.clients.stream import ClientStream
 from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
 from replica.node.slices import JobInterrupted
@@ -73,13 +72,16 @@ class Storage(Protocol):
     async def defragment(self) -> object:
         """Give free space back to the file system."""
 
+    def state_bytes(self) -> int:
+        """Return the size of the state on disk."""
+
 
 class Store:
     """The state behind one gateway, on the event loop of its replica."""
 
     def __init__(self, core: Engine, peers: Peers, storage: Storage) -> None:
         self.core = core
-        self._storage = storage
+        self.storage = storage
         self.told = 0
         """The highest revision that a client was told here. The leader's answer may come before it is applied here."""
         self._port = _Port(core, peers)
@@ -99,7 +101,7 @@ class Store:
     @property
     def history(self) -> History:
         """All that this replica has applied, by revisions. Raises `Unsupported` where there is no such thing."""
-        machine = self.core.machine
+        machine = self.core.state.machine
         if not isinstance(machine, StateMachine):
             raise Unsupported(
                 f"the protocol {self.core.config.protocol.name!r} orders commands by object, and this needs one order"
@@ -108,22 +110,22 @@ class Store:
 
     def check(self) -> None:
         """Raises `SynodError` when nobody can be served here."""
-        if problem := self.core.unavailable():
+        if problem := self.core.availability.reason:
             raise Unavailable(problem)
-        if type(self.core.machine) is not StateMachine:
+        if type(self.core.state.machine) is not StateMachine:
             _ = self.history
         self._check_import()
 
     def _check_import(self) -> None:
         """Refuse while an import is open, which may have begun after a read was admitted."""
-        machine = self.core.machine
+        machine = self.core.state.machine
         if type(machine) is StateMachine and machine.importer.open:
             raise Importing(IMPORTING)
 
     @property
     def configuration(self) -> Configuration:
         """The members as they are."""
-        return self.core.coordinator.configuration
+        return self.core.driver.configuration
 
     async def run(self, history: History, steps: Steps[T], describe: Callable[[], str]) -> T:
         """Run steps that read ``history`` in slices. Raises `Unavailable` if a snapshot replaces it meanwhile."""
@@ -155,14 +157,14 @@ class Store:
         """Return when this replica has removed what a compaction at ``revision`` has freed. Raises `SynodError`."""
         await self._barrier.applied(revision, revision)
         try:
-            await self._storage.collect_garbage()
+            await self.storage.collect_garbage()
         except NodeFailure as error:
             raise Unavailable(str(error)) from None
 
     async def defragment(self) -> None:
         """Give this replica's free space back to the file system. Raises `SynodError`."""
         try:
-            await self._storage.defragment()
+            await self.storage.defragment()
         except NodeFailure as error:
             raise Refused(str(error)) from None
 
@@ -241,7 +243,7 @@ class _Port:
     def endpoints(self) -> Sequence[str]:
         """This replica first."""
         own = self._core.config.replica
-        members = sorted(self._core.coordinator.configuration.members, key=lambda member: member.replica != own)
+        members = sorted(self._core.driver.configuration.members, key=lambda member: member.replica != own)
         return [self._name(member) for member in members]
 
     def _name(self, member: Member) -> str:
@@ -249,7 +251,7 @@ class _Port:
 
     async def attach(self, endpoint: str, hello: wire.Hello) -> _Inner | GrpcStream:
         """Open a stream. Raises `StreamLost`."""
-        members = self._core.coordinator.configuration.members
+        members = self._core.driver.configuration.members
         member = next((each for each in members if self._name(each) == endpoint), None)
         if member is None:
             raise StreamLost(f"{endpoint}: no member listens there")
@@ -274,8 +276,7 @@ class _Inner:
 
     def __init__(self, core: Engine, hello: wire.Hello) -> None:
         self._sessions = core.sessions
-        self._attachment: ClientStream = core.sessions.attach()
-        self._attachment.on_wake = self._woken
+        self._attachment = core.sessions.attach(on_wake=self._woken)
         self._listener: Listener | None = None
         self._due = False
         self._taking = False

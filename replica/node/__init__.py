@@ -1,5 +1,5 @@
-"""The node: one task that drives one protocol over storage and transport, with its services and metrics.
+"""The replica server: drives one consensus protocol over storage and transport, and serves clients and operators.
 
-It is the only place where the protocol, the state machine, the disk and the network meet, and may import
-every package of the store except the command line, the simulator and, but for the port and its errors, the client.
+This is the only package in which the protocol, the state machine, the disk and the network meet. It imports neither the
+command line, the simulator nor the gateways, and of the client only the port interface and its errors.
 """

@@ -1,11 +1,12 @@
-"""One replica inside somebody else's process: ``connect("memory:")`` and ``connect("file:PATH")``.
+"""Embedded single-replica store inside the application's process: ``connect("memory:")`` and ``connect("file:PATH")``.
 
-For tests, notebooks and scripts. No network and nobody to agree with: the protocol ``null`` over the same loop,
-sessions and state machine as everywhere else. In memory everything is gone with the port. In a file the data folder is
-that of a replica, one process may have it open at a time, and ``?durability=none`` trades power cuts for speed.
+It is meant for tests, notebooks and scripts. It runs the protocol ``null`` without a network, on the same main loop,
+sessions and state machine as a server. An in-memory store is lost when its port closes. A file store is an ordinary
+data directory that one process may open at a time; ``?durability=none`` gives up safety against power failures for
+speed.
 
-The client finds the two factories in the entry-point group ``synod.ports``. Making a port starts nothing: the replica
-comes up with the first attachment, on the event loop that runs then, and goes down with `EmbeddedPort.close`.
+The client finds the two factories in the entry-point group ``synod.ports``. The replica starts with the first stream,
+on the event loop that is running then, and stops with `EmbeddedPort.close`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 from urllib.parse import parse_qs
@@ -24,28 +24,29 @@ from replica import __version__
 from replica.client.errors import InvalidArgument
 from replica.client.port import PortOptions, StreamLost
 from replica.consensus.frontiers import reach
-from replica.consensus.interface import Discard, ProtocolSpec, Put, Record, Send, Stable, Write
+from replica.consensus.interface import Configuration, Discard, ProtocolSpec, Put, Record, Send, Stable, Write
+from replica.consensus.registry import find_protocol
 from replica.driver.manifest import SnapshotManifest
 from replica.kv.features import SUPPORTED_LEVEL
-from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.wire import typed as wire
 
-from .clients.stream import ClientStream
-from .cluster.member import Transitions
+from .availability import Condition
+from .cluster.epochs import EpochSwitcher
 from .config import MemberConfig, NodeConfig, ProtocolConfig
 from .engine import Engine
-from .errors import NodeFailure
-from .persistence.data_directory import Stored
-from .state import progress_of
-from .telemetry.metrics import NodeMetrics
+from .errors import DataDamaged, NodeFailure
+from .mainloop.interfaces import LoopHooks
+from .persistence.replica_storage import ReplicaStorage
+from .persistence.snapshots import Snapshotter
+from .state import make_state
 
 __all__ = ["EmbeddedPort", "file_port", "memory_port"]
 
 CLUSTER: Final = "embedded"
 
 MEMORY_LOG_POSITIONS_MAX: Final = 1024
-"""Positions kept of a log in memory, which nothing is ever recovered from."""
+"""The in-memory log is truncated at this length; it is never used for recovery."""
 
 _LOG = logging.getLogger(__name__)
 
@@ -53,8 +54,8 @@ _LOG = logging.getLogger(__name__)
 # ---------------------------------------------------------------------------------------------------------- replicas
 
 
-class _Quiet:
-    """The logger of an embedded replica: what the standard library's logging makes of it, as a guest should."""
+class _StandardLogger:
+    """Forwards an embedded replica's log to the standard library's logging, with ``info`` as ``debug``."""
 
     def debug(self, event: str, **fields: Any) -> None:
         _LOG.debug("%s %s", event, fields)
@@ -70,7 +71,7 @@ class _Quiet:
 
 
 class MemoryLog:
-    """A log in memory: writes are there at once, for as long as the process lives."""
+    """An in-memory protocol log and writer, whose writes complete at once."""
 
     mode = "inline"
     in_flight = 0
@@ -79,7 +80,7 @@ class MemoryLog:
         self._tables: dict[str, SortedDict] = {}
 
     def submit(self, group: int, writes: Sequence[Write], notify: Callable[[], None] | None = None, /) -> int:
-        """As a group writer does."""
+        """Apply the writes; see `replica.node.mainloop.interfaces.Writer`."""
         for write in writes:
             match write:
                 case Put(table=table, key=key, record=record):
@@ -93,7 +94,7 @@ class MemoryLog:
         return group
 
     def reader(self, _spec: ProtocolSpec) -> Stable:
-        """Reads what was written."""
+        """Return a reader of the log."""
         return self
 
     def get(self, table: str, key: bytes) -> Record | None:
@@ -109,92 +110,110 @@ class MemoryLog:
         return self._tables.setdefault(name, SortedDict())
 
 
-class MemoryReplica(Engine):
-    """A replica that is nowhere but here."""
+class _NoLinks:
+    """Implements `replica.node.engine.Links` for a replica without peers."""
+
+    recognized = True
+
+    def send(self, sends: Sequence[Send]) -> None: ...
+
+    def use_protocol(self, configuration: Configuration) -> None: ...
+
+    def enter_epoch(self) -> None: ...
+
+    def check_admission(self) -> None: ...
+
+
+def _unreachable(event: object) -> None:
+    raise AssertionError(f"an embedded replica cannot handle {type(event).__name__}")
+
+
+class MemoryReplica:
+    """An engine with an in-memory log and state."""
 
     def __init__(self, config: NodeConfig) -> None:
-        super().__init__(config, _Quiet(), NodeMetrics(dict))
-        self.machine = StateMachine(MemoryStore())
+        self.engine = Engine(config, _StandardLogger())
         self._truncating = False
 
     async def start(self) -> None:
-        """Take part; alone, that is to lead."""
-        log = MemoryLog()
-        self.make_loop(
-            SnapshotManifest(configuration=self.config.initial_configuration()),
+        """Start the engine, which is its own leader."""
+        engine, log = self.engine, MemoryLog()
+        engine.load_state(make_state(find_protocol(engine.config.protocol.name).capabilities, MemoryStore()))
+        engine.build_loop(
+            SnapshotManifest(configuration=engine.config.initial_configuration()),
             stable=log.reader,
             incarnation=1,
             voting=True,
             writer=log,
-            network=self,
+            links=_NoLinks(),
+            hooks=LoopHooks(self._applied, _unreachable, _unreachable),
         )
-        self.loop.outcomes.on_sealed = self._never
-        self.loop.outcomes.on_snapshot_wish = self._never
-        self.loop.on_applied = self._applied
-        self.begun = True
-        self.loop.start()
+        engine.start()
 
     async def stop(self) -> None:
-        """Everything is gone."""
-        self.stopping = True
-        self.loop.halt()
-        await self.cancel_tasks()
+        """Stop the engine. The data is lost."""
+        self.engine.availability.set(Condition.STOPPING)
+        self.engine.loop.halt()
+        await self.engine.cancel_tasks()
 
     def _applied(self, _operations: int) -> None:
-        covered = reach(self.coordinator.manifest.frontier)
-        if progress_of(self.machine) - covered >= MEMORY_LOG_POSITIONS_MAX and not self._truncating:
+        engine = self.engine
+        covered = reach(engine.driver.manifest.frontier)
+        if engine.state.progress - covered >= MEMORY_LOG_POSITIONS_MAX and not self._truncating:
             self._truncating = True
-            self.spawn(self._truncate())
+            engine.spawn(self._truncate())
 
     async def _truncate(self) -> None:
-        """The state is as lasting as the log, so the log is of no use: say that a snapshot covers it."""
+        """Declare the log covered by a snapshot: it is no more durable than the state, so it is never needed."""
+        engine = self.engine
         try:
-            await self.loop.quiesce()
-            self.machine.commit()
-            self.loop.switch(self.coordinator.manifest_at(self.machine.applied), installed=False)
+            await engine.loop.quiesce()
+            engine.state.machine.commit()
+            engine.loop.switch(engine.driver.manifest_at(engine.state.machine.applied), installed=False)
         finally:
-            self.loop.resume()
+            engine.loop.resume()
             self._truncating = False
 
-    def send(self, sends: Sequence[Send]) -> None:
-        """There is nobody to send to."""
 
-    def _never(self, _event: object) -> None:
-        raise AssertionError("a single replica in memory meets neither seals nor snapshots of others")
-
-
-class FileReplica(Stored):
-    """A replica on a data folder of this process."""
+class FileReplica:
+    """An engine with a data directory and no network."""
 
     def __init__(self, config: NodeConfig) -> None:
-        super().__init__(config, _Quiet(), NodeMetrics(dict))
-        self.transitions = Transitions(self)
+        self.engine = Engine(config, _StandardLogger(), on_corrupt_state=self._state_damaged)
+        self.disk = ReplicaStorage(self.engine)
+        self.snapshots = Snapshotter(self.engine, self.disk)
+        self._epochs = EpochSwitcher(self.engine, self.disk, self.snapshots, _NoLinks(), _unreachable)
 
     async def start(self) -> None:
-        """Open the folder, formatting an empty one, and take part. Raises `NodeFailure`."""
-        await self.open()
+        """Open the data directory, formatting an empty one, and start the engine. Raises `NodeFailure`."""
+        await self.disk.open()
         try:
-            assert self.storage.manifest is not None
-            self.begin(self.storage.manifest)
+            assert self.disk.storage.manifest is not None
+            self._epochs.start(self.disk.storage.manifest)
         except BaseException:
-            self.close_data()
+            self.disk.close()
             raise
 
     async def stop(self) -> None:
-        """Close the folder cleanly."""
-        self.stopping = True
-        if self.begun and not self.loop.halted:
-            await self.loop.quiesce()
-            self.loop.halt()
-        await self.cancel_tasks()
-        self.close_data()
+        """Stop the engine and close the data directory cleanly."""
+        self.engine.availability.set(Condition.STOPPING)
+        if self.engine.running:
+            await self.engine.loop.quiesce()
+            self.engine.loop.halt()
+        await self.engine.cancel_tasks()
+        self.disk.close()
+
+    def _state_damaged(self, problem: str) -> None:
+        reason = f"the state is damaged ({problem}): reopen the store to rebuild it from snapshot and log"
+        self.disk.invalidate_state(reason)
+        self.engine.fail(DataDamaged(reason))
 
 
 # ------------------------------------------------------------------------------------------------------------- ports
 
 
 class EmbeddedPort:
-    """A client's way to the one replica in its own process."""
+    """A client port to the embedded replica, which it starts on demand."""
 
     def __init__(self, endpoint: str, make: Callable[[], MemoryReplica | FileReplica]) -> None:
         self._endpoint = endpoint
@@ -202,30 +221,29 @@ class EmbeddedPort:
         self._starting: asyncio.Task[MemoryReplica | FileReplica] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._process = os.getpid()
-        self._attachments: set[EmbeddedAttachment] = set()
+        self._streams: set[EmbeddedStream] = set()
         self._closed = False
 
     @property
     def endpoints(self) -> Sequence[str]:
-        """The one there is."""
+        """The only endpoint."""
         return (self._endpoint,)
 
-    async def attach(self, _endpoint: str, hello: wire.Hello) -> EmbeddedAttachment:
-        """Attach to the replica, starting it if this is the first time. Raises `StreamLost`."""
-        replica = await self._running()
-        attachment = EmbeddedAttachment(replica, self._attachments.discard)
-        self._attachments.add(attachment)
-        await attachment.send(wire.ClientFrame(hello=hello))
-        return attachment
+    async def attach(self, _endpoint: str, hello: wire.Hello) -> EmbeddedStream:
+        """Open a stream, starting the replica if necessary. Raises `StreamLost`."""
+        stream = EmbeddedStream((await self._running()).engine, self._streams.discard)
+        self._streams.add(stream)
+        await stream.send(wire.ClientFrame(hello=hello))
+        return stream
 
     async def status(self, _endpoint: str) -> wire.StatusReply:
-        """What the replica says of itself. Raises `StreamLost`."""
+        """Return the replica's status. Raises `StreamLost`."""
         replica = await self._running()
-        status = replica.coordinator.status()
-        configuration = replica.coordinator.configuration
+        engine, machine = replica.engine, replica.engine.state.machine
+        status, configuration = engine.driver.status(), engine.driver.configuration
         return wire.StatusReply(
-            cluster=replica.config.cluster,
-            replica=replica.config.replica,
+            cluster=engine.config.cluster,
+            replica=engine.config.replica,
             epoch=configuration.epoch,
             protocol=configuration.protocol,
             role=status.role,
@@ -234,33 +252,33 @@ class EmbeddedPort:
             ready=status.accepting,
             accepting=status.accepting,
             decided=status.decided if isinstance(status.decided, int) else 0,
-            applied=progress_of(replica.machine),
-            revision=replica.machine.revision,
-            compacted=replica.machine.compacted,
-            durability=replica.config.durability if isinstance(replica, FileReplica) else "none",
-            sessions=len(replica.machine.sessions),
+            applied=engine.state.progress,
+            revision=machine.revision,
+            compacted=machine.compacted,
+            durability=engine.config.durability if isinstance(replica, FileReplica) else "none",
+            sessions=len(machine.sessions),
             version=__version__,
-            feature_level=replica.features.level,
+            feature_level=engine.features.level,
             supported_feature_level=SUPPORTED_LEVEL,
-            problem=replica.unavailable(),
+            problem=engine.availability.reason,
         )
 
     async def close(self) -> None:
-        """Hang up and stop the replica."""
+        """Close all streams and stop the replica."""
         self._closed = True
-        for attachment in list(self._attachments):
-            await attachment.close()
+        for stream in list(self._streams):
+            await stream.close()
         starting, self._starting = self._starting, None
         if starting is not None and self._process == os.getpid():
             await asyncio.wait([starting])
-            if not _came_to_nothing(starting):
+            if not _has_failed(starting):
                 await starting.result().stop()
 
     async def _running(self) -> MemoryReplica | FileReplica:
         loop = asyncio.get_running_loop()
         if self._closed:
             raise StreamLost(f"{self._endpoint}: the port was closed")
-        if self._starting is not None and _came_to_nothing(self._starting):
+        if self._starting is not None and _has_failed(self._starting):
             self._starting = None
         if self._starting is not None and (self._process, self._loop) != (os.getpid(), loop):
             raise StreamLost(
@@ -269,10 +287,10 @@ class EmbeddedPort:
         if self._starting is None:
             self._starting = loop.create_task(self._start(), name="synod-start")
             self._loop, self._process = loop, os.getpid()
-        # Whoever asks may run out of patience. The start goes on, and the next who asks finds it further on.
+        # The caller may time out. Startup continues, and the next caller waits for the same task.
         replica = await asyncio.shield(self._starting)
-        if replica.failed.done():
-            raise StreamLost(str(replica.failed.result()))
+        if replica.engine.failed.done():
+            raise StreamLost(str(replica.engine.failed.result()))
         return replica
 
     async def _start(self) -> MemoryReplica | FileReplica:
@@ -284,56 +302,55 @@ class EmbeddedPort:
         return replica
 
 
-def _came_to_nothing(starting: asyncio.Task[Any]) -> bool:
+def _has_failed(starting: asyncio.Task[Any]) -> bool:
     return starting.done() and (starting.cancelled() or starting.exception() is not None)
 
 
-class EmbeddedAttachment:
-    """A stream that is two method calls."""
+class EmbeddedStream:
+    """An in-process client stream, which passes frames by method calls."""
 
-    def __init__(self, replica: MemoryReplica | FileReplica, forget: Callable[[EmbeddedAttachment], None]) -> None:
-        self._replica = replica
-        self._forget = forget
-        self._attachment: ClientStream = replica.sessions.attach()
-        self._unread: deque[wire.ServerFrame] = deque()
+    def __init__(self, engine: Engine, on_close: Callable[[EmbeddedStream], None]) -> None:
+        self._engine = engine
+        self._on_close = on_close
+        self._stream = engine.sessions.attach()
         self._closed = False
 
     async def send(self, frame: wire.ClientFrame, /) -> None:
-        """Hand over a frame. Raises `StreamLost`."""
-        if self._closed or self._attachment.ended:
-            raise StreamLost(self._why())
-        self._replica.sessions.receive(self._attachment, frame)
-        # Whoever sends in a loop lets the replica have its turn.
+        """Pass a frame to the replica. Raises `StreamLost`."""
+        if self._closed or self._stream.ended:
+            raise StreamLost(self._end_reason())
+        self._engine.sessions.receive(self._stream, frame)
+        # Let the replica run even if the caller sends in a tight loop.
         await asyncio.sleep(0)
 
     async def receive(self) -> wire.ServerFrame:
-        """The next frame. Raises `StreamLost`."""
-        frame = await self._attachment.next_frame()
+        """Return the next frame. Raises `StreamLost`."""
+        frame = await self._stream.next_frame()
         if frame is None or self._closed:
-            raise StreamLost(self._why())
+            raise StreamLost(self._end_reason())
         return frame
 
     async def close(self) -> None:
         """End the stream."""
         if not self._closed:
             self._closed = True
-            self._replica.sessions.detach(self._attachment)
-            self._forget(self)
+            self._engine.sessions.detach(self._stream)
+            self._on_close(self)
 
-    def _why(self) -> str:
-        failed = self._replica.failed
+    def _end_reason(self) -> str:
+        failed = self._engine.failed
         return str(failed.result()) if failed.done() else "the stream has ended"
 
 
 def memory_port(url: str, _options: PortOptions) -> EmbeddedPort:
-    """The port for ``memory:``. Each has a store of its own."""
+    """Return a port for ``memory:``, with a new store of its own."""
     if url.partition(":")[2]:
         raise InvalidArgument(f"{url!r}: nothing follows 'memory:'")
     return EmbeddedPort("memory:", lambda: MemoryReplica(_config("memory")))
 
 
 def file_port(url: str, _options: PortOptions) -> EmbeddedPort:
-    """The port for ``file:PATH`` and ``file:PATH?durability=none``."""
+    """Return a port for ``file:PATH`` or ``file:PATH?durability=none``."""
     path, _, query = url.partition(":")[2].removeprefix("//").partition("?")
     given = parse_qs(query, keep_blank_values=True)
     durability = given.pop("durability", ["sync"])[-1]

@@ -1,8 +1,7 @@
-"""Why a node stops by itself, and the exit status that says so to a supervisor.
+"""Fatal errors of a replica, and the process exit status of each.
 
-Every one of these ends the process with a single line on standard error. None is retried inside the
-process: what a restart may cure is told by the status, so that a supervisor can leave a replica alone which
-it would only start in vain.
+Each ends the process with one line on standard error, and none is retried in-process. The exit status tells a
+supervisor whether a restart can help.
 """
 
 from __future__ import annotations
@@ -34,42 +33,42 @@ EXIT_DAMAGED: Final = 6
 
 
 class NodeFailure(Exception):
-    """The node cannot go on. ``str()`` is the one line that says why and what to do."""
+    """The replica cannot continue. ``str()`` is one line with the cause and the remedy."""
 
     exit_status: int = EXIT_FAILED
 
 
 class BadDataDirectory(NodeFailure):
-    """The data folder and the configuration do not belong together, or the folder was never formatted."""
+    """The data directory does not match the configuration, or was never formatted."""
 
     exit_status = EXIT_BAD_CONFIGURATION
 
 
 class BadSecurity(NodeFailure):
-    """Certificates or tokens that the configuration names cannot be used."""
+    """A configured certificate, key or token file is unusable."""
 
     exit_status = EXIT_BAD_CONFIGURATION
 
 
 class CannotListen(NodeFailure):
-    """An address is taken or does not exist here."""
+    """A listen address is in use or does not exist on this host."""
 
     exit_status = EXIT_CANNOT_LISTEN
 
 
 class NotAMember(NodeFailure):
-    """The cluster has gone on without this replica: its id was replaced. Starting it again is in vain."""
+    """This replica was removed from the cluster. Restarting it will not help."""
 
     exit_status = EXIT_NOT_A_MEMBER
 
 
 class WrongIdentity(NodeFailure):
-    """The peers know this id with another disk or a later copy of it, or belong to another cluster."""
+    """The peers know this id with another disk or a newer copy of it, or belong to another cluster."""
 
     exit_status = EXIT_IDENTITY
 
 
 class DataDamaged(NodeFailure):
-    """A record that the replica's promises depend on cannot be read, or a sync failed: it must not vote on."""
+    """A record that the replica's promises depend on is unreadable, or a sync failed. It must stop voting."""
 
     exit_status = EXIT_DAMAGED

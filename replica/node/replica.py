@@ -1,18 +1,14 @@
-"""One replica: everything put together, started, and stopped again.
+"""`Replica`: assembles a networked replica from its components, and starts and stops them in order.
 
-`Replica` opens the data folder, listens for peers and clients, and has the services around the loop begin. What it is
-made of, from the ground up: `replica.node.engine` serves clients, `replica.node.persistence.data_directory` puts that
-on a data folder, `replica.node.cluster.host` among peers.
-
-Whatever goes wrong in the loop or on the disk ends the replica: `failed` is set, nothing is retried.
+Any error in the main loop or on the disk is fatal: `Replica.failed` completes, and nothing is retried.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Any, Final, Protocol, TypeAlias
 
 from replica.consensus.interface import Yield
 from replica.rpc import Server
@@ -21,36 +17,62 @@ from replica.transport.security import Credentials, TlsFiles
 from replica.wire import typed as wire
 
 from .administration.service import AdminService
+from .availability import Condition
 from .clients.access import AdminGuard, TokenFileError, Tokens
 from .clients.callers import Callers
 from .clients.service import SessionService
-from .cluster.host import Linked
+from .cluster.epochs import EpochSwitcher
+from .cluster.host import PeerHost
+from .cluster.join import Joiner
+from .cluster.links import PeerLinks
+from .cluster.snapshot_fetcher import SnapshotFetcher
+from .cluster.snapshot_server import SnapshotServer
 from .config import NodeConfig, TlsConfig
+from .engine import Engine
 from .errors import BadSecurity, CannotListen
 from .maintenance.consistency_check import ConsistencyChecker
 from .maintenance.housekeeping import Housekeeper
 from .maintenance.integrity import IntegrityMonitor
-from .telemetry.health import HealthService, MetricsServer
+from .maintenance.quarantine import Quarantine
+from .persistence.replica_storage import ReplicaStorage
+from .persistence.snapshots import Snapshotter
+from .telemetry.health import HealthService, HttpProbes, MetricsServer
 from .telemetry.logs import Logger
-from .telemetry.metrics import NodeMetrics
 
-if TYPE_CHECKING:
-    from replica.gateways.etcd.gateway import Gateway  # imported where it is wanted, and not otherwise
-
-__all__ = ["Replica"]
+__all__ = ["Gateway", "GatewayFactory", "Replica"]
 
 HAND_OVER_S: Final = 1.0
-"""How long a leader that stops waits to be relieved."""
+"""How long a stopping leader waits for a successor."""
 
 STOP_GRACE_S: Final = 0.5
-"""How long clients have to take their last frames."""
+"""How long clients have to receive their last frames."""
 
 FLUSH_TIMEOUT_S: Final = 10.0
-"""How long a replica that stops waits for its disk."""
+"""How long a stopping replica waits for pending disk writes."""
 
 
-def _security(name: str, tls: TlsConfig) -> Security:
-    """What a listener and its like use. Raises `BadSecurity`."""
+class Gateway(Protocol):
+    """Another system's API, served on the client listener (`replica.gateways`)."""
+
+    @property
+    def probes(self) -> HttpProbes:
+        """Health probes, which the metrics listener serves too."""
+
+    def http_handlers(self) -> dict[str, Any]:
+        """Return the arguments of `create_server` that handle plain HTTP requests."""
+
+    def add_to(self, server: Server) -> None:
+        """Register the gateway's gRPC services."""
+
+    async def close(self) -> None:
+        """Stop the gateway."""
+
+
+GatewayFactory: TypeAlias = Callable[["Replica"], Gateway | None]
+"""Creates the gateway that a replica's configuration enables, if any, once its transport has started."""
+
+
+def _load_tls(name: str, tls: TlsConfig) -> Security:
     if not tls.certificate:
         return PLAIN
     try:
@@ -61,111 +83,136 @@ def _security(name: str, tls: TlsConfig) -> Security:
         raise BadSecurity(f"security.{name}: {error}") from error
 
 
-class Replica(Linked):
-    """One replica of one cluster, in this process. Made, started and stopped on one event loop."""
+class Replica:
+    """One replica of a cluster. Create, start and stop it on the same event loop."""
 
-    def __init__(self, config: NodeConfig, logger: Logger) -> None:
-        super().__init__(config, logger, NodeMetrics(self._gauges))
-        self.comparison = ConsistencyChecker(self)
-        self.answer = self.comparison.asked
-        self.integrity = IntegrityMonitor(self, self.comparison)
-        self.housekeeping = Housekeeper(self, self.comparison)
-        self.exposition: MetricsServer | None = None
-        self.client_port = 0
-        self._server: Server | None = None
-        self._gateway: Gateway | None = None
-        """For clients of etcd."""
-        self._closed = False
-
-    def _gauges(self) -> Mapping[str, tuple[str, float]]:
-        return self.housekeeping.gauges
-
-    async def start(self) -> None:
-        """Open the data, listen, and take part. Raises `NodeFailure`; nothing is left running then."""
-        security = self.config.security
-        peers, clients = _security("peer", security.peer), _security("client", security.client)
+    def __init__(self, config: NodeConfig, logger: Logger, make_gateway: GatewayFactory | None = None) -> None:
+        """Raises `BadSecurity`."""
+        assert make_gateway is not None or not config.etcd.enabled, "etcd.enabled needs a gateway factory"
+        self._make_gateway = make_gateway
+        self._peer_security = _load_tls("peer", config.security.peer)
+        self._client_security = _load_tls("client", config.security.client)
         try:
-            tokens = Tokens(security.tokens) if security.tokens else None
+            self.tokens = Tokens(config.security.tokens) if config.security.tokens else None
         except TokenFileError as error:
             raise BadSecurity(f"security.tokens: {error}") from error
-        self.sessions.tell_apart(Callers(tokens, operations_per_s_max=self.config.limits.client_operations_per_s_max))
-        await self.open()
+        callers = Callers(self.tokens, operations_per_s_max=config.limits.client_operations_per_s_max)
+
+        # Components depend on those created before them. The three lambdas are the only references forward.
+        self.engine: Engine = Engine(
+            config,
+            logger,
+            callers=callers,
+            on_features_changed=lambda: self.links.features_changed(),  # noqa: PLW0108
+            on_corrupt_state=lambda problem: self._quarantine.state_damaged(problem),  # noqa: PLW0108
+        )
+        engine = self.engine
+        self.failed = engine.failed
+        self.disk = disk = ReplicaStorage(engine)
+        self.snapshots = snapshots = Snapshotter(engine, disk)
+        self.links: PeerLinks = PeerLinks(engine, disk)
+        links = self.links
+        self.epochs = EpochSwitcher(engine, disk, snapshots, links, lambda each: self.fetcher.request(each))  # noqa: PLW0108
+        self.fetcher: SnapshotFetcher = SnapshotFetcher(engine, disk, snapshots, links, self.epochs)
+        self._joiner = Joiner(engine, disk, snapshots, links, epochs=self.epochs, fetcher=self.fetcher)
+        self._quarantine: Quarantine = Quarantine(engine, disk)
+        self.checker = checker = ConsistencyChecker(engine, disk, snapshots, links, self._quarantine)
+        server = SnapshotServer(engine, disk, snapshots)
+        self.host = PeerHost(engine, disk, links, self.fetcher, server, handle_request=checker.handle_request)
+        self.integrity = IntegrityMonitor(engine, disk, snapshots, links, checker=checker, quarantine=self._quarantine)
+        self._health = HealthService()
+        self.housekeeper = Housekeeper(engine, disk, links, checker, self._health)
+        self._admin = AdminService(
+            engine, disk, snapshots, links, checker=checker, housekeeper=self.housekeeper, callers=callers
+        )
+
+        self.client_port = 0
+        self.metrics_server: MetricsServer | None = None
+        self._server: Server | None = None
+        self._gateway: Gateway | None = None
+
+    @property
+    def config(self) -> NodeConfig:
+        """The current configuration, including reloaded fields."""
+        return self.engine.config
+
+    async def start(self) -> None:
+        """Open the data directory, listen, and join the cluster. Raises `NodeFailure`, leaving nothing running."""
+        await self.disk.open()
         try:
-            await self.link(peers)
-            await self._listen(clients, tokens)
-            self.take_part()
-            self.spawn(self.housekeeping.keep())
-            self.integrity.begin()
-            self.housekeeping.refresh_gauges()  # a scrape may come at once
+            await self.links.listen(self.host, self._peer_security)
+            await self._listen()
+            if (manifest := self.disk.storage.manifest) is None:
+                self.links.may_send = True  # it has made no promises that a rollback could have lost
+                self.engine.spawn(self._joiner.run())
+            else:
+                self.epochs.start(manifest)
+                self.engine.spawn(self.links.run_rollback_check())
+            self.engine.spawn(self.housekeeper.run())
+            self.integrity.start()
+            self.housekeeper.refresh_gauges()  # a scrape may come at once
         except BaseException:
             await self.stop()
             raise
 
-    async def _listen(self, security: Security, tokens: Tokens | None) -> None:
-        """Listen for clients, operators and whoever wants to see metrics. Raises `CannotListen`."""
+    async def _listen(self) -> None:
+        """Start the client and metrics listeners. Raises `CannotListen`."""
         config = self.config
-        guard = None if tokens is None else AdminGuard(tokens)
-        if config.etcd.enabled:
-            from replica.gateways.etcd.gateway import Gateway
-
-            self._gateway = Gateway(self, self.transport, self.transitions.snapshots, tokens)
-            self._gateway.alarms.serve_peers(self.transport.listener, self._vouch)
-        gateway = self._gateway
+        gateway = self._gateway = None if self._make_gateway is None else self._make_gateway(self)
         server = create_server(
             config.limits.frame_bytes_max + (1 << 20),
-            guard=guard,
-            http1=None if gateway is None else gateway.site(),
-            http2=None if gateway is None else gateway.routes.accept_http2,
+            guard=None if self.tokens is None else AdminGuard(self.tokens),
+            **({} if gateway is None else gateway.http_handlers()),
         )
-        SessionService(self.sessions, self.frame_failed).add_to(server)
-        wire.add_admin_servicer(AdminService(self, self.comparison, self.housekeeping), server)
-        health = self.housekeeping.health = HealthService(server)
-        await health.set(False)
-        if self._gateway is not None:
-            self._gateway.add_to(server)
+        SessionService(self.engine.sessions, self.engine.frame_failed).add_to(server)
+        wire.add_admin_servicer(self._admin, server)
+        self._health.add_to(server)
+        await self._health.set(False)
+        if gateway is not None:
+            gateway.add_to(server)
         try:
-            self.client_port = bind(server, config.listen.client, security)
+            self.client_port = bind(server, config.listen.client, self._client_security)
         except AddressUnavailable as error:
             raise CannotListen(f"listen.client: {error}") from error
         self._server = server
         if config.listen.metrics:
-            self.exposition = MetricsServer(
-                config.listen.metrics, self.metrics, None if gateway is None else gateway.probes
-            )
+            probes = None if gateway is None else gateway.probes
+            self.metrics_server = MetricsServer(config.listen.metrics, self.engine.metrics, probes)
 
     async def stop(self) -> None:
-        """Stop taking part and close the data cleanly. May be called in any state, and again."""
-        self.stopping = True
-        if self._closed:
+        """Shut down, and close the data directory cleanly. Idempotent."""
+        engine = self.engine
+        if Condition.STOPPING in engine.availability:
             return
-        self._closed = True
-        if self.begun and not self.loop.halted:
-            await self._hand_over()
+        engine.availability.set(Condition.STOPPING)
+        if engine.running:
+            await self._transfer_leadership()
         if self._gateway is not None:
             await self._gateway.close()
-        self.sessions.close_all(wire.Code.UNAVAILABLE, "the replica is shutting down")
+        engine.sessions.close_all(wire.Code.UNAVAILABLE, Condition.STOPPING.value)
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
-        await self.cancel_tasks()
-        await self.transitions.readings.end()
-        if self.begun and not self.loop.halted:
-            self.housekeeping.note()
+        await engine.cancel_tasks()
+        await self.snapshots.scans.cancel_all()
+        if engine.running:
+            self.links.persist()
             try:
                 async with asyncio.timeout(FLUSH_TIMEOUT_S):
-                    await self.loop.quiesce()
+                    await engine.loop.quiesce()
             except TimeoutError:
-                self.log.warning("the disk did not come to rest", waited_s=FLUSH_TIMEOUT_S)
-            self.loop.halt()
-        await self.transport.stop()
-        if self.exposition is not None:
-            self.exposition.close()
-        self.close_data()
+                engine.log.warning("timed out waiting for pending disk writes", waited_s=FLUSH_TIMEOUT_S)
+            engine.loop.halt()
+        await self.links.transport.stop()
+        if self.metrics_server is not None:
+            self.metrics_server.close()
+        self.disk.close()
 
-    async def _hand_over(self) -> None:
-        """Give up leadership, so that the others need not wait for a timeout; briefly."""
-        if self.coordinator.status().leader != self.config.replica or len(self.coordinator.configuration.members) == 1:
+    async def _transfer_leadership(self) -> None:
+        """Step down, so that the other members need not wait for an election timeout."""
+        engine = self.engine
+        if not engine.is_leader() or len(engine.driver.configuration.members) == 1:
             return
-        self.loop.post(Yield())
+        engine.loop.post(Yield())
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(HAND_OVER_S):
-                await self.loop.until(lambda: self.coordinator.status().leader != self.config.replica)
+                await engine.loop.until(lambda: not engine.is_leader())

@@ -1,9 +1,8 @@
-"""The memory that the responses of one replica share, from when they are built until their clients have taken them.
+"""Memory budget for read responses, from when they are built until their clients have received them.
 
-A reader reserves `FIRST_BYTES` before it builds a response, and may grow its reservation while there is room. If there
-is none it drops what it has, and waits until the whole response fits. Since no reader waits while it holds memory,
-readers cannot deadlock. Large responses may use three quarters of the budget, so that pages and gets are served beside
-them.
+A reader reserves `FIRST_BYTES` before it builds a response, and may grow its reservation while memory is free.
+Otherwise it releases what it has and waits until the whole response fits. No reader waits while it holds memory, so
+readers cannot deadlock. Large responses may use three quarters of the budget, which leaves capacity for pages and gets.
 """
 
 from __future__ import annotations
@@ -17,12 +16,12 @@ from replica.platforms import release_freed_memory
 __all__ = ["FIRST_BYTES", "Reservation", "ResponseBudget"]
 
 FIRST_BYTES: Final = 4 << 20
-"""What a response may take before it counts as large."""
+"""The initial reservation. A response that needs more counts as large."""
 
 LARGE_SHARE: Final = 0.75
 
 RELEASED_BYTES_MIN: Final = 64 << 20
-"""When large responses of this size together are gone, the allocator is asked to give their memory back."""
+"""After large responses of this total size are released, the allocator returns free memory to the OS."""
 
 
 class ResponseBudget:
@@ -100,7 +99,7 @@ class Reservation:
         return resized
 
     def release(self) -> None:
-        """Give everything back. Calling it again does nothing."""
+        """Release the reservation. Idempotent."""
         if self.size:
             self.resize(0)
 

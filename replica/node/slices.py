@@ -1,9 +1,8 @@
-"""The scheduler for long work on the event loop: runs `replica.kv.steps` in slices, so that heartbeats and other
-requests go on in between.
+"""Cooperative scheduler that runs long jobs (`replica.kv.steps`) in slices, so that they do not block the event loop.
 
 A slice ends with the step that reaches `SLICE_COST`. One iteration of the event loop runs at most one slice of each
-kind: applied commands (`replica.node.mainloop.applier`), watches (`replica.node.clients.watches`), jobs that have just
-arrived, and jobs that are queued here. Queued jobs take turns.
+kind: applied commands (`replica.node.mainloop.applier`), watches (`replica.node.clients.watches`), new jobs, and queued
+jobs. Queued jobs are scheduled round-robin.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ SLICE_COST: Final = 512
 """The work budget of a slice, in records (`replica.kv.steps`): about 5 ms of CPU time, so that an iteration with a
 slice of every kind takes about 20 ms."""
 
-TURN_COST: Final = 4 * SLICE_COST
+QUANTUM_COST: Final = 4 * SLICE_COST
 """A job keeps its place at the front of the queue until it has cost this much. So pages finish one after the other, and
 a client decodes the first while the second is built."""
 
@@ -37,7 +36,7 @@ class JobInterrupted(Exception):
 
 
 class Job(Generic[T]):
-    """Steps that have begun. ``result`` is set once they have ``finished``."""
+    """A started sequence of steps. ``result`` is set once it has ``finished``."""
 
     __slots__ = ("describe", "errors", "finished", "generation", "result", "spent", "steps", "woken")
 
@@ -53,7 +52,7 @@ class Job(Generic[T]):
 
 
 class Slicer:
-    """The sliced jobs of one replica. Used on its event loop's thread."""
+    """Runs a replica's sliced jobs on its event loop."""
 
     def __init__(
         self, monitor: LagMonitor, *, begin_slice: Callable[[], object], fail: Callable[[BaseException], None]
@@ -66,7 +65,7 @@ class Slicer:
         self._queue: deque[Job[Any]] = deque()
         self._scheduled = False
         self._spent = 0
-        """By jobs that were started since the budget was last renewed."""
+        """Cost of the jobs started since the budget was last renewed."""
         self._generation = 0
         self._closed = False
 
@@ -108,14 +107,14 @@ class Slicer:
             self._schedule()
             await job.woken
             if job.errors:
-                raise job.errors.pop()  # kept nowhere: a cycle through its traceback would hold what the steps built
+                raise job.errors.pop()  # not stored: a traceback cycle would keep the steps' data alive
             return job.result
         finally:
             job.steps.close()
 
     async def run(self, steps: Steps[T], describe: Callable[[], str]) -> T:
-        """`start` and `wait`; but a job that is within its first turn finishes before this one begins."""
-        busy = bool(self._queue) and self._queue[0].spent < TURN_COST
+        """`start` and `wait`. A queued job that is still in its first quantum goes first."""
+        busy = bool(self._queue) and self._queue[0].spent < QUANTUM_COST
         return await self.wait(self.start(steps, describe, 0 if busy else SLICE_COST))
 
     def interrupt(self, *, close: bool = False) -> None:
@@ -160,13 +159,13 @@ class Slicer:
                 continue  # its caller was cancelled
             try:
                 left -= self._advance(job, left) or 1
-            except Exception as error:  # noqa: BLE001 - it is the caller's
+            except Exception as error:  # noqa: BLE001 - raised in `wait`
                 job.errors.append(error)
             if job.finished or job.errors:
                 job.woken.set_result(None)
                 if job.spent >= SLICE_COST:
-                    break  # its response leaves before the next job goes on
-            elif left <= 0 and job.spent < TURN_COST:
+                    break  # send its response before the next job continues
+            elif left <= 0 and job.spent < QUANTUM_COST:
                 queue.appendleft(job)
             else:
                 queue.append(job)

@@ -1,9 +1,7 @@
-"""The data folder and the configuration: do they belong together, and what to do about a folder that is
-empty.
+"""Formats, restores and opens a replica's data directory, and checks it against the configuration.
 
-A folder is formatted only when that was asked for (``bootstrap``, ``join``), so that an empty or wiped
-folder is never silently taken for that of the replica which had been there. Asking for it again changes
-nothing for a folder that is formatted already.
+A directory is formatted only on request (``bootstrap``, ``join``), so an empty or wiped directory is never silently
+mistaken for the replica's data. The request is ignored for a directory that is already formatted.
 """
 
 from __future__ import annotations
@@ -27,19 +25,18 @@ from replica.storage.snapshots.backup import BackupError, BackupReader
 from .config import NodeConfig
 from .errors import BadDataDirectory, DataDamaged, NodeFailure, WrongIdentity
 
-__all__ = ["to_node_failure", "differences", "open_data", "format_data_directory"]
+__all__ = ["to_node_failure", "describe_differences", "open_data", "format_data_directory"]
 
 
 def format_data_directory(
     config: NodeConfig, *, backup: Path | None = None, revision_gap: int = REVISION_GAP
 ) -> Identity:
-    """Format the folder as the configuration asks, and return its identity. Raises `BadDataDirectory`,
-    `NodeFailure`.
+    """Format the data directory and return its identity. Raises `NodeFailure`.
 
-    With a ``backup`` the new cluster begins with what is in there, ``revision_gap`` revisions later
-    (`replica.kv.history_origin`). All replicas must be given the same of both.
+    With a ``backup``, the new cluster starts with the backup's contents, ``revision_gap`` revisions later
+    (`replica.kv.history_origin`). All replicas must be given the same backup and gap.
     """
-    fill = None if backup is None else _filled_from(config, backup, revision_gap)
+    fill = None if backup is None else _make_restorer(config, backup, revision_gap)
     path = Path(config.data)
     manifest = SnapshotManifest(configuration=config.initial_configuration()) if config.bootstrap else None
     try:
@@ -50,15 +47,15 @@ def format_data_directory(
         raise BadDataDirectory(f"{path}: cannot be formatted: {error.strerror or error}") from error
 
 
-def _filled_from(config: NodeConfig, backup: Path, revision_gap: int) -> Callable[[Store], object]:
-    """What fills a new state with a backup, which has been read to its end once. Raises `BadDataDirectory`."""
+def _make_restorer(config: NodeConfig, backup: Path, revision_gap: int) -> Callable[[Store], object]:
+    """Verify a backup and return a function that restores it into a new store. Raises `BadDataDirectory`."""
     if not config.bootstrap:
-        raise BadDataDirectory("restore: a replica that joins is given its state by the others")
+        raise BadDataDirectory("restore: a joining replica receives its state from the cluster")
     spec = find_protocol(config.protocol.name)
     if not spec.capabilities.total_order:
         raise BadDataDirectory(
             f"restore: protocol {config.protocol.name!r} orders by object and has no revisions to restore; restore "
-            "into a cluster of one that orders everything, for example multipaxos or raft"
+            "into a cluster with a total order, for example multipaxos or raft"
         )
     try:
         with BackupReader(backup) as reader:
@@ -68,8 +65,8 @@ def _filled_from(config: NodeConfig, backup: Path, revision_gap: int) -> Callabl
         raise BadDataDirectory(f"restore: {error}") from error
     if header.cluster == config.cluster:
         raise BadDataDirectory(
-            f"restore: {backup} is of cluster {header.cluster!r} itself, and a restored cluster is another one: give "
-            "it an identity of its own"
+            f"restore: {backup} was taken from cluster {header.cluster!r}, and a restored cluster needs a new "
+            "identity: choose another cluster name"
         )
 
     try:
@@ -86,9 +83,10 @@ def _filled_from(config: NodeConfig, backup: Path, revision_gap: int) -> Callabl
 
 
 def open_data(config: NodeConfig) -> Storage:
-    """Open the data folder for a start, formatting an empty one if that was asked for.
+    """Open the data directory, first formatting an empty one if that was requested.
 
-    Raises `BadDataDirectory` for a folder that is not this replica's or was pinned to something else, `NodeFailure`.
+    Raises `BadDataDirectory` if it belongs to another replica or is pinned to other settings, and otherwise
+    `NodeFailure`.
     """
     path = Path(config.data)
     if not is_formatted(path) and (config.bootstrap or config.join):
@@ -106,21 +104,21 @@ def open_data(config: NodeConfig) -> Storage:
         )
     except NotFormatted as error:
         raise BadDataDirectory(
-            f"{error}: say --bootstrap if this is the first start of a new cluster, --join if the replica is to be "
-            "added to a running one; a replica whose disk was lost is replaced by one with a new id"
+            f"{error}: pass --bootstrap for the first start of a new cluster, or --join to be added to a running "
+            "one; a replica that lost its disk must be replaced by one with a new id"
         ) from error
     except StorageError as error:
         raise to_node_failure(error) from error
     except OSError as error:
         if is_exhausted(error) or is_full(error):
             raise NodeFailure(
-                f"{path}: cannot be opened now: {error.strerror or error}; see to that, then start it again"
+                f"{path}: cannot be opened now: {error.strerror or error}; fix that, then restart the replica"
             ) from error
         raise BadDataDirectory(f"{path}: cannot be opened: {error.strerror or error}") from error
     assert identity.disk == storage.identity.disk
     try:
         if storage.manifest is not None:
-            _compare(config, storage.manifest.configuration)
+            _check_pinned(config, storage.manifest.configuration)
     except BaseException:
         storage.close()
         raise
@@ -128,7 +126,7 @@ def open_data(config: NodeConfig) -> Storage:
 
 
 def to_node_failure(error: StorageError) -> NodeFailure:
-    """The failure that a storage error is to the node: with the exit status that fits."""
+    """Convert a storage error to the failure with the matching exit status."""
     if isinstance(error, CorruptStorage):
         return DataDamaged(str(error))
     if isinstance(error, DiskRolledBack):
@@ -141,26 +139,26 @@ def to_node_failure(error: StorageError) -> NodeFailure:
 _PINNED = frozenset({"AlreadyFormatted", "WrongCluster", "WrongProtocol", "NewerFormat", "FolderInUse"})
 
 
-def _compare(config: NodeConfig, pinned: Configuration) -> None:
-    """What the folder is pinned to is changed by a reconfiguration, never by editing a file. Raises `BadDataDirectory`."""
+def _check_pinned(config: NodeConfig, pinned: Configuration) -> None:
+    """Raise `BadDataDirectory` if the configuration file contradicts the settings pinned in the directory."""
     where = f"{config.data} (epoch {pinned.epoch})"
-    how = "it is changed by a reconfiguration of the running cluster, not in the configuration"
+    how = "change it by reconfiguring the running cluster, not in the configuration file"
     if config.protocol.name != pinned.protocol:
         raise BadDataDirectory(
             f"protocol.name: {config.protocol.name!r} is not what {where} is pinned to, {pinned.protocol!r}; {how}"
         )
-    if config.protocol.options != pinned.options and not _has_moved_on(config, pinned):
+    if config.protocol.options != pinned.options and not _may_be_of_other_epoch(config, pinned):
         raise BadDataDirectory(
-            f"protocol.options: {_words(config.protocol.options)} is not what {where} is pinned to, "
-            f"{_words(pinned.options)}; {how}"
+            f"protocol.options: {_format_options(config.protocol.options)} is not what {where} is pinned to, "
+            f"{_format_options(pinned.options)}; {how}"
         )
 
 
-def _has_moved_on(config: NodeConfig, pinned: Configuration) -> bool:
-    """May the file be of another epoch than the folder, which either may be behind?
+def _may_be_of_other_epoch(config: NodeConfig, pinned: Configuration) -> bool:
+    """Return True if the file and the directory may describe different epochs, in either order.
 
-    Changes of the members may change options with them. A replica that was down meanwhile is started with a file that
-    knows of them already, and one that was up keeps a file that does not.
+    A reconfiguration may change options too. A replica that was down during it may restart with a file that already has
+    the change, and one that was up may keep a file that does not.
     """
     return (
         pinned.epoch > 1
@@ -169,8 +167,8 @@ def _has_moved_on(config: NodeConfig, pinned: Configuration) -> bool:
     )
 
 
-def differences(config: NodeConfig, pinned: Configuration) -> str:
-    """Where the file says otherwise than the folder, which counts, in words; empty where it does not."""
+def describe_differences(config: NodeConfig, pinned: Configuration) -> str:
+    """Describe where the file differs from the directory, which takes precedence; empty if they agree."""
     found = []
     given = sorted(member.replica for member in config.members)
     if given != list(pinned.replicas):
@@ -180,11 +178,11 @@ def differences(config: NodeConfig, pinned: Configuration) -> str:
         )
     if config.protocol.options != pinned.options:
         found.append(
-            f"protocol.options are {_words(pinned.options)}, and the configuration says "
-            f"{_words(config.protocol.options)}"
+            f"protocol.options are {_format_options(pinned.options)}, and the configuration has "
+            f"{_format_options(config.protocol.options)}"
         )
     return "; ".join(found)
 
 
-def _words(options: Options) -> str:
+def _format_options(options: Options) -> str:
     return ",".join(f"{name}={value}" for name, value in sorted(options.items())) or "no options"

@@ -6,7 +6,7 @@ and must return quickly without blocking: take the data, wake yourself, return.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from enum import IntEnum
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -270,9 +270,10 @@ class TransportHost(Protocol):
     def admitted(self) -> bool:
         """Whether this replica has been admitted, durably."""
 
-    def decode(self, data: bytes, /) -> Any:
-        """One message of the present epoch from its bytes. Raises `ValueError` (the codec's `MalformedValue` is one):
-        that message is then counted, logged and dropped, the others of its frame are not."""
+    @property
+    def decode(self) -> Callable[[bytes], Any]:
+        """The decoder for one message of the current epoch. If it raises `ValueError`, such as `MalformedValue`, that
+        message is counted, logged and dropped; the others of its frame are not."""
 
     def received(self, sender: ReplicaId, messages: list[Any], /) -> Awaitable[None] | None:
         """The decoded messages of one frame, in the order of sending, of the present epoch, from an accepted peer.

@@ -107,7 +107,7 @@ def assert_withdrawn(cluster: Cluster, victim: int) -> None:
     eventually(lambda: not is_serving(cluster, victim), "it is healthy still")
     assert "synod_damaged 1.0" in admin.metrics(cluster.layout.replica(victim).client)
     log = (data_of(cluster, victim).parent / "log").read_text()
-    assert "serving no more" in log
+    assert "stopped serving" in log
     with connect(",".join(cluster.endpoints)) as store:
         for number in range(200):
             assert store.get(f"key/{number:03}").value == value_of(number)
@@ -184,7 +184,7 @@ def test_a_replica_builds_its_state_anew_when_it_finds_it_cut_short(cluster: Clu
     with connect(cluster.layout.replica(victim).client, consistency="stale") as store:
         assert store.get("key/117").value == value_of(117)
     log = (data_of(cluster, victim).parent / "log").read_text()
-    assert "the state is built anew from snapshot and log" in log
+    assert "rebuilding the state from snapshot and log" in log
 
 
 def forge(data: Path, key: bytes, value: bytes) -> None:
@@ -223,5 +223,5 @@ def test_a_replica_that_holds_something_else_is_named_and_serves_no_more(cluster
     eventually(lambda: not is_serving(cluster, victim), "it is healthy still")
     assert f"synod member replace {victim}" in problem_of(cluster, victim)
     cluster.kill(victim)
-    with pytest.raises(ClusterError, match="holds something else than"):
+    with pytest.raises(ClusterError, match="differs from"):
         cluster.start(victim)

@@ -97,7 +97,7 @@ def test_a_disk_that_went_back_is_refused_for_good_and_nothing_is_lost(
     shutil.rmtree(folder_of(cluster, victim))
     shutil.copytree(copy, folder_of(cluster, victim))
     cluster.start(witness, wait=False)
-    with pytest.raises(ClusterError, match=rf"went back: .*older copy.*`synod member replace {victim}`"):
+    with pytest.raises(ClusterError, match=rf"rolled back: .*older copy.*`synod member replace {victim}`"):
         cluster.start(victim)
     cluster.stop(witness)
     with pytest.raises(ClusterError, match=r"is an older copy of what this disk held: .*`synod member replace"):
@@ -109,7 +109,7 @@ def test_a_disk_that_went_back_is_refused_for_good_and_nothing_is_lost(
     assert has(cluster, "second")
     assert has(cluster, "third")
     status = next(status for status in cluster.status() if status.replica == victim)
-    assert "went back to an older copy: replace it" in status.problem
+    assert "rolled back to an older copy: replace it" in status.problem
     endpoint = cluster.layout.replica(witness).client
     assert counters_of(admin.metrics(endpoint))["synod_members_to_replace"] == 1
 

@@ -32,10 +32,8 @@ with connect("file:" + sys.argv[1]) as store:
         store.put({LONG_KEY!r}, "long")
 store = connect("file:" + sys.argv[1])
 store.delete("k/{KEYS - 1}")
-[replica] = [each for each in gc.get_objects() if isinstance(each, FileReplica) and each.begun and not each.stopping]
-earlier = getattr(replica.transitions, "take_snapshot", None)
-take = earlier or replica.transitions.snapshots.take
-asyncio.run_coroutine_threadsafe(take(), replica.failed.get_loop()).result()
+[replica] = [each for each in gc.get_objects() if isinstance(each, FileReplica) and each.engine.running]
+asyncio.run_coroutine_threadsafe(replica.snapshots.take(), replica.engine.failed.get_loop()).result()
 for _ in range({COUNTED}):
     store.add("visits", 1)
 os._exit(0)

@@ -13,6 +13,7 @@ import grpc.aio
 import msgspec
 
 from deploy.drivers.base import free_ports
+from replica.gateways import make_gateway
 from replica.kv import batches
 from replica.kv import operations as kv
 from replica.kv.machine import StateMachine
@@ -46,8 +47,8 @@ def free_addresses(count: int) -> list[str]:
 
 def state_of(node: Replica) -> StateMachine:
     """The state of a replica whose protocol has one order over all commands."""
-    assert isinstance(node.machine, StateMachine)
-    return node.machine
+    assert isinstance(node.engine.state.machine, StateMachine)
+    return node.engine.state.machine
 
 
 class Nodes:
@@ -87,14 +88,14 @@ class Nodes:
         """Start these replicas (all, when none is named)."""
         names = replicas or tuple(self.members)
         for replica in names:
-            node = Replica(self.config(replica, **{"bootstrap": True, **settings}), quiet_logger(replica))
+            node = Replica(self.config(replica, **{"bootstrap": True, **settings}), quiet_logger(replica), make_gateway)
             await node.start()
             self.running[replica] = node
 
     async def join(self, replica: int, peer: str, client: str) -> Replica:
         """Start a replica that is to be added; the others are those to ask."""
         self.members[replica] = (peer, client)
-        node = Replica(self.config(replica, join=True), quiet_logger(replica))
+        node = Replica(self.config(replica, join=True), quiet_logger(replica), make_gateway)
         await node.start()
         self.running[replica] = node
         return node
@@ -113,7 +114,7 @@ class Nodes:
         leading = [
             node
             for node in self.running.values()
-            if node.begun and not node.failed.done() and node.coordinator.status().accepting
+            if node.engine.started and not node.failed.done() and node.engine.driver.status().accepting
         ]
         return leading[0] if leading else None
 
@@ -156,7 +157,7 @@ class Nodes:
 
 
 def _is_ready(node: Replica) -> bool:
-    return node.begun and not node.problem()
+    return node.engine.started and not node.links.readiness_problem()
 
 
 def _has_applied(node: Replica, position: int) -> bool:

@@ -56,7 +56,7 @@ class Alarms:
 
     def raised(self) -> bool:
         """Return True if ``NOSPACE`` was raised by hand for any member, or this replica is short of space."""
-        return bool(self._read()[0] or self._store.core.nearly_full())
+        return bool(self._read()[0] or self._store.core.availability.nearly_full())
 
     def _read(self) -> tuple[set[int], int]:
         """For whom an alarm is raised, and the revision since which that is so."""
@@ -76,10 +76,10 @@ class Alarms:
                 raise errors.MEMBER_NOT_FOUND.error()
         await self._store.catch_up()
         if request.action == request.GET and request.alarm in {pb.NONE, pb.NOSPACE}:
-            return self._answer(self._read()[0] | ({core.config.replica} if core.nearly_full() else set()))
+            return self._answer(self._read()[0] | ({core.config.replica} if core.availability.nearly_full() else set()))
         if request.action not in {request.ACTIVATE, request.DEACTIVATE} or request.alarm != pb.NOSPACE:
             return self._answer(set())
-        changed = await (self._change(request, None) if core.coordinator.status().accepting else self._hand_on(request))
+        changed = await (self._change(request, None) if core.driver.status().accepting else self._hand_on(request))
         await self._store.follow()
         self._read()
         return self._answer({each.memberID for each in changed.alarms})

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from replica.client.errors import SynodError
 from replica.gateways.store import Store
+from replica.node.availability import Condition
 from replica.node.clients.access import Grant
 from replica.rpc import RpcError, Status
 
@@ -40,7 +41,7 @@ class Gate:
     def admit(self, method: Method, caller: Asking) -> Grant | None:
         """What the caller of a method may do; None: everything. Raises `RpcError` or `SynodError`."""
         self._store.check()
-        if self._store.core.isolated and REQUIRE_LEADER in caller.metadata:
+        if self._store.core.availability.message(Condition.ISOLATED) and REQUIRE_LEADER in caller.metadata:
             raise errors.NO_LEADER.error()
         grant = None if method.open else self._access.admit(caller.metadata)
         if method.writes and not self._has_room(caller, grant):
@@ -50,7 +51,7 @@ class Gate:
     def _has_room(self, caller: Asking, grant: Grant | None) -> bool:
         """May the caller write once more now?"""
         callers = self._store.core.sessions.callers
-        return callers is None or not callers.rate or callers.room_for_call(caller.auth, caller.peer, grant)
+        return callers is None or not callers.rate or callers.allow_unary_write(caller.auth, caller.peer, grant)
 
     async def _held_back(self, requests: AsyncIterator[Any], caller: Asking, grant: Grant | None) -> AsyncIterator[Any]:
         """The requests of a stream, each when its caller may write once more."""

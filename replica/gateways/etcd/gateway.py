@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
 from importlib.util import find_spec
+from typing import Any
 
 from replica.gateways.store import Peers, Storage, Store
 from replica.node.clients.access import Tokens
@@ -49,15 +48,15 @@ class Gateway:
         ]
         self.probes = Probes(self.store, self.alarms)
         self.routes = Site(self.store, self.methods, self.gate, self.access, self.probes)
-        core.metrics.registry.register(EtcdMetrics(core))
+        core.metrics.registry.register(EtcdMetrics(core.metrics))
 
     def add_to(self, server: Server) -> None:
         """Serve clients there."""
         services.add_to(server, self.methods, self.gate)
 
-    def site(self) -> Callable[[], asyncio.Protocol] | None:
-        """What serves connections in HTTP/1.1; None where the library for it is not installed."""
-        return None if find_spec("h11") is None else self.routes
+    def http_handlers(self) -> dict[str, Any]:
+        """Return the handlers for plain HTTP. HTTP/1.1 is served only if ``h11`` is installed."""
+        return {"http1": None if find_spec("h11") is None else self.routes, "http2": self.routes.accept_http2}
 
     async def close(self) -> None:
         """Stop."""

@@ -54,7 +54,7 @@ class Headers:
 
     def _look_at_term(self) -> None:
         self._term_until = monotonic() + TERM_S
-        self._header.raft_term = term_of(self._store.core.coordinator.status().ballot)
+        self._header.raft_term = term_of(self._store.core.driver.status().ballot)
 
     def at(self, revision: int) -> pb.ResponseHeader:
         """The header of an answer that was true at a revision of the store."""

@@ -118,7 +118,7 @@ class Site:
         if host in {"", "localhost"} or host in self._hosts:
             return True
         core = self._store.core
-        members = core.coordinator.configuration.members if core.begun else ()
+        members = core.driver.configuration.members if core.started else ()
         return any(host == _host_of(core.address_of(member)[1]) for member in members)
 
     # ---------------------------------------------------------------------------------------------- what is there

@@ -12,8 +12,8 @@ import msgspec
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Yield
 from replica.gateways.store import Store
+from replica.node.availability import Condition
 from replica.node.clients.access import Grant, Role
-from replica.node.state import progress_of
 from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
@@ -50,9 +50,11 @@ class Maintenance:
         """How this replica is."""
         demand(grant, Role.READ, "the status")
         core = self._store.core
-        status = core.coordinator.status()
-        used = core.state_bytes()
-        problem = core.unavailable() or core.isolated or core.nearly_full()
+        status = core.driver.status()
+        used = self._store.storage.state_bytes()
+        problem = (
+            core.availability.reason or core.availability.message(Condition.ISOLATED) or core.availability.nearly_full()
+        )
         return pb.StatusResponse(
             header=self._headers.now(),
             version=VERSION,
@@ -61,7 +63,7 @@ class Maintenance:
             leader=status.leader or 0,
             raftIndex=reach(status.decided),
             raftTerm=self._headers.term,
-            raftAppliedIndex=progress_of(core.machine),
+            raftAppliedIndex=core.state.progress,
             errors=[problem] if problem else [],
         )
 
@@ -107,15 +109,15 @@ class Maintenance:
         """Have another replica lead; to be asked of the one that does."""
         demand(grant, Role.ADMIN, "moving the leader")
         core = self._store.core
-        if core.coordinator.status().leader != core.config.replica:
+        if core.driver.status().leader != core.config.replica:
             raise errors.NOT_LEADER.error()
-        if core.coordinator.configuration.member(request.targetID) is None:
+        if core.driver.configuration.member(request.targetID) is None:
             raise errors.BAD_LEADER_TRANSFEREE.error()
         if request.targetID != core.config.replica:
             core.loop.post(Yield(request.targetID))
             try:
                 async with asyncio.timeout(YIELD_TIMEOUT_S):
-                    await core.loop.until(lambda: core.coordinator.status().leader == request.targetID)
+                    await core.loop.until(lambda: core.driver.status().leader == request.targetID)
             except TimeoutError:
                 raise errors.TIMED_OUT.error() from None
         return pb.MoveLeaderResponse(header=self._headers.now())

@@ -12,7 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from replica.node.engine import Engine
+from replica.node.telemetry.metrics import NodeMetrics
 
 from .maintenance import VERSION
 
@@ -36,18 +36,20 @@ GAUGES: Final = {
 class EtcdMetrics(Collector):
     """A Prometheus collector of the ``etcd_*`` series. Scrapes may come from any thread."""
 
-    def __init__(self, core: Engine) -> None:
-        self._metrics = core.metrics
+    def __init__(self, metrics: NodeMetrics) -> None:
+        self._metrics = metrics
 
     def collect(self) -> Iterator[Metric]:
         """Build the metric families."""
         metrics = self._metrics
-        if gauges := metrics.gauges():
+        if gauges := metrics.gauges:
             for name, sources in GAUGES.items():
                 text = " plus ".join(f"synod_{source}" for source in sources)
-                yield GaugeMetricFamily(name, f"The same as {text}.", value=sum(gauges[each][1] for each in sources))
+                yield GaugeMetricFamily(name, f"The same as {text}.", value=sum(gauges[each] for each in sources))
         yield CounterMetricFamily(
-            "etcd_server_leader_changes_seen", "Times that a new leader became known.", value=metrics.leaders_seen
+            "etcd_server_leader_changes_seen",
+            "Leader changes observed, excluding those to no leader.",
+            value=metrics.leaders_seen,
         )
         yield CounterMetricFamily(
             "etcd_server_proposals_failed",

@@ -8,6 +8,7 @@ from urllib.parse import parse_qs
 
 from replica.client.errors import SynodError
 from replica.gateways.store import Store
+from replica.node.availability import Condition
 
 from . import json as messages
 from .alarms import Alarms
@@ -55,11 +56,11 @@ class Probes:
     async def _health(self, excluded_alarms: list[str], *, serializable: bool) -> str:
         """Why the replica is unhealthy, in etcd's words; empty when it is healthy."""
         core = self._store.core
-        if core.damaged and "CORRUPT" not in excluded_alarms:
+        if Condition.DAMAGED in core.availability and "CORRUPT" not in excluded_alarms:
             return "ALARM CORRUPT"
         if "NOSPACE" not in excluded_alarms and not self._local_read() and self._alarms.raised():
             return "ALARM NOSPACE"
-        if not serializable and core.isolated:
+        if not serializable and core.availability.message(Condition.ISOLATED):
             return "RAFT NO LEADER"
         problem = self._local_read() if serializable else await self._linearizable_read()
         return problem and f"RANGE ERROR:{problem}"
@@ -68,7 +69,7 @@ class Probes:
         """Why a check fails; empty when it passes."""
         core = self._store.core
         if name == "data_corruption":
-            return "alarm activated: CORRUPT" if core.damaged else ""
+            return "alarm activated: CORRUPT" if Condition.DAMAGED in core.availability else ""
         if name == "linearizable_read":
             return await self._linearizable_read()
         if path.startswith("/livez"):
@@ -84,7 +85,7 @@ class Probes:
         return ""
 
     async def _linearizable_read(self) -> str:
-        if problem := self._local_read() or self._store.core.isolated:
+        if problem := self._local_read() or self._store.core.availability.message(Condition.ISOLATED):
             return problem
         try:
             async with asyncio.timeout(TIMEOUT_S):

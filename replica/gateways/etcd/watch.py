@@ -111,8 +111,7 @@ class _Stream:
         self._headers = headers
         self._grant = grant
         self._source = store.core.watches
-        self._attachment = ClientStream(store.core.config.limits.frame_bytes_max)
-        self._attachment.on_wake = self.wake
+        self._attachment = ClientStream(store.core.config.limits.frame_bytes_max, self.wake, self._source.updates_taken)
         self._watches: dict[int, _Watch] = {}
         self._ids: dict[int, int] = {}
         """Clients may use an id again, and the replica knows each watch by one of its own."""

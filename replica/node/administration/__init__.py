@@ -1,1 +1,1 @@
-"""What operators ask of a replica: the service `Admin`."""
+"""The `Admin` gRPC service for operators: status, snapshots, membership changes, draining and fault injection."""

@@ -1,50 +1,40 @@
-"""One line in the log for each administrative action: who asked for what, and how it ended.
+"""Audit log: one line at level ``info`` for each `Admin` call that changes something, written when it finishes.
 
-``audit action=ReplaceMember by="token ops" request={"remove": 2, …} outcome=done``. Looking at a replica is no action.
-The line is written when the answer is known, at the level ``info``.
+For example: ``audit action=ReplaceMember by="token ops" request={"remove": 2, …} outcome=done``.
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
 
 from google.protobuf.json_format import MessageToDict
 
-from replica.node.engine import Engine
 from replica.rpc import RpcError
 
-__all__ = ["ACTIONS", "follow"]
+__all__ = ["audited"]
 
-ACTIONS: Final = ("ReplaceMember", "Yield", "Drain", "TakeSnapshot", "InjectFaults")
-"""The methods of `Admin` that change something."""
-
-
-Method = Callable[[Any, Any], Awaitable[Any]]
+T = TypeVar("T")
 
 
-def follow(service: object, replica: Engine) -> None:
-    """Have each action of ``service`` written down."""
-    for name in ACTIONS:
-        setattr(service, name, _audited(getattr(service, name), name, replica))
+def audited(method: Callable[..., Coroutine[Any, Any, T]]) -> Callable[..., Coroutine[Any, Any, T]]:
+    """Log every call of a method of `AdminService`, with its caller and outcome."""
 
-
-def _audited(method: Method, name: str, replica: Engine) -> Method:
     @functools.wraps(method)
-    async def call(request: Any, context: Any) -> Any:
+    async def call(service: Any, request: Any, context: Any) -> T:
         outcome = "ended early"
         try:
-            reply = await method(request, context)
+            reply = await method(service, request, context)
             outcome = "done"
         except Exception as error:
             outcome = f"refused: {error.details() if isinstance(error, RpcError) else error}"
             raise
         finally:
-            replica.log.info(
+            service.engine.log.info(
                 "audit",
-                action=name,
-                by=replica.sessions.name_of(context),
+                action=method.__name__,
+                by=service.callers.name_of(context),
                 request=MessageToDict(request, preserving_proto_field_name=True),
                 outcome=outcome,
             )

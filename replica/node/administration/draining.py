@@ -1,8 +1,8 @@
-"""Taking a replica out of service without taking it out of the cluster.
+"""Draining: takes a replica out of client service without removing it from the cluster.
 
-A drained replica goes on voting and keeps its copy of the data, but gives up leadership whenever it comes to it, says
-that it does not serve, and sends its clients to the others. It can then be stopped, moved or looked into, and nobody
-waits for an election or a broken stream. It serves again when it is told to, or is started anew.
+A drained replica keeps voting and replicating, but steps down whenever it becomes the leader, reports itself as not
+serving, and redirects its clients. It can then be stopped or inspected without causing an election or broken streams.
+Draining ends on request or with a restart.
 """
 
 from __future__ import annotations
@@ -13,49 +13,48 @@ from typing import Any, Final
 import grpc
 
 from replica.consensus.interface import Yield
-from replica.node.cluster.host import Linked
+from replica.node.availability import Condition
+from replica.node.engine import Engine
 from replica.node.maintenance.housekeeping import Housekeeper
 from replica.wire import typed as wire
 
 __all__ = ["drain"]
 
-RELIEVED_S: Final = 5.0
-"""How long it may take until another replica leads."""
+TRANSFER_TIMEOUT_S: Final = 5.0
+"""How long to wait for another replica to become the leader."""
 
 
-async def drain(
-    replica: Linked, housekeeping: Housekeeper, request: wire.DrainRequest, context: Any
-) -> wire.DrainReply:
-    """Send clients away and lead no more; or, with ``undo``, take part as before."""
-    if not replica.begun:
-        await context.abort(grpc.StatusCode.UNAVAILABLE, replica.unavailable())
-    if not request.undo and not replica.drained:
-        if len(replica.coordinator.configuration.members) == 1:
+async def drain(engine: Engine, housekeeper: Housekeeper, request: wire.DrainRequest, context: Any) -> wire.DrainReply:
+    """Transfer leadership and close all client streams or, with ``request.undo``, resume service."""
+    if not request.undo and Condition.DRAINED not in engine.availability:
+        if len(engine.driver.configuration.members) == 1:
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION,
-                "this replica is the only member, and there is nobody to take over; nothing was changed",
+                "this replica is the only member, so no other can serve its clients; nothing was changed",
             )
         try:
-            async with asyncio.timeout(RELIEVED_S):
-                await _relieved(replica)
+            async with asyncio.timeout(TRANSFER_TIMEOUT_S):
+                await _transfer_leadership(engine)
         except TimeoutError:
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION,
-                f"nobody else has taken over within {RELIEVED_S:g} s; this replica goes on as before",
+                f"no other replica became the leader within {TRANSFER_TIMEOUT_S:g} s; this one was not drained",
             )
-    replica.drained = not request.undo
-    if replica.drained:
-        replica.sessions.close_all(wire.Code.UNAVAILABLE, replica.unavailable())
-    await housekeeping.look_around()
-    return wire.DrainReply(leader=replica.leader()[0])
+    if request.undo:
+        engine.availability.clear(Condition.DRAINED)
+    else:
+        engine.availability.set(Condition.DRAINED)
+        engine.sessions.close_all(wire.Code.UNAVAILABLE, engine.availability.reason)
+    await housekeeper.poll()
+    return wire.DrainReply(leader=engine.leader()[0])
 
 
-async def _relieved(replica: Linked) -> None:
-    """Return once another replica leads, where protocols have leaders."""
-    if replica.coordinator.capabilities.routing != "leader":
+async def _transfer_leadership(engine: Engine) -> None:
+    """Wait until another replica is the leader, if the protocol has one."""
+    if engine.driver.capabilities.routing != "leader":
         return
-    here = replica.config.replica
-    while not replica.loop.halted and (leader := replica.coordinator.status().leader) in {None, here}:
+    here = engine.config.replica
+    while not engine.loop.halted and (leader := engine.driver.status().leader) in {None, here}:
         if leader == here:
-            replica.loop.post(Yield())
-        await replica.loop.until(lambda seen=leader: replica.coordinator.status().leader != seen)  # type: ignore[misc]
+            engine.loop.post(Yield())
+        await engine.loop.until(lambda seen=leader: engine.driver.status().leader != seen)  # type: ignore[misc]

@@ -1,109 +1,107 @@
-"""What a leader makes of a wish to change the members: the next configuration, or why it would be the last.
+"""Plans a membership change: computes the next configuration, and rejects a change that would lose the quorum.
 
-`replica.consensus.membership` judges a change by who is up and who may vote. A leader sees the first by its links. The
-second it was told in each peer's greeting, which may be old: whoever was not admitted then is asked to greet again.
+`replica.consensus.membership` checks a change against which members are up and which may vote. The first is known from
+the links. The second comes from each peer's handshake, which may be stale, so peers that were not admitted then are
+asked to repeat it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from replica.consensus.interface import Configuration, ConfigurationError, Member, Options, ReplicaId
 from replica.consensus.membership import UnsafeChangeError, find_obstacle, plan_change
-from replica.node.cluster.host import Linked
+from replica.node.cluster.links import PeerLinks
 from replica.node.config import parse_scalar, split_address
+from replica.node.engine import Engine
+from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.wire import typed as wire
 
-__all__ = ["acquainted", "planned", "stranded"]
+__all__ = ["ChangePlanner"]
 
-GREETING_S: Final = 2.0
-"""How long a peer that is asked to greet again may take; then what it said before counts."""
-
-
-async def acquainted(replica: Linked) -> None:
-    """Return once this replica, if it may change them, knows as well as it can which of the members may vote."""
-    led = replica.coordinator.capabilities.routing == "leader"
-    if led and replica.coordinator.status().leader != replica.config.replica:
-        return  # it will refuse in any case
-    others = frozenset(replica.coordinator.configuration.replicas) - {replica.config.replica}
-
-    def introduced() -> bool:
-        """Is nobody halfway, a link up in one direction alone or a greeting on its way?"""
-        states = {peer: state for peer, state in replica.transport.peers().items() if peer in others}
-        halfway = (peer for peer, state in states.items() if state.heard or state.connected)
-        return all(states[peer].heard and states[peer].connected and peer in replica.greetings for peer in halfway)
-
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(GREETING_S):
-            await replica.loop.until(introduced)
-    here = {peer for peer, state in replica.transport.peers().items() if state.heard}
-    doubtful = {
-        each: greeting.connection
-        for each, greeting in replica.greetings.items()
-        if each in here and not greeting.admitted
-    }
-    if not doubtful:
-        return
-    replica.transport.greet_again(frozenset(doubtful))
-
-    def greeted() -> bool:
-        return all(replica.greetings[each].connection != before for each, before in doubtful.items())
-
-    try:
-        async with asyncio.timeout(GREETING_S):
-            await replica.loop.until(greeted)
-    except TimeoutError:
-        return
+HANDSHAKE_TIMEOUT_S: Final = 2.0
+"""How long to wait for a peer's handshake before its previous one is used."""
 
 
-def planned(replica: Linked, request: wire.ReplaceMemberRequest) -> Sequence[Configuration]:
-    """The configurations to go through; none when the members are what was asked for.
+class ChangePlanner:
+    """Plans membership changes from this replica's view of its peers."""
 
-    Whoever asks for a change that may be made in steps may ask again for the same: what is done is not done again.
-    Raises `UnsafeChangeError` and `ConfigurationError`.
-    """
-    configuration = replica.coordinator.configuration
-    remove, add = request.remove, request.add
-    if request.in_steps and add and _is_member(configuration, request):
-        add = 0
-        if not remove or remove in configuration.retired:
-            return ()
-    options: Options = {name: parse_scalar(text) for name, text in request.options.items()}
-    found = plan_change(
-        replica.coordinator.spec,
-        configuration,
-        remove=remove,
-        newcomer=_newcomer(replica, request) if add else None,
-        options=options,
-        up=_up(replica),
-        voting=_voting(replica),
-    )
-    if len(found) > 1 and not request.in_steps:
-        raise UnsafeChangeError(
-            f"replica {add} cannot take the place of replica {remove} at once, with so many members down: add replica "
-            f"{add} first, and remove replica {remove} when it serves (`synod member replace` does both)"
+    def __init__(self, engine: Engine, disk: ReplicaStorage, links: PeerLinks) -> None:
+        self._engine = engine
+        self._disk = disk
+        self._links = links
+
+    async def refresh_handshakes(self) -> None:
+        """Update this replica's knowledge of which members may vote."""
+        engine, transport, handshakes = self._engine, self._links.transport, self._links.handshakes
+        if engine.driver.capabilities.routing == "leader" and not engine.is_leader():
+            return  # the change will be rejected anyway
+        others = frozenset(engine.driver.configuration.replicas) - {engine.config.replica}
+
+        def links_complete() -> bool:
+            """Return True unless a link is up in only one direction, or its handshake is pending."""
+            states = {peer: state for peer, state in transport.peers().items() if peer in others}
+            active = (peer for peer, state in states.items() if state.heard or state.connected)
+            return all(states[peer].heard and states[peer].connected and peer in handshakes for peer in active)
+
+        await self._wait(links_complete)
+        inbound = {peer for peer, state in transport.peers().items() if state.heard}
+        stale = {peer: each.connection for peer, each in handshakes.items() if peer in inbound and not each.admitted}
+        if stale:
+            transport.greet_again(frozenset(stale))
+            await self._wait(lambda: all(handshakes[peer].connection != before for peer, before in stale.items()))
+
+    async def _wait(self, condition: Callable[[], bool]) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                await self._engine.loop.until(condition)
+
+    def plan(self, request: wire.ReplaceMemberRequest) -> Sequence[Configuration]:
+        """Return the configurations to go through; none if the members are already as requested.
+
+        A request with ``in_steps`` is idempotent: finished steps are skipped. Raises `UnsafeChangeError` and
+        `ConfigurationError`.
+        """
+        configuration = self._engine.driver.configuration
+        remove, add = request.remove, request.add
+        if request.in_steps and add and _is_member(configuration, request):
+            add = 0
+            if not remove or remove in configuration.retired:
+                return ()
+        options: Options = {name: parse_scalar(text) for name, text in request.options.items()}
+        used_ids = {*configuration.replicas, *configuration.retired, *self._disk.storage.log.peer_disks}
+        steps = plan_change(
+            self._engine.driver.spec,
+            configuration,
+            remove=remove,
+            newcomer=_new_member(request, used_ids) if add else None,
+            options=options,
+            up=self._up(),
+            voting=self._voting(),
         )
-    return found
+        if len(steps) > 1 and not request.in_steps:
+            raise UnsafeChangeError(
+                f"replica {add} cannot replace replica {remove} in one step while so many members are down: add "
+                f"replica {add} first, and remove replica {remove} when it serves (`synod member replace` does both)"
+            )
+        return steps
 
+    def check_quorum(self, following: Configuration) -> str:
+        """Return why ``following`` would have no quorum; empty if it would. New members count as up."""
+        driver = self._engine.driver
+        added = frozenset(following.replicas) - frozenset(driver.configuration.replicas)
+        return find_obstacle(driver.spec, following, up=self._up() | added, voting=self._voting())
 
-def stranded(replica: Linked, following: Configuration) -> str:
-    """Why the members of ``following`` could decide nothing, as far as this replica sees who is up; empty when they
-    could. Who comes counts as up: it is what asks to be let in."""
-    coming = frozenset(following.replicas) - frozenset(replica.coordinator.configuration.replicas)
-    return find_obstacle(replica.coordinator.spec, following, up=_up(replica) | coming, voting=_voting(replica))
+    def _up(self) -> frozenset[ReplicaId]:
+        peers = self._links.transport.peers()
+        return frozenset({each for each, peer in peers.items() if peer.connected} | {self._engine.config.replica})
 
-
-def _up(replica: Linked) -> frozenset[ReplicaId]:
-    peers = replica.transport.peers()
-    return frozenset({each for each, peer in peers.items() if peer.connected} | {replica.config.replica})
-
-
-def _voting(replica: Linked) -> frozenset[ReplicaId]:
-    admitted = {each for each, greeting in replica.greetings.items() if greeting.admitted}
-    return frozenset(admitted | ({replica.config.replica} if replica.admitted() else set()))
+    def _voting(self) -> frozenset[ReplicaId]:
+        admitted = {each for each, handshake in self._links.handshakes.items() if handshake.admitted}
+        return frozenset(admitted | ({self._engine.config.replica} if self._disk.storage.log.admitted else set()))
 
 
 def _is_member(configuration: Configuration, request: wire.ReplaceMemberRequest) -> bool:
@@ -111,10 +109,8 @@ def _is_member(configuration: Configuration, request: wire.ReplaceMemberRequest)
     return member is not None and member.peer_address == request.peer_address
 
 
-def _newcomer(replica: Linked, request: wire.ReplaceMemberRequest) -> Member:
-    configuration = replica.coordinator.configuration
-    known = {*configuration.replicas, *configuration.retired, *replica.storage.log.peer_disks}
-    if request.add in known:
+def _new_member(request: wire.ReplaceMemberRequest, used_ids: set[ReplicaId]) -> Member:
+    if request.add in used_ids:
         raise ConfigurationError(
             f"add: replica id {request.add} has been used in this cluster; ids are never used again"
         )

@@ -1,4 +1,4 @@
-"""What operators ask of a replica: the service `Admin`, on the clients' listener."""
+"""The `Admin` gRPC service, which operators call on the client listener."""
 
 from __future__ import annotations
 
@@ -16,70 +16,91 @@ from replica.consensus.interface import (
     Yield,
 )
 from replica.kv.features import SUPPORTED_LEVEL
-from replica.kv.objects import ObjectDigest, RegisterMachine
-from replica.node.cluster.host import Linked
+from replica.kv.objects import ObjectDigest
+from replica.node.availability import Condition
+from replica.node.clients.callers import Callers
+from replica.node.cluster.links import PeerLinks
 from replica.node.config import spell
+from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
-from replica.node.maintenance.consistency_check import CheckFailed, ConsistencyChecker, digest_of
+from replica.node.maintenance.consistency_check import CheckFailed, ConsistencyChecker, summarize
 from replica.node.maintenance.housekeeping import Housekeeper
-from replica.node.state import progress_of
+from replica.node.persistence.replica_storage import ReplicaStorage
+from replica.node.persistence.snapshots import Snapshotter
 from replica.storage.disk.files import occupied_bytes
 from replica.transport import LinkFault
 from replica.wire import typed as wire
 
-from . import audit
+from .audit import audited
 from .draining import drain
-from .reconfiguration import Changes, require_member
+from .reconfiguration import Reconfigurer
 
 __all__ = ["AdminService"]
 
 DIGEST_TIMEOUT_S: Final = 10.0
-"""How long a digest waits for its frontier when the caller does not say."""
+"""Default time that a digest waits for its position."""
 
 VERIFY_TIMEOUT_S: Final = 60.0
-"""How long a comparison of the members may take when the caller does not say."""
+"""Default time limit for a consistency check."""
 
 YIELD_TIMEOUT_S: Final = 5.0
 
 MEASURE_SAMPLES: Final = 10
 MEASURE_TIMEOUT_S: Final = 10.0
-"""Round trips that are measured when the caller does not say, and how long they may take."""
+"""Default number of round trips per peer, and default time limit for measuring them."""
 
 
 class AdminService(wire.AdminServicer):
-    """Answers for one replica. Errors are gRPC statuses whose text says what happened and what to do."""
+    """Serves one replica. Errors are gRPC statuses whose message says what happened and what to do."""
 
-    def __init__(self, replica: Linked, comparison: ConsistencyChecker, housekeeping: Housekeeper) -> None:
-        self._replica = replica
-        self._comparison = comparison
-        self._housekeeping = housekeeping
-        self._changes = Changes(replica)
-        audit.follow(self, replica)
+    def __init__(
+        self,
+        engine: Engine,
+        disk: ReplicaStorage,
+        snapshots: Snapshotter,
+        links: PeerLinks,
+        *,
+        checker: ConsistencyChecker,
+        housekeeper: Housekeeper,
+        callers: Callers,
+    ) -> None:
+        self.engine = engine
+        self._disk = disk
+        self._snapshots = snapshots
+        self._links = links
+        self._checker = checker
+        self._housekeeper = housekeeper
+        self._reconfigurer = Reconfigurer(engine, disk, links)
+        self.callers = callers
+
+    async def _require_member(self, context: Any) -> None:
+        if not self.engine.started:
+            await context.abort(grpc.StatusCode.UNAVAILABLE, self.engine.availability.reason)
 
     async def Status(self, request: wire.StatusRequest, context: Any) -> wire.StatusReply:  # noqa: N802
-        """What the replica says of itself; never refused."""
-        replica = self._replica
-        storage = replica.storage
+        """Return the replica's status. Works in every state."""
+        engine = self.engine
+        storage = self._disk.storage
         reply = wire.StatusReply(
             cluster=storage.identity.cluster,
             replica=storage.identity.replica,
             disk=storage.identity.disk,
             incarnation=storage.incarnation,
-            durability=replica.config.durability,
-            sync_mode=replica.writer.mode,
+            durability=engine.config.durability,
+            sync_mode=self._disk.writer.mode,
             version=__version__,
-            uptime_s=self._housekeeping.uptime_s,
-            problem=replica.problem(),
+            uptime_s=self._housekeeper.uptime_s,
+            problem=self._links.readiness_problem(),
         )
         reply.ready = not reply.problem
-        reply.drained = replica.drained
-        reply.feature_level, reply.supported_feature_level = replica.features.level, SUPPORTED_LEVEL
-        if not replica.begun:
+        reply.drained = Condition.DRAINED in engine.availability
+        reply.feature_level, reply.supported_feature_level = engine.features.level, SUPPORTED_LEVEL
+        if not engine.started:
             return reply
-        status = replica.coordinator.status()
-        manifest = replica.coordinator.manifest
-        leader, leader_address = replica.leader()
-        reply.epoch = replica.coordinator.epoch
+        status = engine.driver.status()
+        manifest = engine.driver.manifest
+        leader, leader_address = engine.leader()
+        reply.epoch = engine.driver.epoch
         reply.protocol = manifest.configuration.protocol
         reply.options.update({name: spell(value) for name, value in manifest.configuration.options.items()})
         reply.role = status.role
@@ -87,19 +108,19 @@ class AdminService(wire.AdminServicer):
         reply.leader_address = leader_address
         reply.ballot = status.ballot
         reply.accepting = status.accepting
-        # By object these count the positions of all objects together.
+        # With per-key ordering, these are sums over all objects.
         reply.decided = reach(status.decided)
-        reply.applied = progress_of(replica.machine)
-        reply.revision = replica.machine.revision
-        reply.compacted = replica.machine.compacted
+        reply.applied = engine.state.progress
+        reply.revision = engine.state.machine.revision
+        reply.compacted = engine.state.machine.compacted
         reply.log_first = status.log_first
         reply.log_bytes = storage.log.usage().used_bytes
         reply.state_bytes = storage.state.used_bytes
         reply.snapshot_frontier = reach(manifest.frontier) if manifest.snapshot else 0
-        reply.sessions = len(replica.machine.sessions)
-        peers = replica.transport.peers()
+        reply.sessions = len(engine.state.machine.sessions)
+        peers = self._links.transport.peers()
         for member in manifest.configuration.members:
-            peer_address, client_address = replica.address_of(member)
+            peer_address, client_address = engine.address_of(member)
             peer = peers.get(member.replica)
             reply.members.add(
                 replica=member.replica,
@@ -109,38 +130,38 @@ class AdminService(wire.AdminServicer):
                 zone=member.zone,
                 connected=member.replica == storage.identity.replica or (peer is not None and peer.connected),
                 round_trip_ms=1000 * (peer.round_trip_s or 0.0) if peer is not None else 0.0,
-                alarm=replica.recognition.alarm(member.replica) or self._comparison.alarm(member.replica),
-                supported_feature_level=replica.features.supported_by(member.replica),
+                alarm=self._links.disks.alarm(member.replica) or self._checker.alarm(member.replica),
+                supported_feature_level=engine.features.supported_by(member.replica),
             )
         return reply
 
     async def Digest(self, request: wire.DigestRequest, context: Any) -> wire.DigestReply:  # noqa: N802
-        """The digest of the state once it has reached the frontier asked for."""
-        replica = self._replica
-        await require_member(self._replica, context)
-        if isinstance(replica.machine, RegisterMachine):
+        """Return a digest of the state, once the requested position is applied."""
+        engine = self.engine
+        await self._require_member(context)
+        if not engine.state.has_snapshots:
             await context.abort(
                 grpc.StatusCode.UNIMPLEMENTED,
-                "a replica's own registers may be old ones, so their digest would tell nothing: compare what "
-                "linearizable reads of the keys answer",
+                "a replica's own registers may be stale, so their digest is meaningless: compare linearizable reads "
+                "of the keys instead",
             )
         timeout_s = request.timeout_s or DIGEST_TIMEOUT_S
         try:
             async with asyncio.timeout(timeout_s):
-                await replica.loop.until(lambda: progress_of(replica.machine) >= request.at_least)
+                await engine.loop.until(lambda: engine.state.progress >= request.at_least)
         except TimeoutError:
             await context.abort(
                 grpc.StatusCode.DEADLINE_EXCEEDED,
-                f"position {request.at_least} was not applied within {timeout_s} s: this replica stands at "
-                f"{progress_of(replica.machine)}",
+                f"position {request.at_least} was not applied within {timeout_s} s: this replica is at "
+                f"{engine.state.progress}",
             )
         try:
-            digest = await replica.transitions.readings.digest()
+            digest = await self._snapshots.digest()
         except NodeFailure as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, f"no digest: {error}")
             raise
         if isinstance(digest, ObjectDigest):
-            # Equal digests of equal length say more than equal numbers: `standing` is over every position applied.
+            # Equal counts may hide different positions, so include the hash of all applied positions.
             return wire.DigestReply(
                 applied=digest.progress, digest=f"{digest.standing}-{digest.digest}", keys=digest.keys
             )
@@ -149,23 +170,23 @@ class AdminService(wire.AdminServicer):
         )
 
     async def Verify(self, request: wire.VerifyRequest, context: Any) -> wire.VerifyReply:  # noqa: N802
-        """Have all members compare what they hold."""
-        await require_member(self._replica, context)
+        """Run a consistency check of all members."""
+        await self._require_member(context)
         timeout_s = request.timeout_s or VERIFY_TIMEOUT_S
-        comparison = self._comparison
+
         try:
             async with asyncio.timeout(timeout_s):
-                finding, answers = await comparison.ask()
+                result, answers = await self._checker.check()
         except TimeoutError:
             await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, f"the members took longer than {timeout_s:g} s")
             raise
         except CheckFailed as error:
-            leader, address = self._replica.leader()
-            whom = f"; ask the leader, replica {leader} at {address}" if leader else ""
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{error}{whom}")
+            leader, address = self.engine.leader()
+            hint = f"; ask the leader, replica {leader} at {address}" if leader else ""
+            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{error}{hint}")
             raise
         reply = wire.VerifyReply(
-            differ=bool(finding.apart), finding=finding.where, compared=finding.compared, parts=finding.parts
+            differ=bool(result.differing), finding=result.where, compared=result.compared, parts=result.parts
         )
         for member, answer in answers.items():
             if isinstance(answer, str):
@@ -176,18 +197,19 @@ class AdminService(wire.AdminServicer):
                     position=answer.position,
                     revision=answer.revision,
                     keys=answer.keys,
-                    digest=digest_of(answer),
-                    problem=finding.of(member),
+                    digest=summarize(answer),
+                    problem=result.describe(member),
                 )
         return reply
 
+    @audited
     async def TakeSnapshot(  # noqa: N802
         self, request: wire.TakeSnapshotRequest, context: Any
     ) -> wire.TakeSnapshotReply:
-        """Take a snapshot now; the log is truncated behind it."""
-        await require_member(self._replica, context)
-        snapshots, folder = self._replica.transitions.snapshots, Path(self._replica.config.data)
-        before = await asyncio.to_thread(occupied_bytes, folder) if request.defragment else 0
+        """Take a snapshot and truncate the log; optionally defragment."""
+        await self._require_member(context)
+        snapshots, directory = self._snapshots, Path(self.engine.config.data)
+        before = await asyncio.to_thread(occupied_bytes, directory) if request.defragment else 0
         try:
             report = await (snapshots.defragment() if request.defragment else snapshots.take())
         except NodeFailure as error:
@@ -196,54 +218,57 @@ class AdminService(wire.AdminServicer):
         return wire.TakeSnapshotReply(
             frontier=reach(report.frontier),
             bytes=report.bytes,
-            log_first=self._replica.coordinator.status().log_first,
-            freed_bytes=before - await asyncio.to_thread(occupied_bytes, folder) if request.defragment else 0,
+            log_first=self.engine.driver.status().log_first,
+            freed_bytes=before - await asyncio.to_thread(occupied_bytes, directory) if request.defragment else 0,
         )
 
+    @audited
     async def ReplaceMember(  # noqa: N802
         self, request: wire.ReplaceMemberRequest, context: Any
     ) -> wire.ReplaceMemberReply:
-        """Have the next configuration decided, in which one member stands for another. Where there is no leader, any
-        member can be asked.
+        """Add, remove or replace a member. Call it on the leader or, without one, on any member.
 
-        Who comes is taught first, without a vote; when it is near, the change is proposed. Returns once that holds
-        here, on the leader: the other members follow by themselves, and the new one has yet to be admitted. Keep the
-        disk of the member that was removed until the new replica reports itself ready. `docs/how-to/members.md`
-        is for operators.
+        A new member first catches up as a learner, and the change is proposed when it has nearly finished. The call
+        returns once the change is durable here. The other members follow by themselves, and the new one must still be
+        admitted, so keep the removed member's disk until the new replica is ready.
         """
-        await require_member(self._replica, context)
-        return await self._changes.replace(request, context)
+        await self._require_member(context)
+        return await self._reconfigurer.replace(request, context)
 
+    @audited
     async def Yield(self, request: wire.YieldRequest, context: Any) -> wire.YieldReply:  # noqa: N802
-        """Give up leadership; returns once this replica does not lead."""
-        replica = self._replica
-        await require_member(self._replica, context)
-        if request.successor and replica.coordinator.configuration.member(request.successor) is None:
+        """Transfer leadership, and return once this replica is not the leader."""
+        engine = self.engine
+        await self._require_member(context)
+        if request.successor and engine.driver.configuration.member(request.successor) is None:
             await context.abort(
                 grpc.StatusCode.INVALID_ARGUMENT, f"successor: replica {request.successor} is not a member"
             )
-        if replica.coordinator.status().leader != replica.config.replica:
+        if not engine.is_leader():
             return wire.YieldReply()
-        replica.loop.post(Yield(request.successor or None))
+        engine.loop.post(Yield(request.successor or None))
         try:
             async with asyncio.timeout(YIELD_TIMEOUT_S):
-                await replica.loop.until(lambda: replica.coordinator.status().leader != replica.config.replica)
+                await engine.loop.until(lambda: not engine.is_leader())
         except TimeoutError:
             await context.abort(
-                grpc.StatusCode.DEADLINE_EXCEEDED, f"nobody else has taken over within {YIELD_TIMEOUT_S} s"
+                grpc.StatusCode.DEADLINE_EXCEEDED, f"no other replica became the leader within {YIELD_TIMEOUT_S} s"
             )
         return wire.YieldReply()
 
+    @audited
     async def Drain(self, request: wire.DrainRequest, context: Any) -> wire.DrainReply:  # noqa: N802
-        """Send clients away and lead no more; or, with ``undo``, take part as before."""
-        return await drain(self._replica, self._housekeeping, request, context)
+        """Drain the replica or, with ``undo``, resume service."""
+        await self._require_member(context)
+        return await drain(self.engine, self._housekeeper, request, context)
 
+    @audited
     async def InjectFaults(  # noqa: N802
         self, request: wire.InjectFaultsRequest, context: Any
     ) -> wire.InjectFaultsReply:
-        """Faults of links and disk, for experiments."""
-        replica = self._replica
-        if not replica.config.enable_fault_injection:
+        """Inject link and disk faults, for experiments."""
+        engine = self.engine
+        if not engine.config.enable_fault_injection:
             await context.abort(
                 grpc.StatusCode.PERMISSION_DENIED,
                 "this replica was started without enable_fault_injection; nothing was changed",
@@ -259,14 +284,14 @@ class AdminService(wire.AdminServicer):
                 grpc.StatusCode.INVALID_ARGUMENT, f"sync_delay_ms: {request.sync_delay_ms} is not from 0 to 60000"
             )
         if request.reshape:
-            replica.transport.set_shapes(shapes)
+            self._links.transport.set_shapes(shapes)
             if not (faults or request.heal or request.sync_delay_ms or request.disk_full):
-                replica.log.info("links shaped", links=sorted(shapes))
+                engine.log.info("links shaped", links=sorted(shapes))
                 return wire.InjectFaultsReply()
-        replica.transport.set_faults(faults, heal=request.heal)
-        replica.writer.sync_delay_s = request.sync_delay_ms / 1000
-        replica.storage.space.pretend_full = request.disk_full
-        replica.log.warning(
+        self._links.transport.set_faults(faults, heal=request.heal)
+        self._disk.writer.sync_delay_s = request.sync_delay_ms / 1000
+        self._disk.storage.space.pretend_full = request.disk_full
+        engine.log.warning(
             "faults injected",
             links=sorted(faults),
             heal=request.heal,
@@ -278,9 +303,9 @@ class AdminService(wire.AdminServicer):
     async def MeasureLinks(  # noqa: N802
         self, request: wire.MeasureLinksRequest, context: Any
     ) -> wire.MeasureLinksReply:
-        """The round trips to all peers, measured now."""
-        await require_member(self._replica, context)
-        found = await self._replica.transport.measure_round_trips(
+        """Measure the round-trip times to all peers."""
+        await self._require_member(context)
+        found = await self._links.transport.measure_round_trips(
             request.samples or MEASURE_SAMPLES, request.timeout_s or MEASURE_TIMEOUT_S
         )
         return wire.MeasureLinksReply(
@@ -291,10 +316,10 @@ class AdminService(wire.AdminServicer):
         )
 
     async def Metrics(self, request: wire.MetricsRequest, context: Any) -> wire.MetricsReply:  # noqa: N802
-        """What a scrape would yield."""
-        replica = self._replica
-        self._housekeeping.refresh_gauges()
-        return wire.MetricsReply(exposition=generate_latest(replica.metrics.registry).decode())
+        """Return the current metrics in the Prometheus text format."""
+        engine = self.engine
+        self._housekeeper.refresh_gauges()
+        return wire.MetricsReply(exposition=generate_latest(engine.metrics.registry).decode())
 
 
 def _fault_of(link: wire.LinkFault) -> LinkFault:
@@ -302,7 +327,7 @@ def _fault_of(link: wire.LinkFault) -> LinkFault:
     return LinkFault(
         delay_s=link.delay_ms / 1000,
         jitter_s=link.jitter_ms / 1000,
-        jitter_shape=cast("Any", link.jitter_shape or "uniform"),  # judged by the struct itself
+        jitter_shape=cast("Any", link.jitter_shape or "uniform"),  # validated by the struct
         loss=link.loss,
         blocked=link.blocked,
         rate_bytes_s=link.rate_bytes_s,

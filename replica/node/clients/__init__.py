@@ -1,1 +1,1 @@
-"""Those who are attached here: who they are, what they may do, what they ask, and what they are told."""
+"""Client-facing service of a replica: streams, sessions, authorization, writes, reads and watches."""

@@ -1,7 +1,7 @@
-"""Who may do what here: tokens with roles and prefixes, and what each operation needs.
+"""Token authentication and role-based authorization of clients.
 
-A token is a secret that a client sends with every stream and call, in the metadata ``authorization: Bearer TOKEN``. The
-replica knows its SHA-256 alone, from a TOML file that is read again when it changes:
+A client sends its token with every stream and call, in the metadata ``authorization: Bearer TOKEN``. The replica stores
+only the token's SHA-256, in a TOML file that is reloaded when it changes:
 
     [[tokens]]
     name = "trainer"
@@ -10,16 +10,16 @@ replica knows its SHA-256 alone, from a TOML file that is read again when it cha
     prefixes = ["runs/", "models/"]
     expires = 2027-01-01T00:00:00Z
 
-A time without a zone is taken as UTC, so that it is the same moment on every replica.
+A time without a zone is read as UTC, so that it is the same instant on every replica.
 
-A *reader* may read and watch, a *writer* may also write, both within the prefixes (all keys, without any); an *admin*
-may also compact, take snapshots, change the members, and whatever else `Admin` offers. An interval is within the
-prefixes when all keys that could be in it are. Leases belong to nobody: a writer who knows an id may renew or revoke
-it, unless bound by prefixes; one who is bound may grant and renew.
+The role *read* allows reads and watches, and *write* also allows writes, both within the prefixes (all keys if there
+are none). *admin* also allows compaction and all of the `Admin` service. An interval is within the prefixes if every
+key that it could contain is. Leases have no owner: any writer may grant or renew one, and a writer without prefixes may
+revoke it.
 
-A token is 32 random bytes, so a plain hash is as good as a slow one: there is nothing to guess.
+A token is 32 random bytes, so it cannot be guessed and needs no slow hash.
 
-Without a file of tokens everybody who can connect may do everything; certificates then decide who can connect.
+Without a token file, every client that can connect has full access; certificates then control who can connect.
 """
 
 from __future__ import annotations
@@ -42,23 +42,22 @@ from replica.rpc import Call, RpcError, Status
 from replica.textfiles import TextFileError, parse_toml, read_text
 from replica.wire import typed as wire
 
-__all__ = ["AdminGuard", "AccessDenied", "Grant", "Role", "TokenFileError", "Tokens", "hash_token", "required"]
+__all__ = ["AdminGuard", "AccessDenied", "Grant", "Role", "TokenFileError", "Tokens", "hash_token", "required_role"]
 
 _LOG = logging.getLogger(__name__)
 
-LOOK_S: Final = 1.0
-"""How often the file is looked at, at most."""
+RELOAD_INTERVAL_S: Final = 1.0
+"""Minimum time between checks of the token file for changes."""
 
 TOKENS_MAX: Final = 10_000
-"""Tokens in one file."""
 
 _SCHEME: Final = "Bearer "
 
-_HALVES: Final = re.compile(r"(?<!\\)((?:\\\\)*)(\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2})")
+_SURROGATE_PAIR: Final = re.compile(r"(?<!\\)((?:\\\\)*)(\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2})")
 
 
 class Role(IntEnum):
-    """What somebody may do; each includes those before it."""
+    """An access level. Each includes the lower ones."""
 
     READ = 1
     WRITE = 2
@@ -66,11 +65,11 @@ class Role(IntEnum):
 
 
 class TokenFileError(Exception):
-    """The file of tokens cannot be used; the text says why."""
+    """The token file is unreadable or invalid."""
 
 
 class AccessDenied(Exception):
-    """Somebody may not do that. ``known``: it is known who asks, and it is too little."""
+    """Authentication failed or, if ``known``, an authenticated client lacks permission."""
 
     def __init__(self, message: str, *, known: bool) -> None:
         super().__init__(message)
@@ -78,23 +77,23 @@ class AccessDenied(Exception):
 
     @property
     def code(self) -> wire.Code:
-        """As clients are told."""
+        """The error code for the client."""
         return wire.Code.PERMISSION_DENIED if self.known else wire.Code.UNAUTHENTICATED
 
 
 class Grant(msgspec.Struct, frozen=True, kw_only=True):
-    """What a token allows."""
+    """The permissions of one token."""
 
     name: str
     role: Role
     prefixes: tuple[bytes, ...] = ()
     """Empty: all keys."""
     expires_at: float | None = None
-    """In seconds since the epoch."""
+    """Unix time, in seconds."""
     digest: str = ""
 
     def allow(self, role: Role, what: str) -> None:
-        """Raises `AccessDenied` when the role does not reach so far."""
+        """Raise `AccessDenied` unless the token has at least ``role``. ``what`` names the action."""
         if self.role < role:
             raise AccessDenied(
                 f"{what} needs the role {role.name.lower()}, and the token {self.name!r} has the role "
@@ -103,18 +102,18 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
             )
 
     def check(self, operations: Iterable[kv.ClientOperation]) -> None:
-        """May all of them be done? Raises `AccessDenied` for the first that may not."""
+        """Raise `AccessDenied` for the first operation that the token does not allow."""
         for operation in operations:
-            role, what = required(operation)
+            role, what = required_role(operation)
             self.allow(role, what)
             if self.prefixes:
                 self._check_keys(operation)
 
     def check_interval(self, first: bytes, last: bytes) -> None:
-        """May all keys of ``[first, last)`` be seen? Raises `AccessDenied`."""
+        """Raise `AccessDenied` unless all of ``[first, last)`` is within the token's prefixes."""
         if self.prefixes and not any(_within(first, last, prefix) for prefix in self.prefixes):
             raise AccessDenied(
-                f"the interval from {first!r} to {last!r} is not within {self._where()} of the token {self.name!r}",
+                f"the interval from {first!r} to {last!r} is not within {self._scope()} of the token {self.name!r}",
                 known=True,
             )
 
@@ -129,12 +128,12 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
                 self.check_interval(first, last)
             case kv.RevokeLease() | kv.ListLeases():
                 raise AccessDenied(
-                    f"the keys of a lease may lie beyond {self._where()} of the token {self.name!r}: let it expire",
+                    f"the keys of a lease may lie beyond {self._scope()} of the token {self.name!r}: let it expire",
                     known=True,
                 )
             case kv.DescribeLease(names=True):
                 raise AccessDenied(
-                    f"a lease may have keys beyond {self._where()} of the token {self.name!r}", known=True
+                    f"a lease may have keys beyond {self._scope()} of the token {self.name!r}", known=True
                 )
             case kv.ImportOperationBase():
                 self.check_interval(b"", b"")
@@ -143,16 +142,16 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
             case _:
                 if not any(operation.key.startswith(prefix) for prefix in self.prefixes):
                     raise AccessDenied(
-                        f"the key {operation.key!r} is not within {self._where()} of the token {self.name!r}",
+                        f"the key {operation.key!r} is not within {self._scope()} of the token {self.name!r}",
                         known=True,
                     )
 
-    def _where(self) -> str:
+    def _scope(self) -> str:
         return f"the prefixes {', '.join(map(repr, self.prefixes))}"
 
 
-def required(operation: kv.ClientOperation) -> tuple[Role, str]:
-    """The role that an operation needs, and what it does, in a word."""
+def required_role(operation: kv.ClientOperation) -> tuple[Role, str]:
+    """Return the role that an operation needs, and a word for the action."""
     match operation:
         case kv.Get() | kv.Range() | kv.DescribeLease() | kv.ListLeases():
             return Role.READ, "reading"
@@ -168,25 +167,25 @@ def required(operation: kv.ClientOperation) -> tuple[Role, str]:
 
 
 def hash_token(token: str) -> str:
-    """What is kept of a token."""
+    """Return the hash of a token, as stored in the token file."""
     return hashlib.sha256(token.encode()).hexdigest()
 
 
 def _within(first: bytes, last: bytes, prefix: bytes) -> bool:
-    """Do all keys of ``[first, last)`` begin with ``prefix``? An empty ``last`` is the end of all keys."""
+    """Return True if all keys of ``[first, last)`` start with ``prefix``. An empty ``last`` is unbounded."""
     if not first.startswith(prefix):
         return False
-    end = _after(prefix)
+    end = _prefix_end(prefix)
     return not end or (bool(last) and last <= end)
 
 
-def _after(prefix: bytes) -> bytes:
-    """The first key that is behind all that begin with ``prefix``; empty when there is none."""
+def _prefix_end(prefix: bytes) -> bytes:
+    """Return the first key after all that start with ``prefix``; empty if there is none."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else b""
 
 
-# ----------------------------------------------------------------------------------------------------- the file
+# ----------------------------------------------------------------------------------------------------------- token file
 
 
 class _Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -202,7 +201,7 @@ class _File(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class Tokens:
-    """The tokens of a file, looked at again at most every `LOOK_S`; what cannot be read leaves them as they were."""
+    """The tokens of a file, reloaded when it changes. A failed reload keeps the previous tokens."""
 
     def __init__(
         self, path: str, *, wall: Callable[[], float] = time.time, clock: Callable[[], float] = time.monotonic
@@ -211,29 +210,29 @@ class Tokens:
         self._path = Path(path)
         self._wall = wall
         self._clock = clock
-        self._looked_at = clock()
-        self._stamp = self._look()
+        self._checked_at = clock()
+        self._stamp = self._stat()
         self._grants = _load(self._path)
 
     @property
     def grants(self) -> Sequence[Grant]:
-        """What all tokens allow."""
+        """The grants of all tokens."""
         self._refresh()
         return tuple(self._grants.values())
 
     def grant_of(self, metadata: Any) -> Grant:
-        """Whose call it is, by its metadata. Raises `AccessDenied`."""
+        """Authenticate a call by its metadata. Raises `AccessDenied`."""
         for key, value in metadata or ():
             if key == "authorization":
                 text = value if isinstance(value, str) else value.decode(errors="replace")
                 return self._grant(text.removeprefix(_SCHEME).strip())
-        raise AccessDenied("a token is needed here, and the client sent none", known=False)
+        raise AccessDenied("a token is required, and the client sent none", known=False)
 
     def check(self, grant: Grant) -> None:
-        """Does what was granted hold still? Raises `AccessDenied`."""
+        """Raise `AccessDenied` if the grant has expired, or was revoked or changed."""
         self._refresh()
         if self._grants.get(grant.digest) != grant:
-            raise AccessDenied(f"the token {grant.name!r} was withdrawn or changed", known=False)
+            raise AccessDenied(f"the token {grant.name!r} was revoked or changed", known=False)
         self._check_expiry(grant)
 
     def _grant(self, token: str) -> Grant:
@@ -251,19 +250,19 @@ class Tokens:
 
     def _refresh(self) -> None:
         now = self._clock()
-        if now - self._looked_at < LOOK_S:
+        if now - self._checked_at < RELOAD_INTERVAL_S:
             return
-        self._looked_at = now
+        self._checked_at = now
         try:
-            stamp = self._look()
+            stamp = self._stat()
             if stamp != self._stamp:
                 self._grants = _load(self._path)
                 self._stamp = stamp
-                _LOG.info("tokens read again from %s", self._path)
+                _LOG.info("reloaded tokens from %s", self._path)
         except TokenFileError as error:
-            _LOG.warning("tokens stay as they were: %s", error)
+            _LOG.warning("keeping the previous tokens: %s", error)
 
-    def _look(self) -> tuple[int, int, int]:
+    def _stat(self) -> tuple[int, int, int]:
         try:
             stat = self._path.stat()
         except OSError as error:
@@ -277,17 +276,17 @@ def _load(path: Path) -> Mapping[str, Grant]:
     except OSError as error:
         raise TokenFileError(f"{path} cannot be read: {error.strerror or error}") from None
     except TextFileError as error:
-        raise TokenFileError(f"{path} is no file of tokens: {str(error).removeprefix(f'{path}: ')}") from None
+        raise TokenFileError(f"{path} is not a valid token file: {str(error).removeprefix(f'{path}: ')}") from None
 
 
 def parse_tokens(text: str, path: Path) -> Mapping[str, Grant]:
-    """What the text of the file allows, by the digests of the tokens. Raises `TokenFileError`."""
+    """Parse a token file into grants, keyed by token hash. Raises `TokenFileError`."""
     try:
-        found = msgspec.convert(parse_toml(_with_whole_characters(text), str(path)), _File)
+        found = msgspec.convert(parse_toml(_join_surrogates(text), str(path)), _File)
     except TextFileError as error:
-        raise TokenFileError(f"{path} is no file of tokens: {str(error).removeprefix(f'{path}: ')}") from None
+        raise TokenFileError(f"{path} is not a valid token file: {str(error).removeprefix(f'{path}: ')}") from None
     except msgspec.ValidationError as error:
-        raise TokenFileError(f"{path} is no file of tokens: {error}") from None
+        raise TokenFileError(f"{path} is not a valid token file: {error}") from None
     if len(found.tokens) > TOKENS_MAX:
         raise TokenFileError(f"{path} has {len(found.tokens)} tokens, more than {TOKENS_MAX}")
     grants: dict[str, Grant] = {}
@@ -299,13 +298,13 @@ def parse_tokens(text: str, path: Path) -> Mapping[str, Grant]:
     return grants
 
 
-def _with_whole_characters(text: str) -> str:
-    """Files of earlier releases have emoji in names as JSON escapes them, in two halves, which is no TOML."""
-    return _HALVES.sub(lambda found: found[1] + json.loads(f'"{found[2]}"'), text)
+def _join_surrogates(text: str) -> str:
+    """Join JSON-style surrogate pairs, which earlier releases wrote for emoji and TOML does not allow."""
+    return _SURROGATE_PAIR.sub(lambda found: found[1] + json.loads(f'"{found[2]}"'), text)
 
 
-def _moment(path: Path, entry: _Entry) -> float | None:
-    """When a token ends, in seconds since the epoch."""
+def _expiry_time(path: Path, entry: _Entry) -> float | None:
+    """Return the Unix time at which a token expires."""
     if entry.expires is None or entry.expires.tzinfo is not None:
         return None if entry.expires is None else entry.expires.timestamp()
     _LOG.warning(
@@ -330,7 +329,7 @@ def _grant_of(path: Path, entry: _Entry) -> Grant:
         name=entry.name,
         role=role,
         prefixes=tuple(prefix.encode() for prefix in entry.prefixes),
-        expires_at=_moment(path, entry),
+        expires_at=_expiry_time(path, entry),
         digest=digest,
     )
 
@@ -339,25 +338,23 @@ def _grant_of(path: Path, entry: _Entry) -> Grant:
 
 _ADMIN_PATH: Final = f"/{wire.ADMIN}/"
 
-_READING: Final = frozenset({"Status", "Digest", "Metrics", "MeasureLinks"})
-"""What of `Admin` a reader may ask for; everything else is for admins."""
+_READ_ONLY_METHODS: Final = frozenset({"Status", "Digest", "Metrics", "MeasureLinks"})
+"""Methods of `Admin` that need only the read role. All others need the admin role."""
 
 
 class AdminGuard:
-    """Lets nobody call `Admin` whose token does not say so. Health and reflection are for everybody, and `Session`
-    judges for itself.
-    """
+    """Authorizes calls to `Admin`. Health and reflection are open, and `Session` does its own checks."""
 
     def __init__(self, tokens: Tokens) -> None:
         self._tokens = tokens
 
     def __call__(self, call: Call) -> None:
-        """Judge a call before it reaches the service. Raises `RpcError`."""
+        """Check a call before it reaches the service. Raises `RpcError`."""
         if not call.path.startswith(_ADMIN_PATH):
             return
         name = call.path.removeprefix(_ADMIN_PATH)
         try:
-            self._tokens.grant_of(call.metadata).allow(Role.READ if name in _READING else Role.ADMIN, name)
+            self._tokens.grant_of(call.metadata).allow(Role.READ if name in _READ_ONLY_METHODS else Role.ADMIN, name)
         except AccessDenied as denied:
             status = Status.PERMISSION_DENIED if denied.known else Status.UNAUTHENTICATED
             raise RpcError(status, str(denied)) from None

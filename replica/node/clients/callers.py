@@ -1,9 +1,8 @@
-"""Who is attached: clients told apart, with what each may do and how much.
+"""Client identities and per-client limits: stream counts and write rate limiting.
 
-A client is known by its token, else by its certificate, else by the host that it calls from. All streams of one client
-share its limits: how many there are, and how many operations they write a second. The second is a bucket that holds one
-second's worth and fills evenly; a run that finds too little in it is refused before it is proposed, and a run larger
-than the bucket passes when the bucket is full, and leaves it in debt.
+A client is identified by its token, else by its certificate, else by its host. All its streams share its limits. The
+write rate is limited by a token bucket that holds one second's worth of operations. A batch that exceeds the balance is
+rejected before it is proposed. A batch larger than the bucket passes when the bucket is full, and leaves it in debt.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ from .access import AccessDenied, Grant, Role, Tokens
 __all__ = ["Caller", "Callers", "check_operations", "check_watch"]
 
 
-PASSING_MAX: Final = 4096
-"""Clients without streams whose last writes are remembered."""
+UNARY_CALLERS_MAX: Final = 4096
+"""Maximum number of clients without a stream whose rate limit state is kept."""
 
 
 class Caller:
-    """One client, over all of its streams."""
+    """One client, across all its streams."""
 
     __slots__ = ("_filled_at", "_left", "grant", "name", "streams")
 
@@ -38,7 +37,7 @@ class Caller:
         self._filled_at = now
 
     def take(self, operations: int, now: float, rate: float) -> bool:
-        """May so many operations be written now?"""
+        """Take ``operations`` from the token bucket. Return False if the balance is too low."""
         self._left = min(rate, self._left + (now - self._filled_at) * rate)
         self._filled_at = now
         if self._left < min(operations, rate):
@@ -48,26 +47,26 @@ class Caller:
 
 
 class Callers:
-    """The clients of one replica. With ``tokens``, nobody comes in without one."""
+    """The clients of a replica. With ``tokens``, every client must authenticate."""
 
     def __init__(
         self, tokens: Tokens | None, *, operations_per_s_max: int = 0, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self._tokens = tokens
         self.rate = float(operations_per_s_max)
-        """Operations a second that one client may write; 0: as many as it likes."""
+        """Operations per second that one client may write; 0 is unlimited."""
         self._clock = clock
         self._callers: dict[str, Caller] = {}
-        self._passing: dict[str, Caller] = {}
-        """Those who have called and have no streams, the latest last."""
+        self._unary_callers: dict[str, Caller] = {}
+        """Clients without a stream, least recently used first."""
 
-    def arrive(self, call: Call) -> Caller:
-        """Whose stream this is. Raises `AccessDenied`. To be given back with `leave`."""
+    def authenticate(self, call: Call) -> Caller:
+        """Identify the client of a new stream; pair with `leave`. Raises `AccessDenied`."""
         grant = None if self._tokens is None else self._tokens.grant_of(call.metadata)
         return self.enter(call.auth, call.peer, grant)
 
     def enter(self, auth: Facts, peer: str, grant: Grant | None) -> Caller:
-        """The same for a client whose token is known. To be given back with `leave`."""
+        """Count a new stream of an authenticated client; pair with `leave`."""
         name = _name(auth, peer, grant)
         caller = self._callers.get(name)
         if caller is None or caller.grant != grant:
@@ -76,7 +75,7 @@ class Callers:
         return caller
 
     def name_of(self, context: Any) -> str:
-        """Who calls, in words; ``context`` is what a service's method gets."""
+        """Describe the client of a gRPC ``context``, for the audit log."""
         try:
             grant = None if self._tokens is None else self._tokens.grant_of(context.invocation_metadata())
         except AccessDenied as denied:
@@ -84,43 +83,43 @@ class Callers:
         return _name(context.auth_context(), context.peer(), grant)
 
     def leave(self, caller: Caller) -> None:
-        """One of its streams has ended."""
+        """Count the end of a stream."""
         caller.streams -= 1
         if not caller.streams and self._callers.get(caller.name) is caller:
             del self._callers[caller.name]
 
     def check(self, caller: Caller) -> None:
-        """Does the client's token hold still? Raises `AccessDenied`."""
+        """Raise `AccessDenied` if the client's token is no longer valid."""
         if self._tokens is not None and caller.grant is not None:
             self._tokens.check(caller.grant)
 
-    def room(self, caller: Caller, operations: int) -> bool:
-        """May the client write so many operations now?"""
+    def allow_writes(self, caller: Caller, operations: int) -> bool:
+        """Charge ``operations`` to the client's rate limit. Return False if they exceed it."""
         return not self.rate or caller.take(operations, self._clock(), self.rate)
 
-    def room_for_call(self, auth: Facts, peer: str, grant: Grant | None) -> bool:
-        """May that client write one operation now, by a call that belongs to no stream?"""
+    def allow_unary_write(self, auth: Facts, peer: str, grant: Grant | None) -> bool:
+        """Like `allow_writes`, for one operation in a call outside any stream."""
         if not self.rate:
             return True
         name = _name(auth, peer, grant)
-        caller = self._callers.get(name) or self._passing.pop(name, None)
+        caller = self._callers.get(name) or self._unary_callers.pop(name, None)
         if caller is None:
             caller = Caller(name, grant, self._clock(), self.rate)
         if not caller.streams:
-            self._passing[name] = caller
-            if len(self._passing) > PASSING_MAX:
-                del self._passing[next(iter(self._passing))]
+            self._unary_callers[name] = caller
+            if len(self._unary_callers) > UNARY_CALLERS_MAX:
+                del self._unary_callers[next(iter(self._unary_callers))]
         return caller.take(1, self._clock(), self.rate)
 
 
 def check_operations(caller: Caller, operations: Iterable[kv.ClientOperation]) -> None:
-    """May the client do all of these? Raises `AccessDenied`."""
+    """Raise `AccessDenied` unless the client may execute all ``operations``."""
     if caller.grant is not None:
         caller.grant.check(operations)
 
 
 def check_watch(caller: Caller, first: bytes, last: bytes) -> None:
-    """May the client watch that interval? Raises `AccessDenied`."""
+    """Raise `AccessDenied` unless the client may watch the interval."""
     if caller.grant is not None:
         caller.grant.allow(Role.READ, "watching")
         caller.grant.check_interval(first, last)

@@ -12,7 +12,7 @@ __all__ = ["describe_command", "describe_operations"]
 
 
 def describe_operations(operations: Sequence[AnyOperation]) -> str:
-    """Name a batch by its first operation on an interval, or else by its first operation."""
+    """Describe a batch by its first range operation, or else by its first operation."""
     if not operations:
         return "an empty batch"
     flat = [
@@ -30,7 +30,7 @@ def describe_operations(operations: Sequence[AnyOperation]) -> str:
 
 
 def describe_command(payload: bytes) -> str:
-    """Name a decided command."""
+    """Describe a decided command."""
     try:
         return describe_operations(unpack(payload).operations)
     except MalformedOperation:

@@ -1,13 +1,13 @@
-"""Reads: answered at once, when the protocol grants them, or through the log.
+"""Serves client reads: from the local state, after a grant from the protocol, or through the log.
 
-A read that does not fit the budget of one slice continues as a task: it waits until its client has taken earlier
-answers and the replica has memory for this one, and is then run in slices.
+A read that exceeds the budget of one slice continues as a task. It waits until the client has received earlier
+responses and the replica has memory for this one, and then runs in slices.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -33,15 +33,15 @@ from .stream import ClientStream, PendingRead
 __all__ = ["Reads"]
 
 READ_PREFERENCE: Final = ("read-index", "lease", "quorum", "log")
-"""Ways to a linearizable read; the first that a protocol offers is taken."""
+"""Linearizable read modes, in order of preference."""
 
 PREPARED_COST_MAX: Final = 64
-"""A read that costs more is not answered ahead of its grant."""
+"""A more expensive read is not computed ahead of its grant."""
 
-UNTAKEN_BYTES_MAX: Final = 4 << 20
-"""While a client has not taken this much of its answers, its reads wait."""
+UNSENT_BYTES_MAX: Final = 4 << 20
+"""Backpressure: a stream's reads wait while it has more unsent responses than this."""
 
-_NAMES: Final = {
+_MODES: Final = {
     wire.Consistency.READ_INDEX: "read-index",
     wire.Consistency.LOG: "log",
     wire.Consistency.LEASE: "lease",
@@ -50,76 +50,73 @@ _NAMES: Final = {
 
 
 class Reads:
-    """The reads of all clients that are attached to one replica. Called from the loop's thread alone."""
+    """The reads of all clients of a replica. Not thread-safe."""
 
-    def __init__(self, engine: Backend, limits: Limits, metrics: NodeMetrics, touched: set[ClientStream]) -> None:
-        """``touched``: the streams that are woken when the turn is over."""
-        self._engine = engine
+    def __init__(
+        self, backend: Backend, limits: Limits, metrics: NodeMetrics, touched: set[ClientStream], *, default_mode: str
+    ) -> None:
+        """``touched`` collects the streams to flush after the iteration. ``default_mode`` is ``NodeConfig.reads``."""
+        self._backend = backend
         self._limits = limits
         self._metrics = metrics
         self._touched = touched
-        self.request: Callable[[PendingRead], None]
-        """Queues a linearizable read for the next turn; there once the replica has a loop."""
-        self.offered: Collection[str] = ()
-        """The ways to read that the protocol has."""
-        self.wanted = "auto"
-        """The way for a read that only asks to be linearizable, as the configuration says."""
+        self._default_mode = default_mode
         self.waiting = 0
 
-    def receive(self, attachment: ClientStream, incoming: Any) -> None:
-        """The reads of a frame."""
+    def receive(self, stream: ClientStream, incoming: Any) -> None:
+        """Handle the reads of a frame."""
         for read in incoming:
             consistency = read.consistency
-            if attachment.caller is not None and attachment.caller.grant is not None:
+            if stream.caller is not None and stream.caller.grant is not None:
                 try:
-                    check_operations(attachment.caller, batches.validate_reads(read.operations, read.count))
+                    check_operations(stream.caller, batches.validate_reads(read.operations, read.count))
                 except AccessDenied as denied:
-                    self.refuse(attachment, read.id, denied.code, str(denied))
+                    self.refuse(stream, read.id, denied.code, str(denied))
                     continue
                 except batches.MalformedOperation as error:
-                    self.refuse(attachment, read.id, error_code(error), str(error))
+                    self.refuse(stream, read.id, error_code(error), str(error))
                     continue
-            if self._engine.features.level < SUPPORTED_LEVEL and (refusal := self._check_features(read)):
-                self.refuse(attachment, read.id, *refusal)
+            if self._backend.features.level < SUPPORTED_LEVEL and (refusal := self._check_features(read)):
+                self.refuse(stream, read.id, *refusal)
                 continue
-            if self.waiting >= self._limits.queued_reads_max or attachment.reads >= self._limits.session_operations_max:
-                self.refuse(attachment, read.id, wire.Code.OVERLOADED, "too many reads wait already")
+            if self.waiting >= self._limits.queued_reads_max or stream.reads >= self._limits.session_operations_max:
+                self.refuse(stream, read.id, wire.Code.OVERLOADED, "too many reads are waiting")
                 continue
             if consistency == wire.Consistency.STALE:
-                self._read_now(attachment, read.id, read.operations, read.count)
-                attachment.wake()
+                self._read_now(stream, read.id, read.operations, read.count)
+                stream.wake()
                 continue
             if consistency == wire.Consistency.LINEARIZABLE:
-                way = self._preferred() if self.wanted == "auto" else self.wanted
+                mode = self._preferred_mode() if self._default_mode == "auto" else self._default_mode
             else:
-                way = _NAMES.get(consistency, f"consistency {consistency}")
-                if way not in self.offered:
-                    self.refuse(attachment, read.id, wire.Code.UNSUPPORTED, f"the protocol has no reads by {way}")
+                mode = _MODES.get(consistency, f"consistency {consistency}")
+                if mode not in self._backend.driver.capabilities.reads:
+                    self.refuse(stream, read.id, wire.Code.UNSUPPORTED, f"the protocol has no reads by {mode}")
                     continue
-            pending = PendingRead(attachment, read, by_lease=way == "lease")
-            attachment.reads += 1
+            pending = PendingRead(stream, read, by_lease=mode == "lease")
+            stream.reads += 1
             self.waiting += 1
-            self._ask(pending, way)
+            self._submit(pending, mode)
 
     def _check_features(self, read: wire.Read) -> tuple[wire.Code, str] | None:
         """Return why the feature level forbids a read, which may reach other replicas through the protocol."""
         try:
-            return self._engine.features.check(batches.validate_reads(read.operations, read.count))
+            return self._backend.features.check(batches.validate_reads(read.operations, read.count))
         except batches.MalformedOperation as error:
             return error_code(error), str(error)
 
-    def _preferred(self) -> str:
-        for way in READ_PREFERENCE:
-            if way in self.offered:
-                return way
+    def _preferred_mode(self) -> str:
+        offered = self._backend.driver.capabilities.reads
+        for mode in READ_PREFERENCE:
+            if mode in offered:
+                return mode
         return "log"
 
-    def _ask(self, pending: PendingRead, way: str) -> None:
-        """Have a read answered in that way."""
-        if way == "log":
+    def _submit(self, pending: PendingRead, mode: str) -> None:
+        if mode == "log":
             self._read_by_log(pending)
         else:
-            self.request(pending)
+            self._backend.loop.request_read(pending)
 
     def _read_by_log(self, pending: PendingRead) -> None:
         try:
@@ -134,132 +131,130 @@ class Reads:
             else:
                 self.answer_with(pending, outcome)
 
-        self._engine.propose_detached(pending.operations, pending.count, done)
+        self._backend.propose_detached(pending.operations, pending.count, done)
 
-    # --------------------------------------------------------------------------------------------------- answers
+    # -------------------------------------------------------------------------------------------------------- responses
 
     def prepare(self, pending: PendingRead, applied: int) -> None:
-        """Work out the answer to a read that waits; the state stands at ``applied``."""
+        """Speculatively compute the response to a waiting read, at position ``applied``."""
         try:
             job = self._start(batches.validate_reads(pending.operations, pending.count), PREPARED_COST_MAX)
         except (batches.MalformedOperation, JobInterrupted):
-            return  # it is told when its turn has come
+            return  # reported when the read is granted
         if job.finished:
             pending.prepared, pending.prepared_at = job.result, applied
         else:
             job.steps.close()
 
     def answer(self, pending: PendingRead) -> None:
-        """A read that waited may be answered now, from what has been applied or was prepared."""
+        """Answer a granted read, from its prepared response or the applied state."""
         self._release(pending)
-        if not pending.attachment.ended:
-            self._read_now(pending.attachment, pending.id, pending.operations, pending.count, pending.prepared)
+        if not pending.stream.ended:
+            self._read_now(pending.stream, pending.id, pending.operations, pending.count, pending.prepared)
 
     def answer_with(self, pending: PendingRead, results: bytes) -> None:
-        """The log has answered a read."""
+        """Answer a read with its results from the log."""
         self._release(pending)
-        if not pending.attachment.ended:
-            results = self._adapt(pending.attachment, pending.operations, pending.count, results)
-            pending.attachment.put_read_result(pending.id, results)
+        if not pending.stream.ended:
+            results = self._adapt(pending.stream, pending.operations, pending.count, results)
+            pending.stream.put_read_result(pending.id, results)
             self._metrics.reads_served += 1
-            self._touched.add(pending.attachment)
+            self._touched.add(pending.stream)
 
-    def _adapt(self, attachment: ClientStream, operations: bytes, count: int, results: bytes) -> bytes:
+    def _adapt(self, stream: ClientStream, operations: bytes, count: int, results: bytes) -> bytes:
         """Return ``results`` in a form that the client's release handles correctly."""
-        return results if attachment.long_keys else shorten_pages(operations, count, results)
+        return results if stream.long_keys else shorten_pages(operations, count, results)
 
     def _start(self, reads: Sequence[ReadOperation], cost_max: int) -> Job[bytes]:
-        return self._engine.slicer.start(self._look_up(reads), partial(describe_operations, reads), cost_max)
+        return self._backend.slicer.start(self._look_up(reads), partial(describe_operations, reads), cost_max)
 
     def _look_up(self, reads: Sequence[ReadOperation]) -> Steps[bytes]:
-        """Encoded results of read-only operations on what this replica has applied."""
-        machine = self._engine.machine
+        """Execute read-only operations on the applied state, and return the encoded results."""
+        machine = self._backend.state.machine
         results = yield from machine.query_steps(reads)
-        return batches.encode_results(self._engine.with_time_left(results) if len(machine.leases) else results)
+        return batches.encode_results(self._backend.add_lease_ttls(results) if len(machine.leases) else results)
 
-    def _read_now(
-        self, attachment: ClientStream, id_: int, operations: bytes, count: int, prepared: bytes = b""
-    ) -> None:
+    def _read_now(self, stream: ClientStream, id_: int, operations: bytes, count: int, prepared: bytes = b"") -> None:
         if not prepared:
             try:
                 reads = batches.validate_reads(operations, count)
-                crowded = attachment.outgoing_bytes > UNTAKEN_BYTES_MAX
-                job = self._start(reads, 0 if crowded else SLICE_COST)
+                congested = stream.outgoing_bytes > UNSENT_BYTES_MAX
+                job = self._start(reads, 0 if congested else SLICE_COST)
             except batches.MalformedOperation as error:
-                self.refuse(attachment, id_, error_code(error), str(error))
+                self.refuse(stream, id_, error_code(error), str(error))
                 return
             except JobInterrupted as error:
-                self.refuse(attachment, id_, wire.Code.UNAVAILABLE, str(error))
+                self.refuse(stream, id_, wire.Code.UNAVAILABLE, str(error))
                 return
             if not job.finished:
-                attachment.reads += 1
-                attachment.sliced_reads += 1
+                stream.reads += 1
+                stream.sliced_reads += 1
                 self.waiting += 1
-                self._engine.spawn(self._read_sliced(attachment, id_, operations, reads, job))
+                self._backend.spawn(self._read_sliced(stream, id_, operations, reads, job))
                 return
             prepared = job.result
-        attachment.put_read_result(id_, self._adapt(attachment, operations, count, prepared))
+        stream.put_read_result(id_, self._adapt(stream, operations, count, prepared))
         self._metrics.reads_served += 1
-        self._touched.add(attachment)
+        self._touched.add(stream)
 
     async def _read_sliced(
-        self, attachment: ClientStream, id_: int, operations: bytes, reads: Sequence[ReadOperation], job: Job[bytes]
+        self, stream: ClientStream, id_: int, operations: bytes, reads: Sequence[ReadOperation], job: Job[bytes]
     ) -> None:
-        """Finish a read, and hold its memory until the client has taken the answer."""
+        """Finish a read, and hold its memory until the response is sent."""
         reservation = None
         timeout_s = self._limits.read_timeout_s
         try:
-            async with asyncio.timeout(timeout_s), attachment.sliced_slots:
-                await attachment.drained(UNTAKEN_BYTES_MAX)
-                if attachment.ended:
+            async with asyncio.timeout(timeout_s), stream.sliced_slots:
+                await stream.drained(UNSENT_BYTES_MAX)
+                if stream.ended:
                     return
-                reservation = await self._engine.responses.reserve()
-                results = self._adapt(attachment, operations, len(reads), await self._engine.slicer.wait(job))
+                reservation = await self._backend.responses.reserve()
+                results = self._adapt(stream, operations, len(reads), await self._backend.slicer.wait(job))
                 reservation.resize(min(len(results), reservation.size))
         except TimeoutError:
             message = (
                 f"{describe_operations(reads)} did not finish within {timeout_s:g} s (limits.read_timeout_s); "
                 "nothing was changed, read it in smaller pages"
             )
-            self.refuse(attachment, id_, wire.Code.TOO_LARGE, message)
-        except (JobInterrupted, CorruptState) as error:  # damage has stopped the replica already
-            self.refuse(attachment, id_, wire.Code.UNAVAILABLE, str(error))
+            self.refuse(stream, id_, wire.Code.TOO_LARGE, message)
+        except (JobInterrupted, CorruptState) as error:  # corruption has already stopped the replica
+            self.refuse(stream, id_, wire.Code.UNAVAILABLE, str(error))
         else:
-            if not attachment.ended:
-                attachment.put_read_result(id_, results, reservation)
+            if not stream.ended:
+                stream.put_read_result(id_, results, reservation)
                 reservation = None
                 self._metrics.reads_served += 1
-                attachment.wake()
+                stream.wake()
         finally:
             job.steps.close()
             if reservation is not None:
                 reservation.release()
-            attachment.reads -= 1
-            attachment.sliced_reads -= 1
+            stream.reads -= 1
+            stream.sliced_reads -= 1
             self.waiting -= 1
 
-    # --------------------------------------------------------------------------------------------------- refusals
+    # ------------------------------------------------------------------------------------------------------- rejections
 
     def reject(self, pending: PendingRead, refused: RejectRead) -> None:
-        """The protocol refuses a read."""
+        """Report that the protocol rejected a read."""
         self._release(pending)
-        if not pending.attachment.ended:
-            rejection = make_rejection(self._engine, refused.reason, True, refused.hint)
+        if not pending.stream.ended:
+            rejection = make_rejection(self._backend, refused.reason, True, refused.hint)
             rejection.read_id = pending.id
-            pending.attachment.put_rejection(rejection)
-            pending.attachment.wake()
+            pending.stream.put_rejection(rejection)
+            pending.stream.wake()
 
     def refuse_pending(self, pending: PendingRead, code: wire.Code, message: str) -> None:
-        """The node refuses a read that waited."""
+        """Reject a waiting read on the replica's own account."""
         self._release(pending)
-        if not pending.attachment.ended:
-            self.refuse(pending.attachment, pending.id, code, message)
+        if not pending.stream.ended:
+            self.refuse(pending.stream, pending.id, code, message)
 
-    def refuse(self, attachment: ClientStream, id_: int, code: wire.Code, message: str) -> None:
-        """The node refuses a read that has just come in."""
-        attachment.put_rejection(wire.Rejection(read_id=id_, code=code, definite=True, message=message))
-        attachment.wake()
+    def refuse(self, stream: ClientStream, id_: int, code: wire.Code, message: str) -> None:
+        """Reject a read that has just arrived."""
+        stream.put_rejection(wire.Rejection(read_id=id_, code=code, definite=True, message=message))
+        stream.wake()
 
     def _release(self, pending: PendingRead) -> None:
-        pending.attachment.reads -= 1
+        pending.stream.reads -= 1
         self.waiting -= 1

@@ -1,4 +1,4 @@
-"""What clients are told when something is refused."""
+"""Maps protocol rejections and malformed requests to the error codes and messages that clients receive."""
 
 from __future__ import annotations
 
@@ -21,30 +21,30 @@ CODES: Final = {
 }
 
 MESSAGES: Final = {
-    Reason.NOT_LEADER: "this replica does not lead",
+    Reason.NOT_LEADER: "this replica is not the leader",
     Reason.OVERLOADED: "the protocol's queue is full",
     Reason.SEALED: "the membership is being changed",
-    Reason.UNSUPPORTED: "the protocol does not offer this",
+    Reason.UNSUPPORTED: "the protocol does not support this",
     Reason.LOST: "leadership was lost while the command was in flight",
 }
 
 
 def error_code(error: batches.MalformedOperation) -> wire.Code:
-    """What the client is told for an operation that does not parse or is too large."""
+    """Return the error code for a malformed or oversized operation."""
     return wire.Code.TOO_LARGE if isinstance(error, batches.OversizedOperation) else wire.Code.INVALID
 
 
-def frees_space(run: wire.Run) -> bool:
-    """Does the run free space? One that does not parse frees none."""
+def frees_space(batch: wire.Run) -> bool:
+    """Return True if the batch is well-formed and only frees space."""
     try:
-        return batches.only_removes(batches.validate_batch(run.operations, run.count))
+        return batches.only_removes(batches.validate_batch(batch.operations, batch.count))
     except batches.MalformedOperation:
         return False
 
 
-def make_rejection(engine: Backend, reason: str, definite: bool, hint: int | None) -> wire.Rejection:
-    """What a client is told when the protocol refuses; it may say whom to ask instead."""
-    leader, address = engine.leader(hint)
+def make_rejection(backend: Backend, reason: str, definite: bool, hint: int | None) -> wire.Rejection:
+    """Build the client's message for a protocol rejection, with a leader hint if there is one."""
+    leader, address = backend.leader(hint)
     return wire.Rejection(
         code=CODES.get(reason, wire.Code.UNAVAILABLE),
         definite=definite,

@@ -1,7 +1,7 @@
-"""`Session.Attach` over gRPC: a frame that comes in is a plain call, and so is one that goes out.
+"""gRPC handler for `Session.Attach`, the bidirectional stream between a client and a replica.
 
-It is served to clients, and to the other replicas where they listen for each other: what stands in front of a store
-there (`replica.gateways`) has judged its clients itself, and hands on to the leader what they ask for.
+It is served on the client listener, and on the peer listener for the gateways of other replicas (`replica.gateways`). A
+gateway authorizes its own clients and forwards their requests to the leader.
 """
 
 from __future__ import annotations
@@ -14,111 +14,107 @@ from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.wire import typed as wire
 
 from .sessions import Sessions
-from .stream import ClientStream
 
 __all__ = ["SessionService"]
 
 
 class SessionService:
-    """Serves sessions with the coders of the messages and nothing in between."""
+    """Passes frames between gRPC calls and `Sessions`, by callbacks and without a task per stream."""
 
     def __init__(
         self,
         sessions: Sessions,
-        report: Callable[[Exception], None],
+        on_error: Callable[[Exception], None],
         *,
-        vouch: Callable[[Call], None] | None = None,
+        authorize_peer: Callable[[Call], None] | None = None,
     ) -> None:
-        """``report`` is told of what should not happen: a frame on which this replica failed. With ``vouch``, which
-        raises `RpcError` for whoever is no replica, those who call are replicas and may do everything.
+        """``on_error`` receives unexpected errors from handling a frame. With ``authorize_peer``, which raises
+        `RpcError` for a caller that is not a member, callers are replicas and have full access.
         """
         self._sessions = sessions
-        self._report = report
-        self._vouch = vouch
-        self._vouched: set[_Stream] = set()
+        self._on_error = on_error
+        self._authorize_peer = authorize_peer
+        self._peer_streams: set[_StreamHandler] = set()
 
     def add_to(self, server: Server) -> None:
-        """Serve sessions there."""
+        """Register the service with ``server``."""
         server.add_stream(wire.method_path(wire.SESSION, "Attach"), self._accept)
 
-    def _accept(self, call: Call) -> _Stream:
-        if self._vouch is None:
-            return _Stream(call, self._sessions.attach(call), self._sessions, self._report)
-        self._vouch(call)
-        stream = _Stream(call, self._sessions.attach(), self._sessions, self._report)
-        self._vouched.add(stream)
-        return stream
+    def _accept(self, call: Call) -> _StreamHandler:
+        if self._authorize_peer is None:
+            return _StreamHandler(call, self._sessions, self._on_error, is_peer=False)
+        self._authorize_peer(call)
+        handler = _StreamHandler(call, self._sessions, self._on_error, is_peer=True)
+        self._peer_streams.add(handler)
+        return handler
 
-    def review(self) -> None:
-        """End the streams of those who are no replicas of this cluster any more."""
-        assert self._vouch is not None
-        for stream in list(self._vouched):
-            if stream.over:
-                self._vouched.discard(stream)
+    def close_unauthorized(self) -> None:
+        """End the streams of peers that are no longer members."""
+        assert self._authorize_peer is not None
+        for handler in list(self._peer_streams):
+            if handler.closed:
+                self._peer_streams.discard(handler)
                 continue
             try:
-                self._vouch(stream.call)
+                self._authorize_peer(handler.call)
             except RpcError as error:
-                stream.refuse(error)
+                handler.refuse(error)
 
 
-class _Stream:
-    """One stream of a client."""
+class _StreamHandler:
+    """Connects one gRPC call to its `ClientStream`."""
 
-    __slots__ = ("_attachment", "_report", "_sessions", "call", "over")
+    __slots__ = ("_stream", "_on_error", "_sessions", "call", "closed")
 
-    def __init__(
-        self, call: Call, attachment: ClientStream, sessions: Sessions, report: Callable[[Exception], None]
-    ) -> None:
+    def __init__(self, call: Call, sessions: Sessions, on_error: Callable[[Exception], None], *, is_peer: bool) -> None:
         self.call = call
-        self.over = False
+        self.closed = False
         self._sessions = sessions
-        self._report = report
-        self._attachment = attachment
-        self._attachment.on_wake = self._send
+        self._on_error = on_error
+        self._stream = sessions.attach(None if is_peer else call, on_wake=self._send)
 
     def _send(self) -> None:
-        """Send what has accumulated, as long as the client takes it; end the stream when there will be nothing more."""
-        call, attachment = self.call, self._attachment
+        """Send queued frames while flow control allows, and end the call after the last one."""
+        call, stream = self.call, self._stream
         while not call.unsent:
-            frame = attachment.take_encoded()
+            frame = stream.take_encoded()
             if frame is None:
-                if attachment.ended and not call.done:
+                if stream.ended and not call.done:
                     call.end()
-                    self._gone()
+                    self._detach()
                 break
             call.push(frame)
 
     def refuse(self, error: RpcError) -> None:
-        """End the stream at once, and say why."""
+        """End the call at once with ``error``."""
         if not self.call.done:
             self.call.end(error.status, error.details())
-        self._gone()
+        self._detach()
 
-    def _gone(self) -> None:
-        self.over = True
-        self._attachment.on_wake = None
-        self._sessions.detach(self._attachment)
+    def _detach(self) -> None:
+        self.closed = True
+        self._stream.on_wake = None
+        self._sessions.detach(self._stream)
 
     def message(self, data: bytes, /) -> None:
-        attachment = self._attachment
+        stream = self._stream
         try:
-            self._sessions.receive(attachment, wire.ClientFrame.FromString(data))
+            self._sessions.receive(stream, wire.ClientFrame.FromString(data))
         except DecodeError:
-            attachment.put_closing(wire.Code.INVALID, "a frame could not be decoded")
-            attachment.wake()
-        except Exception as error:  # noqa: BLE001 - one client's frame must not cost the others their replica
-            self._report(error)
-            attachment.put_closing(wire.Code.INTERNAL, "the replica failed on a frame; its log says more")
-            attachment.wake()
+            stream.put_closing(wire.Code.INVALID, "a frame could not be decoded")
+            stream.wake()
+        except Exception as error:  # noqa: BLE001 - one bad frame must not stop the replica
+            self._on_error(error)
+            stream.put_closing(wire.Code.INTERNAL, "the replica failed to handle a frame; see its log")
+            stream.wake()
 
     def half_closed(self) -> None:
-        # What is there already is still sent.
-        self._attachment.ended = True
-        self._attachment.wake()
+        # Queued responses are still sent.
+        self._stream.ended = True
+        self._stream.wake()
 
     def ended(self, _status: Status, _details: str, _trailers: Metadata, /) -> None:
-        self._gone()
+        self._detach()
 
     def writable(self) -> None:
         self._send()

@@ -1,4 +1,4 @@
-"""Sessions that are being opened, or were a moment ago, by the nonce of whoever asked."""
+"""Opens client sessions through the log, idempotently: a retry with the same nonce gets the same session."""
 
 from __future__ import annotations
 
@@ -17,77 +17,77 @@ from .stream import ClientStream
 __all__ = ["SessionOpener"]
 
 OPENINGS_MAX: Final = 4096
-"""Openings of sessions that a replica remembers by their nonce."""
+"""Number of recent nonces that a replica remembers."""
 
 
-class _Opening:
-    """A session that is being opened, or was, for whoever greets with its nonce."""
+class _OpenRequest:
+    """A pending or completed request to open a session."""
 
-    __slots__ = ("attachment", "session")
+    __slots__ = ("stream", "session")
 
-    def __init__(self, attachment: ClientStream) -> None:
-        self.attachment = attachment
-        """Who asked last: the streams before are gone, or will not be told."""
+    def __init__(self, stream: ClientStream) -> None:
+        self.stream = stream
+        """The latest stream that presented the nonce. Earlier ones get no response."""
         self.session = 0
-        """0 until it is there."""
+        """0 until the session is open."""
 
 
 class SessionOpener:
-    """Those of one replica. On the loop's thread."""
+    """Opens the sessions of one replica."""
 
     def __init__(
         self,
-        engine: Backend,
+        backend: Backend,
         bind: Callable[[ClientStream, int], None],
         close: Callable[[ClientStream, wire.Code, str], None],
     ) -> None:
-        """``bind`` gives a stream its session, ``close`` ends one."""
-        self._engine = engine
+        """``bind`` assigns a session to a stream, and ``close`` ends a stream."""
+        self._backend = backend
         self._bind = bind
         self._close = close
-        self._openings: dict[bytes, _Opening] = {}
-        """Those asked for last; a client that lost its stream before it was welcomed comes with its nonce again."""
+        self._openings: dict[bytes, _OpenRequest] = {}
+        """By nonce. A client that lost its stream before the welcome retries with the same nonce."""
 
-    def open(self, attachment: ClientStream, nonce: bytes) -> None:
-        """Have a session opened for a stream, or find the one that was opened for its nonce."""
+    def open(self, stream: ClientStream, nonce: bytes) -> None:
+        """Open a session for a stream, or reuse the one that was opened for its nonce."""
         opening = self._openings.get(nonce)
         if opening is not None:
             if opening.session:
-                self._bind(attachment, opening.session)
+                self._bind(stream, opening.session)
                 return
-            # It is being decided: who comes with the same nonce is the same client, on a new stream.
-            attachment.opening = True
-            opening.attachment, before = attachment, opening.attachment
+            # Still pending: the same nonce means the same client on a new stream.
+            stream.opening = True
+            opening.stream, before = stream, opening.stream
             before.opening = False
             if not before.ended:
                 self._close(before, wire.Code.UNAVAILABLE, "the session is being opened on another stream")
             return
-        attachment.opening = True
-        opening = self._openings[nonce] = _Opening(attachment)
+        stream.opening = True
+        opening = self._openings[nonce] = _OpenRequest(stream)
         if len(self._openings) > OPENINGS_MAX:
             del self._openings[next(iter(self._openings))]
 
         def opened(outcome: bytes | Reject) -> None:
-            attachment = opening.attachment
-            attachment.opening = False
+            stream = opening.stream
+            stream.opening = False
             if isinstance(outcome, Reject):
                 if self._openings.get(nonce) is opening:
                     del self._openings[nonce]
-                if attachment.ended:
+                if stream.ended:
                     return
-                attachment.put_rejection(make_rejection(self._engine, outcome.reason, outcome.definite, outcome.hint))
-                self._close(attachment, CODES[outcome.reason], f"no session opened: {MESSAGES[outcome.reason]}")
+                stream.put_rejection(make_rejection(self._backend, outcome.reason, outcome.definite, outcome.hint))
+                self._close(stream, CODES[outcome.reason], f"no session opened: {MESSAGES[outcome.reason]}")
                 return
             result = batches.decode_results(outcome, 1)[0]
             if isinstance(result, kv.SessionOpened):
                 opening.session = result.session
-            if attachment.ended:
+            if stream.ended:
                 return
             if not isinstance(result, kv.SessionOpened):
                 message = result.message if isinstance(result, kv.Failed) else "unexpected answer"
-                self._close(attachment, wire.Code.INTERNAL, f"no session opened: {message}")
+                self._close(stream, wire.Code.INTERNAL, f"no session opened: {message}")
                 return
-            self._bind(attachment, result.session)
+            self._bind(stream, result.session)
 
         operations = batches.encode_operations([kv.OpenSession(nonce)])
-        self._engine.propose_detached(operations, 1, opened, system=True)
+        self._backend.propose_detached(operations, 1, opened, system=True)

@@ -1,8 +1,8 @@
-"""One stream of one client: what it is owed, and what has accumulated for it.
+"""Server-side state of one client stream: its in-flight requests and its queue of outgoing responses.
 
-Answers are put in by plain calls as they come up; `Attachment.take` takes out everything that is there as one frame.
-Whoever serves the stream is told when that is worth while (`Attachment.on_wake`), or waits in `Attachment.next_frame`.
-What a client does not take is bounded by whoever puts in.
+Producers queue responses with the ``put_*`` methods and are responsible for bounding the queue. `ClientStream.take`
+removes what is queued as one frame. The stream's handler either passes an ``on_wake`` callback or waits in
+`ClientStream.next_frame`.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from .callers import Caller
 __all__ = ["ClientStream", "WatchUpdate", "PendingRead"]
 
 SLICED_READS_MAX: Final = 4
-"""Large reads of one stream that run at once."""
+"""Maximum number of concurrent large reads per stream."""
 
-NEWS_BYTES: Final = 64
-"""What news of watches count beside what is told."""
+UPDATE_OVERHEAD_BYTES: Final = 64
+"""Size accounted for a watch update in addition to its content."""
 
 
 class WatchUpdate(NamedTuple):
-    """What some watches of a stream are told. The bytes are shared by all streams that are told the same."""
+    """A message to some watches of a stream. Streams that get the same events share the encoded bytes."""
 
     ids: tuple[int, ...]
     size: int
@@ -42,27 +42,27 @@ class WatchUpdate(NamedTuple):
 
     @classmethod
     def started(cls, ids: tuple[int, ...], revision: int) -> WatchUpdate:
-        """They are going to be told everything from ``revision`` on."""
-        return cls(ids, NEWS_BYTES, started_at=revision)
+        """The watches will receive all events from ``revision`` on."""
+        return cls(ids, UPDATE_OVERHEAD_BYTES, started_at=revision)
 
     @classmethod
-    def told(cls, ids: tuple[int, ...], batches: bytes, *, partial: bool = False) -> WatchUpdate:
-        """Encoded batches; ``partial`` when the last goes on in the next news."""
-        return cls(ids, NEWS_BYTES + 8 * len(ids) + len(batches), batches=batches, partial=partial)
+    def events(cls, ids: tuple[int, ...], batches: bytes, *, partial: bool = False) -> WatchUpdate:
+        """Encoded event batches; ``partial`` if the last one continues in the next update."""
+        return cls(ids, UPDATE_OVERHEAD_BYTES + 8 * len(ids) + len(batches), batches=batches, partial=partial)
 
     @classmethod
     def progressed(cls, ids: tuple[int, ...], revision: int) -> WatchUpdate:
-        """They have been told everything up to ``revision``."""
-        return cls(ids, NEWS_BYTES + 8 * len(ids), progress=revision)
+        """The watches have received all events up to ``revision``."""
+        return cls(ids, UPDATE_OVERHEAD_BYTES + 8 * len(ids), progress=revision)
 
     @classmethod
     def ended(cls, ids: tuple[int, ...], code: wire.Code, message: str, revision: int) -> WatchUpdate:
-        """They have ended; ``revision`` is where to resume."""
+        """The watches have ended, and can be resumed at ``revision``."""
         ended = wire.WatchEnded(code=code, message=message, revision=revision)
-        return cls(ids, NEWS_BYTES + len(message), end=ended)
+        return cls(ids, UPDATE_OVERHEAD_BYTES + len(message), end=ended)
 
     def message(self) -> wire.WatchNews:
-        """As it stands in a frame."""
+        """Return the wire message."""
         if self.batches:
             return wire.WatchNews(ids=self.ids, batches=self.batches, partial=self.partial)
         if self.end is not None:
@@ -73,16 +73,14 @@ class WatchUpdate(NamedTuple):
 
 
 class ClientStream:
-    """One stream of one client: what it is owed, and what has accumulated for it. Made by
-    `Sessions.attach`.
-    """
+    """One stream of one client. Created by `Sessions.attach`."""
 
     __slots__ = (
         "_closing",
         "_drained",
         "_endpoints",
         "_frame_bytes_max",
-        "_news",
+        "_watch_updates",
         "_progress",
         "_read_results",
         "_rejections",
@@ -94,12 +92,12 @@ class ClientStream:
         "client",
         "denied",
         "ended",
-        "greeted",
+        "handshake_done",
         "in_flight",
         "in_flight_operations",
         "long_keys",
-        "news_bytes",
-        "on_taken",
+        "watch_bytes",
+        "_on_updates_taken",
         "on_wake",
         "opening",
         "outgoing_bytes",
@@ -110,35 +108,40 @@ class ClientStream:
         "sliced_slots",
     )
 
-    def __init__(self, frame_bytes_max: int) -> None:
+    def __init__(
+        self, frame_bytes_max: int, on_wake: Callable[[], None] | None, on_updates_taken: Callable[[int], None]
+    ) -> None:
+        """``on_wake`` is called when output is queued or the stream ends, and ``on_updates_taken`` with the size of the
+        watch updates that were removed from the queue.
+        """
         self.session = 0
         self.caller: Caller | None = None
-        """Whose stream it is, where that matters."""
+        """The client's identity; None for in-process and peer streams."""
         self.denied: AccessDenied | None = None
-        """Why nothing is done for it."""
+        """Set if authentication failed, or the token is no longer valid."""
         self.client = ""
         self.long_keys = False
         """The client pages correctly through keys of more than 250 bytes."""
-        self.greeted = False
+        self.handshake_done = False
         self.opening = False
         self.ended = False
-        """Nothing more is taken from the client, and nothing more will be put in."""
+        """No more frames are accepted, and no more responses are queued."""
         self.in_flight: dict[int, tuple[int, int]] = {}
-        """Commands not answered yet: first sequence to (operations, payload bytes)."""
+        """Unanswered commands: first sequence to (operations, payload bytes)."""
         self.in_flight_operations = 0
         self.reads = 0
         self.stalled_since = 0.0
-        """When answers were first seen waiting since the client last took any; 0 while none wait."""
+        """When unsent responses were first noticed since the client last received any, or 0."""
         self.sliced_reads = 0
-        """Those of the reads that are being worked on in slices, or wait for that."""
+        """How many of ``reads`` are running in slices, or waiting to."""
         self.sliced_slots = asyncio.Semaphore(SLICED_READS_MAX)
         self._reservations: dict[int, Reservation] = {}
-        """The memory of large answers that wait to be taken, by the id of the read."""
+        """Memory held by large unsent responses, by read id."""
         self._drained: asyncio.Event | None = None
         self._progress = False
         self._frame_bytes_max = frame_bytes_max
         self.outgoing_bytes = 0
-        """Bytes of answers that wait to be taken."""
+        """Size of the queued responses."""
         self._results: list[tuple[int, int, bytes]] = []
         """First sequence, count, encoded results."""
         self._read_results: list[tuple[int, bytes]] = []
@@ -148,19 +151,17 @@ class ClientStream:
         self._endpoints: Sequence[wire.Endpoint] = ()
         self._closing: wire.Closing | None = None
         self._waiter: asyncio.Future[None] | None = None
-        self._news: deque[WatchUpdate] = deque()
-        self.news_bytes = 0
-        """Bytes of news of watches that wait to be taken."""
-        self.on_taken: Callable[[int], None] | None = None
-        """Told how many bytes of news were taken."""
-        self.on_wake: Callable[[], None] | None = None
-        """Told that something has accumulated, or that the stream has ended."""
+        self._watch_updates: deque[WatchUpdate] = deque()
+        self.watch_bytes = 0
+        """Size of the queued watch updates."""
+        self._on_updates_taken = on_updates_taken
+        self.on_wake = on_wake
 
     def put_welcome(self, welcome: wire.ServerFrame.Welcome) -> None:
         self._welcome = welcome
 
     def put_endpoints(self, endpoints: Sequence[wire.Endpoint]) -> None:
-        """The members have changed."""
+        """Queue the endpoints of a new membership."""
         self._endpoints = endpoints
 
     def put_outcome(self, outcome: Outcome) -> None:
@@ -173,7 +174,7 @@ class ClientStream:
         self.outgoing_bytes += size
 
     def put_read_result(self, id_: int, results: bytes, reservation: Reservation | None = None) -> None:
-        """Queue the answer to a read. ``reservation`` is released when it has been taken or dropped."""
+        """Queue the response to a read. ``reservation`` is released when it is sent or dropped."""
         if reservation is not None:
             if (earlier := self._reservations.get(id_)) is not None:
                 earlier.release()
@@ -182,22 +183,22 @@ class ClientStream:
         self.outgoing_bytes += len(results)
 
     def put_progress(self) -> None:
-        """Send a frame, empty if need be, so that the client does not take a busy replica for a dead one."""
+        """Queue a keep-alive frame, so that the client does not mistake a busy replica for a dead one."""
         self._progress = True
 
     async def drained(self, bytes_max: int) -> None:
-        """Return when at most ``bytes_max`` of answers wait to be taken, or the stream has ended."""
+        """Wait until at most ``bytes_max`` of responses are queued, or the stream has ended."""
         while self.outgoing_bytes > bytes_max and not self.ended:
             self._drained = self._drained or asyncio.Event()
             await self._drained.wait()
 
     @property
-    def holds_up_reads(self) -> bool:
-        """Whether untaken answers hold shared memory, or keep other reads waiting."""
+    def blocks_reads(self) -> bool:
+        """Whether unsent responses hold shared memory, or keep other reads waiting."""
         return bool(self._reservations or self._drained)
 
-    def _answers_left(self) -> None:
-        """Answers were taken or dropped: release their memory, and wake the reads that wait for that."""
+    def _release_responses(self) -> None:
+        """Release the memory of sent or dropped responses, and wake the reads that wait for it."""
         self.stalled_since = 0.0
         waiting = {id_ for id_, _ in self._read_results}
         for id_ in [id_ for id_ in self._reservations if id_ not in waiting]:
@@ -210,30 +211,30 @@ class ClientStream:
         self._rejections.append(rejection)
 
     def put_closing(self, code: wire.Code, message: str) -> None:
-        """The last thing that this stream says; what waits already is still sent, and nothing is added to it."""
+        """End the stream with a final message. Responses that are already queued are still sent."""
         if not self.ended:
             self.ended = True
             self._closing = wire.Closing(code=code, message=message)
 
-    def put_news(self, news: WatchUpdate) -> None:
-        self._news.append(news)
-        self.news_bytes += news.size
+    def put_watch_update(self, update: WatchUpdate) -> None:
+        self._watch_updates.append(update)
+        self.watch_bytes += update.size
 
-    def drop_news(self) -> int:
-        """Forget the news that were not taken; returns their bytes."""
-        dropped, self.news_bytes = self.news_bytes, 0
-        self._news.clear()
+    def drop_watch_updates(self) -> int:
+        """Discard the queued watch updates and return their size."""
+        dropped, self.watch_bytes = self.watch_bytes, 0
+        self._watch_updates.clear()
         return dropped
 
     def drop_answers(self) -> None:
-        """Forget what the client did not take."""
+        """Discard the queued responses."""
         self._results.clear()
         self._read_results.clear()
         self.outgoing_bytes = 0
-        self._answers_left()
+        self._release_responses()
 
     def wake(self) -> None:
-        """Something has accumulated, or the stream has ended: let whoever serves it go on."""
+        """Notify the handler that output is queued or that the stream has ended."""
         if self.on_wake is not None:
             self.on_wake()
         waiter = self._waiter
@@ -241,24 +242,24 @@ class ClientStream:
             waiter.set_result(None)
 
     def take_encoded(self) -> bytes | None:
-        """What `take` gives, as it travels."""
+        """Like `take`, but return the frame serialized."""
         results, read_results = self._results, self._read_results
         if (
             (results or read_results)
-            and not (self._rejections or self._news)
+            and not (self._rejections or self._watch_updates)
             and self._welcome is None
             and self.outgoing_bytes <= self._frame_bytes_max
         ):
             self._results, self._read_results, self.outgoing_bytes = [], [], 0
             if self._reservations or self._drained:
-                self._answers_left()
+                self._release_responses()
             return encode_answers(results, read_results)
         frame = self.take()
         return None if frame is None else frame.SerializeToString()
 
     def take(self) -> wire.ServerFrame | None:
-        """Everything that has accumulated, as far as one frame holds it; None when there is nothing."""
-        if self._results or self._read_results or self._rejections or self._welcome is not None or self._news:
+        """Remove and return as much queued output as fits in one frame; None if there is none."""
+        if self._results or self._read_results or self._rejections or self._welcome is not None or self._watch_updates:
             return self._take()
         if self._endpoints:
             endpoints, self._endpoints = self._endpoints, ()
@@ -273,7 +274,7 @@ class ClientStream:
         return None
 
     async def next_frame(self) -> wire.ServerFrame | None:
-        """The same, waiting for something; None once there will be nothing more."""
+        """Wait for the next frame. Return None once the stream has ended."""
         while True:
             frame = self.take()
             if frame is not None or self.ended:
@@ -286,26 +287,26 @@ class ClientStream:
 
     def _take(self) -> wire.ServerFrame:
         results, read_results = self._results, self._read_results
-        room = self._frame_bytes_max - self.outgoing_bytes
+        capacity = self._frame_bytes_max - self.outgoing_bytes
         if self.outgoing_bytes <= self._frame_bytes_max:
             self._results, self._read_results, self.outgoing_bytes = [], [], 0
         else:
-            # One frame has a limit: take what fits, and at least one answer.
-            room = self._frame_bytes_max
+            # Take what fits in one frame, and at least one response.
+            capacity = self._frame_bytes_max
             taken: int = 0
-            for taken, (_, _, answer) in enumerate(results, 1):  # noqa: B007 - the count is wanted
-                room -= len(answer)
-                if room <= 0:
+            for taken, (_, _, answer) in enumerate(results, 1):  # noqa: B007 - the count is used below
+                capacity -= len(answer)
+                if capacity <= 0:
                     break
             taken_reads: int = 0
-            if room > 0:
+            if capacity > 0:
                 for taken_reads, (_, answer) in enumerate(read_results, 1):  # noqa: B007
-                    room -= len(answer)
-                    if room <= 0:
+                    capacity -= len(answer)
+                    if capacity <= 0:
                         break
             results, self._results = results[:taken], results[taken:]
             read_results, self._read_results = read_results[:taken_reads], read_results[taken_reads:]
-            self.outgoing_bytes -= self._frame_bytes_max - room
+            self.outgoing_bytes -= self._frame_bytes_max - capacity
         frame = wire.ServerFrame(
             welcome=self._welcome,
             results=[
@@ -317,39 +318,38 @@ class ClientStream:
         self._rejections = []
         self._welcome = None
         if self._reservations or self._drained:
-            self._answers_left()
-        if self._news:
-            self._take_news(frame, room)
+            self._release_responses()
+        if self._watch_updates:
+            self._take_watch_updates(frame, capacity)
         return frame
 
-    def _take_news(self, frame: wire.ServerFrame, room: int) -> None:
-        """Add the news for which a frame has room, or one if it has nothing else to say."""
+    def _take_watch_updates(self, frame: wire.ServerFrame, capacity: int) -> None:
+        """Add the watch updates that fit in the frame, and at least one if it has no results."""
         taken = 0
-        told: list[wire.WatchNews] = []
+        messages: list[wire.WatchNews] = []
         alone = not (frame.results or frame.read_results)
-        while self._news and (taken + self._news[0].size <= room or (alone and not told)):
-            news = self._news.popleft()
-            taken += news.size
-            told.append(news.message())
-        frame.watch_news.extend(told)
-        self.news_bytes -= taken
-        if self.on_taken is not None:
-            self.on_taken(taken)
+        while self._watch_updates and (taken + self._watch_updates[0].size <= capacity or (alone and not messages)):
+            update = self._watch_updates.popleft()
+            taken += update.size
+            messages.append(update.message())
+        frame.watch_news.extend(messages)
+        self.watch_bytes -= taken
+        self._on_updates_taken(taken)
 
 
 class PendingRead:
-    """A read that the stream is owed an answer to, and that waits: for its grant, or for its turn through the log."""
+    """A read that waits for its grant from the protocol, or for its result from the log."""
 
-    __slots__ = ("attachment", "by_lease", "count", "id", "operations", "prepared", "prepared_at")
+    __slots__ = ("stream", "by_lease", "count", "id", "operations", "prepared", "prepared_at")
 
-    def __init__(self, attachment: ClientStream, read: wire.Read, *, by_lease: bool) -> None:
-        self.attachment = attachment
+    def __init__(self, stream: ClientStream, read: wire.Read, *, by_lease: bool) -> None:
+        self.stream = stream
         self.id = read.id
         self.count = read.count
         self.operations = read.operations
         self.by_lease = by_lease
-        """May the answer rest on a lease, and so on clocks?"""
+        """Whether the read may rely on a leader lease, and therefore on clocks."""
         self.prepared = b""
-        """The answer, worked out after the read came in and before it may be given; empty while there is none."""
+        """The response, computed speculatively before the grant; empty if there is none."""
         self.prepared_at = 0
-        """Where the state stood then."""
+        """The applied position at which ``prepared`` was computed."""

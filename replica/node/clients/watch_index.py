@@ -1,4 +1,4 @@
-"""Who wants to hear of which keys: watches that want the same are a group, and a key finds its groups."""
+"""Index from a key to the watches that match it. Watches with the same filter form a group."""
 
 from __future__ import annotations
 
@@ -9,40 +9,40 @@ from replica.kv.watch_events import WatchCursor, WatchFilter
 
 from .stream import ClientStream
 
-__all__ = ["WatchGroup", "WatchIndex", "Watch", "is_live", "watches_of"]
+__all__ = ["WatchGroup", "WatchIndex", "Watch", "is_live", "live_watches"]
 
 
 class Watch:
     """One watch of one stream."""
 
-    __slots__ = ("attachment", "ended", "group", "id", "place")
+    __slots__ = ("stream", "ended", "group", "id", "cursor")
 
-    def __init__(self, attachment: ClientStream, id_: int, group: WatchGroup, place: WatchCursor) -> None:
-        self.attachment = attachment
+    def __init__(self, stream: ClientStream, id_: int, group: WatchGroup, cursor: WatchCursor) -> None:
+        self.stream = stream
         self.id = id_
         self.group = group
-        self.place = place
-        """Up to where it has been told, unless it is live."""
+        self.cursor = cursor
+        """How far events have been delivered. Not maintained while the watch is live."""
         self.ended = False
 
 
 class WatchGroup:
-    """The watches that want the same: by stream, those of them that are live."""
+    """The watches that have the same filter. ``live`` holds the live ones, by stream."""
 
     __slots__ = ("batches", "live", "selection", "size", "watches")
 
     def __init__(self, selection: WatchFilter) -> None:
         self.selection = selection
         self.watches = 0
-        """All of them, live or not."""
+        """Number of watches, live or not."""
         self.live: dict[ClientStream, dict[int, Watch]] = {}
         self.batches: list[tuple[int, list[WatchEvent]]] = []
-        """What is about to be told."""
+        """Events collected for the next update."""
         self.size = 0
 
 
 class WatchIndex:
-    """Finds the groups that a key concerns."""
+    """Finds the groups whose filter matches a key."""
 
     def __init__(self) -> None:
         self._keys: dict[bytes, list[WatchGroup]] = {}
@@ -50,11 +50,11 @@ class WatchIndex:
         self._intervals: list[WatchGroup] = []
 
     def add(self, group: WatchGroup) -> None:
-        """Have the group found."""
+        """Add a group to the index."""
         self._list_of(group.selection).append(group)
 
     def remove(self, group: WatchGroup) -> None:
-        """Have it found no more."""
+        """Remove a group from the index."""
         selection = group.selection
         found = self._list_of(selection)
         found.remove(group)
@@ -77,11 +77,11 @@ class WatchIndex:
 
     @property
     def comparisons(self) -> int:
-        """What `find` costs for one key."""
+        """The cost of `find` for one key."""
         return 1 + len(self._prefixes) + len(self._intervals)
 
     def find(self, key: bytes) -> Iterator[WatchGroup]:
-        """The groups that want to hear of the key."""
+        """Yield the groups that match ``key``."""
         if key.startswith(SYSTEM_PREFIX):
             yield from (group for group in self._all() if group.selection.holds(key))
             return
@@ -110,9 +110,9 @@ def _is_prefix(selection: WatchFilter) -> bool:
     return bool(selection.first) and selection.last == prefix_end(selection.first)
 
 
-def watches_of(group: WatchGroup) -> list[Watch]:
-    return [watch for stream in group.live.values() for watch in stream.values()]
+def live_watches(group: WatchGroup) -> list[Watch]:
+    return [watch for by_id in group.live.values() for watch in by_id.values()]
 
 
 def is_live(watch: Watch) -> bool:
-    return watch.id in watch.group.live.get(watch.attachment, ())
+    return watch.id in watch.group.live.get(watch.stream, ())

@@ -1,30 +1,31 @@
-"""Watches: who is told of which changes, and how far each has been told.
+"""Watch service: delivers change events to clients, live or from the history.
 
 Theory of operation
 -------------------
-What a watch is told is a function of the history and of a place in it (`replica.kv.watch_events`), so a watch costs the
-replicated state nothing and any replica can serve it, or go on with it. This module decides when to tell whom.
 
-A watch is in one of three states. It is *live* when it has been told everything up to ``told``, the one place where
-all live watches stand. It is *behind* when it stands before that: it is read to from the history, a piece at a time,
-as fast as its client takes them. It is *ahead* when it wants to begin at a revision that this replica has not reached.
+A watch's events are a function of the history and a cursor into it (`replica.kv.watch_events`). So a watch needs no
+replicated state, and any replica can serve or resume it. This module schedules the delivery.
 
-Live watches that want the same (`WatchGroup`) are told together: what a turn has written is looked at once, each write
-finds its groups by key, prefix or interval, and what a group is told is encoded once, however many watches and streams
-it has. Telling a stream has its price, whatever is told (a message of gRPC), so with many streams news are held back
-for as long as telling all of them takes; what comes meanwhile travels along. That leaves half of the time to everything
-else, and a few streams hear at once.
+A watch is in one of three states:
 
-Each iteration of the event loop does one slice (`replica.node.slices`) for live watches and one for those that are
-behind.
+- *Live*: it has received everything up to the live revision, which all live watches share.
+- *Behind*: it catches up from the history, a page at a time, as fast as its client reads.
+- *Ahead*: it starts at a revision that the live watches have not reached.
 
-**Everything is bounded.** What a client has not taken is counted a stream. A live watch whose stream is full is ended
-as *slow*, with the revision to resume from; so are all others of the stream. Nobody is read to before there is room, so
-a client that resumes, and takes its time, costs its place in the history and no more.
+Live watches with the same filter (`WatchGroup`) are served together. New writes are scanned once, each finds its groups
+by key, prefix or interval, and a group's events are encoded once for all its watches and streams. Every gRPC message
+has a fixed cost, so after a broadcast the next one is delayed by about as long as that took, and events are batched
+meanwhile. With many streams this leaves half the time for other work; with few, the delay is negligible.
 
-**Compaction** may overtake a watch that is behind. It is ended with the first revision that can still be told of.
+Each event loop iteration runs one slice (`replica.node.slices`) for live watches and one for those that are behind.
 
-Nothing here runs while there are no watches, but for one question a turn.
+**Everything is bounded.** Unsent bytes are counted per stream. When a stream is full, its live watches end as *slow*,
+with the revision to resume from. Catch-up is subject to backpressure, so a slow client that resumes costs only its
+cursor.
+
+**Compaction** may overtake a watch that is behind. The watch then ends with the first revision that is still available.
+
+Without watches, the only cost is one check per main loop iteration.
 """
 
 from __future__ import annotations
@@ -49,48 +50,48 @@ from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
 from .stream import ClientStream, WatchUpdate
-from .watch_index import Watch, WatchGroup, WatchIndex, is_live, watches_of
+from .watch_index import Watch, WatchGroup, WatchIndex, is_live, live_watches
 
 __all__ = ["Watches"]
 
-PIECE_BYTES_MAX: Final = 1 << 20
-"""What is told at once, in bytes; a single event may be larger."""
+PAGE_BYTES_MAX: Final = 1 << 20
+"""Size limit of one update. A single event may be larger."""
 
-PIECE_WRITES_MAX: Final = 256
-"""So many writes are looked at for one piece of the history."""
+PAGE_WRITES_MAX: Final = 256
+"""Writes scanned for one page of the history."""
 
 LIVE_WRITES_MAX: Final = 1 << 16
-"""When more were written at once (a snapshot was installed), live watches are read to like those that are behind."""
+"""After more writes at once, as when a snapshot is installed, live watches catch up from the history."""
 
-ROOM_BYTES: Final = 2 << 20
-"""A stream with less than this untaken is read to."""
+LOW_WATERMARK_BYTES: Final = 2 << 20
+"""Catch-up continues while a stream has fewer unsent bytes than this."""
 
-PIECES_A_PASS: Final = 16
-"""Pieces that are read in one iteration of the event loop, unless fewer use up the budget of a slice."""
+PAGES_PER_SLICE: Final = 16
+"""Pages read in one event loop iteration, unless the slice's budget runs out first."""
 
-WATCHES_A_PASS: Final = 2048
-"""Watches that are behind and are looked at in one iteration."""
+WATCHES_PER_SLICE: Final = 2048
+"""Watches considered for catch-up in one iteration."""
 
 LIVE_PAGE_WRITES: Final = 2048
-"""Writes that are looked at for live watches in one iteration. Watches that a larger revision concerns fall behind."""
+"""Writes scanned for live watches in one iteration. Watches that match a larger revision fall behind."""
 
 LIVE_COMPARISONS_MAX: Final = 32_768
-"""Fewer writes are looked at where each is compared with many intervals."""
+"""Limits the writes per iteration further when each must be compared with many intervals."""
 
-STREAM_S: Final = 0.0001
-"""About what it takes to tell one stream something."""
+SEND_COST_S: Final = 0.0001
+"""Approximate cost of sending one update to one stream."""
 
 PROGRESS_S: Final = 5.0
-"""How often live watches are told how far they have been told, though nothing concerned them."""
+"""Interval between progress notifications to live watches."""
 
 SLACK: Final = 64
-"""So many watches that have ended may be kept among those ahead, beside one for each that has not."""
+"""Ended watches that may stay in the heap of those ahead, in addition to one per open watch."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class Watches:
-    """All watches of one replica. Called from the loop's thread alone."""
+    """The watches of a replica. Not thread-safe."""
 
     def __init__(
         self,
@@ -102,294 +103,297 @@ class Watches:
         lag: LagMonitor,
         progress_s: float = PROGRESS_S,
     ) -> None:
-        """``history`` gives that of the present state; ``refusal`` says why nothing can be watched here, if so."""
+        """``history`` returns the current state's history. ``refusal`` returns why watches are rejected, or None."""
         self._history = history
         self._refusal = refusal
         self._limits = limits
         self._metrics = metrics
         self._lag = lag
         self._progress_s = progress_s
-        self._piece_bytes_max = min(PIECE_BYTES_MAX, limits.frame_bytes_max // 2)
+        self._page_bytes_max = min(PAGE_BYTES_MAX, limits.frame_bytes_max // 2)
         self._streams: dict[ClientStream, dict[int, Watch]] = {}
         self._groups: dict[WatchFilter, WatchGroup] = {}
         self._index = WatchIndex()
         self._live = 0
-        self._told = 0
-        """All live watches have been told everything up to here."""
+        self._live_revision = 0
+        """All live watches have received everything up to this revision."""
         self._large: tuple[int, int, dict[WatchGroup, None]] | None = None
-        """While a large revision is searched: the revision before, the writes looked at, and the groups concerned."""
+        """While a large revision is scanned: the previous revision, the writes scanned, and the groups matched."""
         self._behind: dict[Watch, None] = {}
         self._ahead: list[tuple[int, int, Watch]] = []
         self.count = 0
-        """How many there are. While there is none, `applied` need not be called."""
-        self._minted = 0
-        self._untaken = 0
-        self._telling: asyncio.TimerHandle | asyncio.Handle | None = None
-        self._reading: asyncio.Handle | None = None
-        self._progressing: asyncio.TimerHandle | None = None
+        """The number of watches. While it is 0, `applied` need not be called."""
+        self._tiebreaker = 0
+        self._unsent = 0
+        self._broadcast_handle: asyncio.TimerHandle | asyncio.Handle | None = None
+        self._catch_up_handle: asyncio.Handle | None = None
+        self._progress_handle: asyncio.TimerHandle | None = None
         self._progressed = 0
 
-    # ---------------------------------------------------------------------------------------------- coming and going
+    # -------------------------------------------------------------------------------------------------------- lifecycle
 
     def __len__(self) -> int:
         return self.count
 
     @property
     def behind(self) -> int:
-        """Watches that are read to."""
+        """The number of watches that are catching up from the history."""
         return len(self._behind)
 
     @property
-    def untaken_bytes(self) -> int:
-        """What clients have not taken, over all streams."""
-        return self._untaken
+    def unsent_bytes(self) -> int:
+        """Size of the queued updates of all streams."""
+        return self._unsent
 
-    def reached(self, attachment: ClientStream) -> int | None:
-        """The revision up to which all watches of a stream have been told, once it has taken its news; None while one
-        of them is read to."""
-        watches = self._streams.get(attachment, {}).values()
+    def reached(self, stream: ClientStream) -> int | None:
+        """Return the revision up to which all events are queued for a stream; None while a watch is catching up."""
+        watches = self._streams.get(stream, {}).values()
         if any(watch in self._behind for watch in watches):
             return None
-        # One that is ahead of the live watches may still be behind the history.
-        places = [self._told if is_live(watch) else watch.place.after for watch in watches]
+        # A watch that is ahead of the live ones may still be behind the history.
+        places = [self._live_revision if is_live(watch) else watch.cursor.after for watch in watches]
         return min([self._history().revision, *places])
 
     def open(
         self,
-        attachment: ClientStream,
-        asked: wire.Watch,
+        stream: ClientStream,
+        request: wire.Watch,
         denied: tuple[wire.Code, str] | None = None,
         *,
         from_compacted: bool = False,
     ) -> None:
-        """A client asks for a watch; ``denied``: why it may not have it.
+        """Open a watch, or reject it with ``denied``.
 
-        With ``from_compacted`` it may begin at the compacted revision itself, as etcd's watches do.
+        With ``from_compacted`` it may start at the compacted revision itself, as etcd's watches can.
         """
-        watches = self._streams.get(attachment, {})
+        watches = self._streams.get(stream, {})
         refusal = denied or self._refusal()
-        if refusal is None and asked.id in watches:
-            refusal = wire.Code.INVALID, f"watch {asked.id} of this stream exists already"
-        if refusal is None and (wrong := _wrong(asked)):
-            refusal = wire.Code.INVALID, wrong
+        if refusal is None and request.id in watches:
+            refusal = wire.Code.INVALID, f"watch {request.id} of this stream exists already"
+        if refusal is None and (problem := _validate(request)):
+            refusal = wire.Code.INVALID, problem
         if refusal is None and len(watches) >= self._limits.session_watches_max:
             refusal = wire.Code.OVERLOADED, f"this stream has {len(watches)} watches already"
         if refusal is None and self.count >= self._limits.watches_max:
             refusal = wire.Code.OVERLOADED, f"this replica has {self.count} watches already"
         if refusal is not None:
-            self._put(attachment, WatchUpdate.ended((asked.id,), refusal[0], refusal[1], asked.revision))
-            attachment.wake()
+            self._put(stream, WatchUpdate.ended((request.id,), refusal[0], refusal[1], request.revision))
+            stream.wake()
             return
         history = self._history()
-        first = asked.revision or history.revision + 1
-        selection = WatchFilter(asked.first, asked.last, not asked.no_puts, not asked.no_deletes, asked.previous)
+        first = request.revision or history.revision + 1
+        selection = WatchFilter(
+            request.first, request.last, not request.no_puts, not request.no_deletes, request.previous
+        )
         group = self._groups.get(selection)
         if group is None:
             group = self._groups[selection] = WatchGroup(selection)
-        watch = Watch(attachment, asked.id, group, WatchCursor(first - 1))
+        watch = Watch(stream, request.id, group, WatchCursor(first - 1))
         group.watches += 1
         if not watches:
-            self._streams[attachment] = watches
-            attachment.on_taken = self._taken
-        watches[asked.id] = watch
+            self._streams[stream] = watches
+
+        watches[request.id] = watch
         self.count += 1
         self._metrics.watches_opened += 1
         if first < history.compacted or (first == history.compacted and not from_compacted):
             self._end(watch, wire.Code.COMPACTED, *_compacted(first, history))
-            attachment.wake()
+            stream.wake()
             return
-        self._put(attachment, WatchUpdate.started((asked.id,), first))
-        attachment.wake()
-        self._place(watch)
+        self._put(stream, WatchUpdate.started((request.id,), first))
+        stream.wake()
+        self._classify(watch)
         self._promote()
-        if self._progressing is None:
-            self._progress_later()
+        if self._progress_handle is None:
+            self._schedule_progress()
 
-    def _place(self, watch: Watch) -> None:
-        """The watch is neither live nor behind nor ahead: find out which it is to be."""
+    def _classify(self, watch: Watch) -> None:
+        """Make an unclassified watch live, behind or ahead, according to its cursor."""
         if not self._live:
-            self._told = self._history().revision
-        after = watch.place.after
-        if after > self._told:
-            self._minted += 1
-            heapq.heappush(self._ahead, (after, self._minted, watch))
-        elif after < self._told or watch.place.writes:
+            self._live_revision = self._history().revision
+        after = watch.cursor.after
+        if after > self._live_revision:
+            self._tiebreaker += 1
+            heapq.heappush(self._ahead, (after, self._tiebreaker, watch))
+        elif after < self._live_revision or watch.cursor.writes:
             self._behind[watch] = None
-            self._read_soon()
+            self._schedule_catch_up()
         else:
-            self._join(watch)
+            self._make_live(watch)
 
-    def _join(self, watch: Watch) -> None:
+    def _make_live(self, watch: Watch) -> None:
         group = watch.group
         if not group.live:
             self._index.add(group)
             if self._large is not None:
-                self._large[2][group] = None  # the search may have passed its keys
-        group.live.setdefault(watch.attachment, {})[watch.id] = watch
+                self._large[2][group] = None  # the scan may have passed its keys
+        group.live.setdefault(watch.stream, {})[watch.id] = watch
         self._live += 1
-        if self._told < self._history().revision:
-            self._tell_soon()
+        if self._live_revision < self._history().revision:
+            self._schedule_broadcast()
 
-    def _leave(self, watch: Watch) -> None:
-        """The watch is not live any more, if it was."""
+    def _remove_from_live(self, watch: Watch) -> None:
         group = watch.group
-        stream = group.live.get(watch.attachment)
-        if stream is None or watch.id not in stream:
+        by_id = group.live.get(watch.stream)
+        if by_id is None or watch.id not in by_id:
             return
-        del stream[watch.id]
+        del by_id[watch.id]
         self._live -= 1
-        if not stream:
-            del group.live[watch.attachment]
+        if not by_id:
+            del group.live[watch.stream]
             if not group.live:
                 self._index.remove(group)
 
-    def cancel(self, attachment: ClientStream, id_: int) -> None:
-        """A client wants no more of a watch; of one that has ended, it may not have heard yet."""
-        watch = self._streams.get(attachment, {}).get(id_)
+    def cancel(self, stream: ClientStream, id_: int) -> None:
+        """Cancel a watch. Unknown ids are ignored: the client may not know yet that the watch has ended."""
+        watch = self._streams.get(stream, {}).get(id_)
         if watch is not None:
-            self._forget(watch)
+            self._remove(watch)
 
-    def detach(self, attachment: ClientStream) -> None:
-        """The stream is gone, and its watches with it."""
-        for watch in list(self._streams.get(attachment, {}).values()):
-            self._forget(watch)
-        self._untaken -= attachment.drop_news()
+    def detach(self, stream: ClientStream) -> None:
+        """Remove all watches of a stream that has ended."""
+        for watch in list(self._streams.get(stream, {}).values()):
+            self._remove(watch)
+        self._unsent -= stream.drop_watch_updates()
 
-    def _forget(self, watch: Watch) -> None:
-        self._leave(watch)
+    def _remove(self, watch: Watch) -> None:
+        self._remove_from_live(watch)
         self._behind.pop(watch, None)
-        watch.ended = True  # it may still be found among those ahead
+        watch.ended = True  # it may stay in the heap of those ahead
         group = watch.group
         group.watches -= 1
         if not group.watches:
             del self._groups[group.selection]
-        watches = self._streams[watch.attachment]
+        watches = self._streams[watch.stream]
         del watches[watch.id]
         if not watches:
-            del self._streams[watch.attachment]
+            del self._streams[watch.stream]
         self.count -= 1
         if len(self._ahead) > 2 * self.count + SLACK:
             self._ahead = [each for each in self._ahead if not each[2].ended]
             heapq.heapify(self._ahead)
 
     def _end(self, watch: Watch, code: wire.Code, message: str, revision: int) -> None:
-        self._put(watch.attachment, WatchUpdate.ended((watch.id,), code, message, revision))
-        self._forget(watch)
+        self._put(watch.stream, WatchUpdate.ended((watch.id,), code, message, revision))
+        self._remove(watch)
 
     def end_all(self, code: wire.Code, message: str) -> None:
-        """This replica cannot tell anybody anything for now: clients are to turn to another."""
+        """End all watches, so that their clients fail over to another replica."""
         for watches in list(self._streams.values()):
             for watch in list(watches.values()):
-                self._end(watch, code, message, self._next(watch))
-                watch.attachment.wake()
+                self._end(watch, code, message, self._resume_revision(watch))
+                watch.stream.wake()
 
-    def _next(self, watch: Watch) -> int:
-        """The first revision that the watch was not told of as a whole."""
-        return (self._told if is_live(watch) else watch.place.after) + 1
+    def _resume_revision(self, watch: Watch) -> int:
+        """Return the first revision that the watch has not received completely."""
+        return (self._live_revision if is_live(watch) else watch.cursor.after) + 1
 
-    # ------------------------------------------------------------------------------------------------------- telling
+    # ----------------------------------------------------------------------------------------------------- live watches
 
     def applied(self) -> None:
-        """Something was applied, or a snapshot installed."""
+        """Handle newly applied commands or an installed snapshot."""
         if self._live:
-            if self._telling is None and self._told < self._history().revision:
-                self._tell_soon()
+            if self._broadcast_handle is None and self._live_revision < self._history().revision:
+                self._schedule_broadcast()
         elif self.count:
-            self._told = self._history().revision
+            self._live_revision = self._history().revision
             self._promote()
 
-    def _tell_soon(self) -> None:
-        if self._telling is None:
-            # In a pass of its own: what a turn has answered leaves first.
-            self._telling = asyncio.get_running_loop().call_soon(self._tell)
+    def _schedule_broadcast(self) -> None:
+        if self._broadcast_handle is None:
+            # In a separate callback, so that this iteration's responses are sent first.
+            self._broadcast_handle = asyncio.get_running_loop().call_soon(self._broadcast)
 
-    def _tell(self) -> None:
-        """Tell live watches what was written since they were told last, and then no more for as long as that takes."""
-        self._telling = None
+    def _broadcast(self) -> None:
+        """Send new events to live watches, then pause for about as long as sending takes."""
+        self._broadcast_handle = None
         history = self._history()
         if not self._live:
-            # Those that were to be told have gone meanwhile; whoever was ahead of them is not any more.
-            self._told = history.revision
+            # The last live watch has ended meanwhile; watches that were ahead of it may now be due.
+            self._live_revision = history.revision
             self._promote()
             return
-        if history.revision == self._told:
+        if history.revision == self._live_revision:
             return
-        streams = self._tell_live(history)
+        streams = self._broadcast_slice(history)
         self._promote()
-        self._telling = asyncio.get_running_loop().call_later(streams * STREAM_S, self._tell)
+        self._broadcast_handle = asyncio.get_running_loop().call_later(streams * SEND_COST_S, self._broadcast)
 
-    def _tell_live(self, history: History) -> int:
-        """Tell live watches one slice of what is new; returns how many streams heard something."""
-        first = self._told + 1
-        if not history.has_changes_after(self._told) or history.revision - self._told > LIVE_WRITES_MAX:
-            self._demote([watch for group in self._groups.values() for watch in watches_of(group)])
-            self._told = history.revision
+    def _broadcast_slice(self, history: History) -> int:
+        """Send one slice of new events to live watches. Return the number of streams notified."""
+        first = self._live_revision + 1
+        if (
+            not history.has_changes_after(self._live_revision)
+            or history.revision - self._live_revision > LIVE_WRITES_MAX
+        ):
+            self._demote([watch for group in self._groups.values() for watch in live_watches(group)])
+            self._live_revision = history.revision
             return 0
-        if self._large is not None and self._large[0] != self._told:
+        if self._large is not None and self._large[0] != self._live_revision:
             self._large = None
         began = perf_counter()
         history.meter.take()
         skipped = 0 if self._large is None else self._large[1]
         until = history.revision if self._large is None else first
         limit = max(1, min(LIVE_PAGE_WRITES, LIVE_COMPARISONS_MAX // self._index.comparisons))
-        writes, revision, skipped = history.changes_page(self._told, skipped, until, limit)
+        writes, revision, skipped = history.changes_page(self._live_revision, skipped, until, limit)
         if skipped or self._large is not None:
             self._search_large(writes, skipped)
             return 0
-        groups, revision = self._sort_out(history, writes, revision)
-        heard: dict[ClientStream, None] = {}
-        too_much: list[Watch] = []
+        groups, revision = self._collect_events(history, writes, revision)
+        notified: dict[ClientStream, None] = {}
+        oversized: list[Watch] = []
         for group in groups:
             batches, size = group.batches, group.size
             group.batches, group.size = [], 0
-            if size > self._piece_bytes_max:
-                too_much.extend(watches_of(group))
+            if size > self._page_bytes_max:
+                oversized.extend(live_watches(group))
                 continue
             data = _encode([WatchBatch(each, tuple(events)) for each, events in batches])
-            for attachment, watches in list(group.live.items()):
-                if self._has_room(attachment, len(data)):
-                    self._put(attachment, WatchUpdate.told(tuple(watches), data))
+            for stream, watches in list(group.live.items()):
+                if self._has_capacity(stream, len(data)):
+                    self._put(stream, WatchUpdate.events(tuple(watches), data))
                 else:
                     self._end_slow(list(watches.values()), first)
-                heard[attachment] = None
-        self._demote(too_much)  # they stand where all stood: the rest moves on
-        self._told = revision
-        for attachment in heard:
-            attachment.wake()
+                notified[stream] = None
+        self._demote(oversized)  # their cursor is the previous live revision
+        self._live_revision = revision
+        for stream in notified:
+            stream.wake()
         self._lag.slice_ended(history.meter.take(), perf_counter() - began, lambda: "live watches")
-        return len(heard)
+        return len(notified)
 
     def _search_large(self, writes: list[tuple[int, bytes]], skipped: int) -> None:
-        """Note the groups that a page of a large revision concerns; after the last page, have them catch up."""
-        concerned = {} if self._large is None else self._large[2]
+        """Record the groups that match a page of a large revision; after the last page, make them catch up."""
+        matched = {} if self._large is None else self._large[2]
         find = self._index.find
-        concerned.update({group: None for _, key in writes for group in find(key)})
-        self._large = (self._told, skipped, concerned) if skipped else None
+        matched.update({group: None for _, key in writes for group in find(key)})
+        self._large = (self._live_revision, skipped, matched) if skipped else None
         if not skipped:
-            self._demote([watch for group in concerned for watch in watches_of(group)])
-            self._told += 1
+            self._demote([watch for group in matched for watch in live_watches(group)])
+            self._live_revision += 1
 
-    def _sort_out(
+    def _collect_events(
         self, history: History, writes: list[tuple[int, bytes]], until: int
     ) -> tuple[Iterable[WatchGroup], int]:
-        """Give each group the events that concern it, for one slice and up to the end of a revision.
+        """Add matching events to each group, for one slice and up to the end of a revision.
 
-        Returns the groups that got any, and that revision.
+        Return the groups that matched, and that revision.
         """
         touched: dict[WatchGroup, None] = {}
         find, meter = self._index.find, history.meter
-        last = self._told
+        last = self._live_revision
         for revision, key in writes:
             if revision != last:
-                if meter.cost >= SLICE_COST and last > self._told:
+                if meter.cost >= SLICE_COST and last > self._live_revision:
                     return touched, last
                 last = revision
             for group in find(key):
-                if group.size > self._piece_bytes_max:
-                    continue  # it is going to catch up from the history
+                if group.size > self._page_bytes_max:
+                    continue  # it will catch up from the history
                 if meter.cost >= 2 * SLICE_COST:
-                    touched[group] = None  # so is this one: a single revision has used up two slices
-                    group.size = self._piece_bytes_max + 1
+                    touched[group] = None  # so will this one: one revision has used two slices
+                    group.size = self._page_bytes_max + 1
                     continue
                 event = group.selection.event(history, revision, key)
                 if event is None:
@@ -402,137 +406,137 @@ class Watches:
         return touched, until
 
     def _demote(self, watches: Iterable[Watch]) -> None:
-        """Live watches are read to from here on, until they are live again."""
+        """Make live watches catch up from the history."""
         for watch in watches:
-            self._leave(watch)
-            watch.place = WatchCursor(self._told)
+            self._remove_from_live(watch)
+            watch.cursor = WatchCursor(self._live_revision)
             self._behind[watch] = None
-            self._read_soon()
+            self._schedule_catch_up()
 
-    def _has_room(self, attachment: ClientStream, size: int) -> bool:
-        untaken = attachment.news_bytes + size
-        if untaken > self._limits.watch_stream_bytes_max:
+    def _has_capacity(self, stream: ClientStream, size: int) -> bool:
+        unsent = stream.watch_bytes + size
+        if unsent > self._limits.watch_stream_bytes_max:
             return False
-        return untaken <= ROOM_BYTES or self._untaken + size <= self._limits.watch_bytes_max
+        return unsent <= LOW_WATERMARK_BYTES or self._unsent + size <= self._limits.watch_bytes_max
 
     def _end_slow(self, watches: list[Watch], first: int) -> None:
         self._metrics.watches_ended_slow += len(watches)
-        message = "the client does not take what it is told; it may resume when it has taken the rest"
+        message = "the client reads events too slowly; resume the watch after reading the queued ones"
         for watch in watches:
             self._end(watch, wire.Code.SLOW, message, first)
 
     def _promote(self) -> None:
-        """See to those that wanted to begin where the others have come to now."""
-        while self._ahead and (self._ahead[0][2].ended or self._ahead[0][0] <= self._told):
+        """Reclassify the watches whose start revision has been reached."""
+        while self._ahead and (self._ahead[0][2].ended or self._ahead[0][0] <= self._live_revision):
             _, _, watch = heapq.heappop(self._ahead)
             if not watch.ended:
-                self._place(watch)
+                self._classify(watch)
 
-    # ------------------------------------------------------------------------------------------------------- reading
+    # --------------------------------------------------------------------------------------------------------- catch-up
 
-    def _read_soon(self) -> None:
-        if self._reading is None:
-            self._reading = asyncio.get_running_loop().call_soon(self._read)
+    def _schedule_catch_up(self) -> None:
+        if self._catch_up_handle is None:
+            self._catch_up_handle = asyncio.get_running_loop().call_soon(self._catch_up)
 
-    def _read(self) -> None:
-        """Read to those that are behind and take it, those at one place together."""
-        self._reading = None
+    def _catch_up(self) -> None:
+        """Send one slice of history to watches that are behind. Those with the same filter and cursor share it."""
+        self._catch_up_handle = None
         history = self._history()
         if not self._live:
-            self._told = history.revision
+            self._live_revision = history.revision
             self._promote()
         together: dict[tuple[WatchGroup, WatchCursor], list[Watch]] = {}
-        ready = (watch for watch in self._behind if watch.attachment.news_bytes < ROOM_BYTES)
-        for watch in islice(ready, WATCHES_A_PASS):
-            together.setdefault((watch.group, watch.place), []).append(watch)
+        ready = (watch for watch in self._behind if watch.stream.watch_bytes < LOW_WATERMARK_BYTES)
+        for watch in islice(ready, WATCHES_PER_SLICE):
+            together.setdefault((watch.group, watch.cursor), []).append(watch)
         began = perf_counter()
         history.meter.take()
         selection = None
-        for (group, place), watches in islice(together.items(), PIECES_A_PASS):
+        for (group, place), watches in islice(together.items(), PAGES_PER_SLICE):
             selection = group.selection
-            self._read_piece(history, group, place, watches)
+            self._send_page(history, group, place, watches)
             if history.meter.cost >= SLICE_COST:
                 break
         if selection is not None:
             describe = partial(describe_keys, "watch", selection.first, selection.last)
             self._lag.slice_ended(history.meter.take(), perf_counter() - began, describe)
-            self._read_soon()  # until no watch is left, or no room
+            self._schedule_catch_up()  # until all have caught up or are blocked
 
-    def _read_piece(self, history: History, group: WatchGroup, place: WatchCursor, watches: list[Watch]) -> None:
+    def _send_page(self, history: History, group: WatchGroup, place: WatchCursor, watches: list[Watch]) -> None:
         if not history.has_changes_after(place.after):
             for watch in watches:
                 self._end(watch, wire.Code.COMPACTED, *_compacted(place.after + 1, history))
-                watch.attachment.wake()
+                watch.stream.wake()
             return
-        piece = read_watch_page(
+        page = read_watch_page(
             history,
             group.selection,
             place,
-            until=self._told,
-            writes_max=PIECE_WRITES_MAX,
-            bytes_max=self._piece_bytes_max,
+            until=self._live_revision,
+            writes_max=PAGE_WRITES_MAX,
+            bytes_max=self._page_bytes_max,
         )
-        if piece.batches:
-            data = _encode(piece.batches)
+        if page.batches:
+            data = _encode(page.batches)
             streams: dict[ClientStream, list[int]] = {}
             for watch in watches:
-                streams.setdefault(watch.attachment, []).append(watch.id)
-            for attachment, ids in streams.items():
-                self._put(attachment, WatchUpdate.told(tuple(ids), data, partial=piece.partial))
-                attachment.wake()
+                streams.setdefault(watch.stream, []).append(watch.id)
+            for stream, ids in streams.items():
+                self._put(stream, WatchUpdate.events(tuple(ids), data, partial=page.partial))
+                stream.wake()
         for watch in watches:
-            watch.place = piece.place
+            watch.cursor = page.place
             del self._behind[watch]
-            self._place(watch)
+            self._classify(watch)
 
     # ------------------------------------------------------------------------------------------------------ progress
 
-    def _progress_later(self) -> None:
-        self._progressing = asyncio.get_running_loop().call_later(self._progress_s, self._progress)
+    def _schedule_progress(self) -> None:
+        self._progress_handle = asyncio.get_running_loop().call_later(self._progress_s, self._send_progress)
 
-    def _progress(self) -> None:
-        """Say how far they have come to those who have heard nothing because nothing concerned them."""
-        self._progressing = None
+    def _send_progress(self) -> None:
+        """Notify live watches of the live revision, if it has advanced."""
+        self._progress_handle = None
         if not self.count:
             return
-        self._progress_later()
-        if not self._live or self._told == self._progressed:
+        self._schedule_progress()
+        if not self._live or self._live_revision == self._progressed:
             return
-        self._progressed = self._told
-        for attachment, watches in self._streams.items():
+        self._progressed = self._live_revision
+        for stream, watches in self._streams.items():
             ids = tuple(watch.id for watch in watches.values() if is_live(watch))
-            if ids and attachment.news_bytes < ROOM_BYTES:
-                self._put(attachment, WatchUpdate.progressed(ids, self._told))
-                attachment.wake()
+            if ids and stream.watch_bytes < LOW_WATERMARK_BYTES:
+                self._put(stream, WatchUpdate.progressed(ids, self._live_revision))
+                stream.wake()
 
-    def _put(self, attachment: ClientStream, news: WatchUpdate) -> None:
-        attachment.put_news(news)
-        self._untaken += news.size
+    def _put(self, stream: ClientStream, update: WatchUpdate) -> None:
+        stream.put_watch_update(update)
+        self._unsent += update.size
 
-    def _taken(self, size: int) -> None:
-        """A stream has taken so many bytes of news."""
-        self._untaken -= size
+    def updates_taken(self, size: int) -> None:
+        """Account for ``size`` bytes of updates that a stream has sent."""
+        self._unsent -= size
         if self._behind:
-            self._read_soon()
+            self._schedule_catch_up()
 
 
 def _compacted(first: int, history: History) -> tuple[str, int]:
-    """What is said of a watch that wants to begin at ``first``."""
+    """Return the error message and the resume revision for a watch that starts at the compacted ``first``."""
     known = history.compacted + 1
     return (
-        f"revision {first} {history.why_unreadable(first)}: the first changes that are still known are at {known}",
+        f"revision {first} {history.why_unreadable(first)}: the oldest available changes are at {known}",
         known,
     )
 
 
-def _wrong(asked: wire.Watch) -> str:
-    """What is wrong with a watch that was asked for, in words."""
-    if max(len(asked.first), len(asked.last)) > BOUND_BYTES_MAX:
+def _validate(request: wire.Watch) -> str:
+    """Return why a watch request is invalid; empty if it is valid."""
+    if max(len(request.first), len(request.last)) > BOUND_BYTES_MAX:
         return f"an end of an interval has at most {BOUND_BYTES_MAX} bytes"
-    if asked.last and asked.first >= asked.last:
+    if request.last and request.first >= request.last:
         return "the interval is empty"
-    if asked.no_puts and asked.no_deletes:
-        return "a watch without puts and without deletions would be told nothing"
-    if asked.revision > REVISION_MAX:
-        return f"revision {asked.revision} is none: the largest is {REVISION_MAX}"
+    if request.no_puts and request.no_deletes:
+        return "a watch without puts and without deletions would receive no events"
+    if request.revision > REVISION_MAX:
+        return f"revision {request.revision} is out of range: the largest is {REVISION_MAX}"
     return ""

@@ -1,8 +1,8 @@
-"""Writes: runs become commands, and what was applied goes back to whoever waits for it."""
+"""Serves client writes: admission control, conversion of batches to commands, and delivery of their results."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from replica.consensus.interface import Command, Reject
@@ -10,7 +10,7 @@ from replica.kv import batches
 from replica.kv import operations as kv
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.outcomes import Outcome
-from replica.kv.plain_puts import PlainPuts, plain_puts_in
+from replica.kv.plain_puts import plain_puts_in
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
@@ -25,179 +25,173 @@ __all__ = ["Writes"]
 
 
 class Writes:
-    """The writes of all clients that are attached to one replica. Called from the loop's thread alone."""
+    """The writes of all clients of a replica. Not thread-safe."""
 
     def __init__(
         self,
-        engine: Backend,
+        backend: Backend,
         limits: Limits,
         metrics: NodeMetrics,
         by_session: Mapping[int, ClientStream],
         touched: set[ClientStream],
         *,
         batch_max: int,
+        callers: Callers | None,
     ) -> None:
-        """``by_session``: the streams that have a session; ``touched``: those that are woken when the turn is over."""
-        self._engine = engine
+        """``touched`` collects the streams to flush after the iteration. ``callers`` enforces rate limits."""
+        self._backend = backend
         self._limits = limits
         self._metrics = metrics
         self._by_session = by_session
         self._touched = touched
         self._batch_max = batch_max
-        self.callers: Callers | None = None
-        """Who bounds what a client may write in a second; None: nobody."""
-        self.propose: Callable[..., None]
-        """Queues commands for the next turn; there once the replica has a loop."""
+        self._callers = callers
         self.in_flight_operations = 0
         self.in_flight_bytes = 0
 
-    def receive(self, attachment: ClientStream, incoming: Any) -> None:
-        """The runs of a frame."""
-        refusal = self._engine.refusal()
-        # Nearly full is not full: what frees space may still have its turn.
-        removals_pass = refusal is not None and self._engine.refusal(removing=True) is None
-        session = attachment.session
+    def receive(self, stream: ClientStream, incoming: Any) -> None:
+        """Handle the batches of a frame."""
+        refusal = self._backend.availability.refusal()
+        # A nearly full store may still accept batches that free space.
+        removals_pass = refusal is not None and self._backend.availability.refusal(removing=True) is None
+        session = stream.session
         limits = self._limits
-        for run in incoming:
-            count = run.count
-            if refusal is not None and not (removals_pass and frees_space(run)):
-                self.refuse(attachment, run, *refusal)
+        for batch in incoming:
+            count = batch.count
+            if refusal is not None and not (removals_pass and frees_space(batch)):
+                self.refuse(stream, batch, *refusal)
             elif not session:
-                self.refuse(attachment, run, wire.Code.INVALID, "the stream has no session yet")
+                self.refuse(stream, batch, wire.Code.INVALID, "the stream has no session yet")
             elif count > limits.run_operations_max:
                 self.refuse(
-                    attachment,
-                    run,
+                    stream,
+                    batch,
                     wire.Code.TOO_LARGE,
-                    f"a run has at most {limits.run_operations_max} operations, this one {count}",
+                    f"a batch has at most {limits.run_operations_max} operations, this one {count}",
                 )
-            elif attachment.in_flight_operations + count > limits.session_operations_max:
+            elif stream.in_flight_operations + count > limits.session_operations_max:
                 self.refuse(
-                    attachment,
-                    run,
+                    stream,
+                    batch,
                     wire.Code.OVERLOADED,
-                    f"{attachment.in_flight_operations} operations of this session are in flight",
+                    f"{stream.in_flight_operations} operations of this session are in flight",
                 )
             elif (
                 self.in_flight_operations + count > limits.queued_operations_max
-                or self.in_flight_bytes + len(run.operations) > limits.queued_bytes_max
+                or self.in_flight_bytes + len(batch.operations) > limits.queued_bytes_max
             ):
-                self.refuse(attachment, run, wire.Code.OVERLOADED, "the replica's queue is full")
+                self.refuse(stream, batch, wire.Code.OVERLOADED, "the replica's queue is full")
             elif (
-                self.callers is not None
-                and self.callers.rate
-                and attachment.caller is not None
-                and not self.callers.room(attachment.caller, count)
+                self._callers is not None
+                and self._callers.rate
+                and stream.caller is not None
+                and not self._callers.allow_writes(stream.caller, count)
             ):
                 self.refuse(
-                    attachment,
-                    run,
+                    stream,
+                    batch,
                     wire.Code.OVERLOADED,
-                    f"{attachment.caller.name} writes more than {self.callers.rate:g} operations a second",
+                    f"{stream.caller.name} writes more than {self._callers.rate:g} operations a second",
                 )
             else:
-                self._propose_run(attachment, run)
+                self._propose_batch(stream, batch)
 
-    def _forbids(self, attachment: ClientStream, run: wire.Run, operations: list[kv.ClientOperation]) -> bool:
-        """Refuse the run and return True if the feature level or the client's permissions do not allow it."""
-        if (refusal := self._engine.features.check(operations)) is not None:
-            self.refuse(attachment, run, *refusal)
+    def _refuse_if_forbidden(self, stream: ClientStream, batch: wire.Run, operations: list[kv.ClientOperation]) -> bool:
+        """Reject the batch and return True if the feature level or the client's permissions forbid it."""
+        if (refusal := self._backend.features.check(operations)) is not None:
+            self.refuse(stream, batch, *refusal)
             return True
-        if attachment.caller is None or attachment.caller.grant is None:
+        if stream.caller is None or stream.caller.grant is None:
             return False
         try:
-            check_operations(attachment.caller, operations)
+            check_operations(stream.caller, operations)
         except AccessDenied as denied:
-            self.refuse(attachment, run, denied.code, str(denied))
+            self.refuse(stream, batch, denied.code, str(denied))
             return True
         return False
 
-    def _propose_run(self, attachment: ClientStream, run: wire.Run) -> None:
-        operations, count = run.operations, run.count
-        payload = batches.pack_payload(run.acknowledged, operations)
-        unrestricted = attachment.caller is None or attachment.caller.grant is None
-        ungated = self._engine.features.level == SUPPORTED_LEVEL
+    def _propose_batch(self, stream: ClientStream, batch: wire.Run) -> None:
+        operations, count = batch.operations, batch.count
+        payload = batches.pack_payload(batch.acknowledged, operations)
+        unrestricted = stream.caller is None or stream.caller.grant is None
+        ungated = self._backend.features.level == SUPPORTED_LEVEL
         plain = None
         if unrestricted and ungated and count <= kv.BATCH_OPERATIONS_MAX and len(operations) <= kv.BATCH_BYTES_MAX:
             plain = plain_puts_in(payload)
-        parsed: PlainPuts | list[kv.ClientOperation]
-        if plain is not None and len(plain.keys) == count:
-            parsed = plain
-        else:
+        if plain is None or len(plain.keys) != count:
             try:
                 parsed = batches.validate_batch(operations, count)
             except batches.MalformedOperation as error:
-                self.refuse(attachment, run, error_code(error), str(error))
+                self.refuse(stream, batch, error_code(error), str(error))
                 return
-            if self._forbids(attachment, run, parsed):
+            if self._refuse_if_forbidden(stream, batch, parsed):
                 return
         if count <= self._batch_max:
-            self._engine.foresee(payload, run.acknowledged, parsed)
-            self._propose(attachment, [Command(payload, attachment.session, run.first_sequence, count)], count)
+            self._propose(stream, [Command(payload, stream.session, batch.first_sequence, count)], count)
             return
         pieces = batches.split_payload(payload, self._batch_max)
-        session, first = attachment.session, run.first_sequence
-        self._propose(attachment, [Command(piece, session, first + at, part) for at, part, piece in pieces], count)
+        session, first = stream.session, batch.first_sequence
+        self._propose(stream, [Command(piece, session, first + at, part) for at, part, piece in pieces], count)
 
-    def _propose(self, attachment: ClientStream, commands: list[Command], operations: int) -> None:
-        """Propose what a run of so many operations was made into."""
-        in_flight = attachment.in_flight
+    def _propose(self, stream: ClientStream, commands: list[Command], operations: int) -> None:
+        """Propose the commands of one batch, and count its ``operations`` as in flight."""
+        in_flight = stream.in_flight
         size = 0
         for command in commands:
             if command.sequence in in_flight:
-                self._subtract(attachment, *in_flight.pop(command.sequence))
+                self._subtract(stream, *in_flight.pop(command.sequence))
             length = len(command.payload)
             in_flight[command.sequence] = (command.count, length)
             size += length
-        attachment.in_flight_operations += operations
+        stream.in_flight_operations += operations
         self.in_flight_operations += operations
         self.in_flight_bytes += size
-        self.propose(*commands)
+        self._backend.loop.propose(*commands)
 
-    def refuse(self, attachment: ClientStream, run: wire.Run, code: wire.Code, message: str) -> None:
-        """The node refuses a run: it was never proposed."""
-        self._metrics.operations_refused += run.count
-        attachment.put_rejection(
+    def refuse(self, stream: ClientStream, batch: wire.Run, code: wire.Code, message: str) -> None:
+        """Reject a batch definitely, without proposing it."""
+        self._metrics.operations_refused += batch.count
+        stream.put_rejection(
             wire.Rejection(
-                first_sequence=run.first_sequence, count=run.count, code=code, definite=True, message=message
+                first_sequence=batch.first_sequence, count=batch.count, code=code, definite=True, message=message
             )
         )
-        attachment.wake()
+        stream.wake()
 
     # ----------------------------------------------------------------------------------------------- outgoing
 
     def answer(self, outcome: Outcome) -> None:
-        """A command of a session that is attached here was applied."""
-        attachment = self._by_session[outcome.session]
-        if attachment.ended:
+        """Queue the result of an applied command for its session's stream."""
+        stream = self._by_session[outcome.session]
+        if stream.ended:
             return
-        sent = attachment.in_flight.pop(outcome.sequence, None)
+        sent = stream.in_flight.pop(outcome.sequence, None)
         if sent is not None:
-            self._subtract(attachment, *sent)
-        attachment.put_outcome(outcome)
-        self._touched.add(attachment)
+            self._subtract(stream, *sent)
+        stream.put_outcome(outcome)
+        self._touched.add(stream)
 
     def reject(self, refused: Reject) -> None:
-        """The protocol refuses a command of a session."""
+        """Report that the protocol rejected a session's command."""
         command = refused.command
-        attachment = self._by_session.get(command.session)
-        if attachment is None or attachment.ended:
+        stream = self._by_session.get(command.session)
+        if stream is None or stream.ended:
             return
-        sent = attachment.in_flight.pop(command.sequence, None)
+        sent = stream.in_flight.pop(command.sequence, None)
         if sent is not None:
-            self._subtract(attachment, *sent)
+            self._subtract(stream, *sent)
         self._metrics.operations_refused += command.count
-        rejection = make_rejection(self._engine, refused.reason, refused.definite, refused.hint)
+        rejection = make_rejection(self._backend, refused.reason, refused.definite, refused.hint)
         rejection.first_sequence = command.sequence
         rejection.count = command.count
-        attachment.put_rejection(rejection)
-        attachment.wake()
+        stream.put_rejection(rejection)
+        stream.wake()
 
-    def lose(self, message: str) -> None:
-        """What is in flight will not be answered by this replica, though it may have taken effect."""
-        for attachment in list(self._by_session.values()):
-            for sequence, (count, _) in attachment.in_flight.items():
-                attachment.put_rejection(
+    def fail_in_flight(self, message: str) -> None:
+        """Fail all in-flight commands with an unknown outcome: this replica will not answer them."""
+        for stream in list(self._by_session.values()):
+            for sequence, (count, _) in stream.in_flight.items():
+                stream.put_rejection(
                     wire.Rejection(
                         first_sequence=sequence,
                         count=count,
@@ -206,16 +200,16 @@ class Writes:
                         message=message,
                     )
                 )
-                attachment.wake()
-            self.forget(attachment)
+                stream.wake()
+            self.forget(stream)
 
-    def _subtract(self, attachment: ClientStream, count: int, size: int) -> None:
-        attachment.in_flight_operations -= count
+    def _subtract(self, stream: ClientStream, count: int, size: int) -> None:
+        stream.in_flight_operations -= count
         self.in_flight_operations -= count
         self.in_flight_bytes -= size
 
-    def forget(self, attachment: ClientStream) -> None:
-        """Nobody waits there any more for what is in flight."""
-        for count, size in attachment.in_flight.values():
-            self._subtract(attachment, count, size)
-        attachment.in_flight.clear()
+    def forget(self, stream: ClientStream) -> None:
+        """Stop counting a stream's commands as in flight."""
+        for count, size in stream.in_flight.values():
+            self._subtract(stream, count, size)
+        stream.in_flight.clear()

@@ -1,0 +1,1 @@
+"""A replica as a cluster member: peer connections, admission, epoch changes, state transfer and joining."""

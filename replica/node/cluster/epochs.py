@@ -1,89 +1,143 @@
-"""The next epoch: entered at the seal, or as others have entered it.
+"""Epoch changes: starts a replica in its stored epoch, and moves it to the next one after a reconfiguration.
 
-The seal of an epoch occupies a position at which there is nothing to apply. The state is committed and
-snapshot *short* of it, because a state that stood at the seal before the anchor is durable would never meet
-the seal again after a crash; `Stored.align` takes the machine over it once the anchor is there.
+The seal of an epoch occupies a log position that has nothing to apply. The state is checkpointed and snapshotted just
+*before* it: a state that had passed the seal before the new manifest was durable would not see the seal again after a
+crash. `ReplicatedState.skip_seal` advances over it once the manifest is durable.
 """
 
 from __future__ import annotations
 
-import asyncio
+from collections.abc import Callable
 
-from replica.consensus.interface import Configuration, Reason, Sealed
+import msgspec
+
+from replica.consensus.interface import Configuration, Reason, Sealed, SnapshotWish
+from replica.consensus.membership import admissions_needed
 from replica.driver.manifest import SnapshotManifest
-from replica.node.persistence.data_directory import Stored
+from replica.node.engine import Engine, Links
+from replica.node.errors import NotAMember
+from replica.node.mainloop.interfaces import LoopHooks
+from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.persistence.snapshots import Snapshotter
+from replica.storage.quorum_loss import cancel_reconfiguration, readmits_retired
 
 __all__ = ["EpochSwitcher"]
 
 
 class EpochSwitcher:
-    """The changes of the epoch at one replica. On the event loop's thread."""
+    """Moves a replica from epoch to epoch."""
 
-    def __init__(self, replica: Stored, lock: asyncio.Lock, snapshots: Snapshotter) -> None:
-        self._replica = replica
-        self._lock = lock
+    def __init__(
+        self,
+        engine: Engine,
+        disk: ReplicaStorage,
+        snapshots: Snapshotter,
+        links: Links,
+        on_snapshot_request: Callable[[SnapshotWish], None],
+    ) -> None:
+        self._engine = engine
+        self._disk = disk
         self._snapshots = snapshots
+        self._links = links
+        self._hooks = LoopHooks(snapshots.checkpointer.applied, self._sealed, on_snapshot_request)
 
-    def sealed(self, sealed: Sealed) -> None:
-        """The protocol has reached the seal: everything before it has been applied."""
-        self._replica.teaching.sealed(sealed)
-        self._replica.spawn(self._follow_seal(sealed))
+    def start(self, manifest: SnapshotManifest) -> None:
+        """Start the engine on the current state, in the epoch of the durable ``manifest``."""
+        if self._stop_if_removed(manifest.configuration):
+            return
+        engine, storage = self._engine, self._disk.storage
+        log = storage.log
+        if not log.admitted and admissions_needed(len(manifest.configuration.members)) == 0:
+            log.commit([log.admission_writes()])
+        engine.state.skip_seal(manifest)
+        engine.build_loop(
+            manifest,
+            stable=log.reader,
+            incarnation=storage.incarnation,
+            voting=log.admitted,
+            writer=self._disk.writer,
+            links=self._links,
+            hooks=self._hooks,
+        )
+        self._links.use_protocol(manifest.configuration)
+        self._links.enter_epoch()
+        engine.start()
+        self._links.check_admission()
+
+    def _sealed(self, sealed: Sealed) -> None:
+        """Handle the seal, after everything before it has been applied."""
+        self._engine.learners.sealed(sealed)
+        self._engine.spawn(self._follow_seal(sealed))
 
     async def _follow_seal(self, sealed: Sealed) -> None:
-        replica, snapshots = self._replica, self._snapshots
-        async with self._lock:
-            coordinator = replica.coordinator
-            if coordinator.sealed is not sealed:
+        engine, snapshots = self._engine, self._snapshots
+        async with snapshots.lock:
+            if engine.driver.sealed is not sealed:
                 return  # a snapshot of a later epoch was installed meanwhile
-            replica.log.info("epoch sealed", epoch=coordinator.epoch, frontier=sealed.frontier)
-            await snapshots.commits.checkpoint()
-            task = snapshots.begin(replica.manifest_after_seal())
+            engine.log.info("epoch sealed", epoch=engine.driver.epoch, frontier=sealed.frontier)
+            await snapshots.checkpointer.checkpoint()
+            task = snapshots.begin(self._manifest_after_seal())
             await snapshots.write(task)
-            async with replica.loop.at_rest():
-                await replica.loop.commit(coordinator.manifest_writes(task.manifest))
-                replica.storage.snapshot_taken(task.manifest)
+            async with engine.loop.quiesced():
+                await snapshots.commit(task.manifest)
                 self.enter(task.manifest, installed=False)
 
+    def _manifest_after_seal(self) -> SnapshotManifest:
+        """Return the next epoch's manifest. All replicas compute the same one, because all are at the seal."""
+        driver = self._engine.driver
+        manifest, current = driver.manifest_after_seal(""), driver.configuration
+        if self._disk.pending_recovery() is None and not readmits_retired(current, manifest.configuration):
+            return manifest
+        self._engine.log.warning("cancelled a membership change from before the recovery")
+        return msgspec.structs.replace(manifest, configuration=cancel_reconfiguration(current, manifest.configuration))
+
     def enter(self, manifest: SnapshotManifest, *, installed: bool) -> None:
-        """``manifest`` is durable and of a later epoch, or installed: go on from it."""
-        replica = self._replica
-        if replica.retires(manifest):
+        """Continue from a durable manifest that is of a later epoch, or belongs to an ``installed`` snapshot."""
+        if self._stop_if_removed(manifest.configuration):
             return
-        later = manifest.configuration.epoch != replica.coordinator.epoch
+        engine = self._engine
+        later = manifest.configuration.epoch != engine.driver.epoch
         if later:
-            replica.loop.inbox.forget_received()
+            engine.loop.inbox.drop_received()
         if later or installed:
-            replica.sessions.writes.lose("the replica took over the state of another, or a new epoch began")
-            replica.loop.outcomes.lose_detached(Reason.LOST)
-            replica.loop.lose_reads(Reason.SEALED)
-        replica.align(manifest)
+            engine.sessions.writes.fail_in_flight("the replica installed a snapshot, or a new epoch began")
+            engine.loop.applier.fail_detached(Reason.LOST)
+            engine.loop.fail_reads(Reason.SEALED)
+        engine.state.skip_seal(manifest)
         if later:
-            replica.prepare_epoch(manifest.configuration)
-        replica.loop.switch(manifest, installed=installed)
+            self._links.use_protocol(manifest.configuration)
+        engine.loop.switch(manifest, installed=installed)
         if later:
-            replica.enter_epoch()
+            self._links.enter_epoch()
 
-    def inherits(self, configuration: Configuration) -> bool:
-        """Is this a later epoch, into which this replica takes its own records?"""
-        replica = self._replica
-        if replica.storage.manifest is None:
+    def _stop_if_removed(self, configuration: Configuration) -> bool:
+        engine = self._engine
+        if configuration.member(engine.config.replica) is not None:
             return False
-        return replica.coordinator.spec.inherits and configuration.epoch > replica.coordinator.epoch
+        engine.sessions.send_endpoints(engine.endpoints_of(configuration))
+        engine.fail(
+            NotAMember(
+                f"replica {engine.config.replica} is not a member of epoch {configuration.epoch}: it was removed from "
+                "the cluster, and restarting it will not help; its data directory may be deleted"
+            )
+        )
+        return True
 
-    async def inherit(self, configuration: Configuration) -> None:
-        """Go on to a later epoch that was learned of from others, with the own state and records as they are; with the
-        lock held.
-        """
-        replica, snapshots = self._replica, self._snapshots
-        coordinator = replica.coordinator
-        async with replica.loop.at_rest():
-            if coordinator.sealed is not None or not self.inherits(configuration):
-                return  # this replica has come to the seal by itself
-            snapshots.commits.commit()
-            task = snapshots.begin(coordinator.manifest_inheriting(configuration, replica.machine.applied))
+    def keeps_own_state(self, configuration: Configuration) -> bool:
+        """Return True if ``configuration`` is of a later epoch that this replica enters with its own records."""
+        if self._disk.storage.manifest is None:
+            return False
+        return self._engine.driver.spec.inherits and configuration.epoch > self._engine.driver.epoch
+
+    async def enter_with_own_state(self, configuration: Configuration) -> None:
+        """Enter a later epoch that a peer reported, keeping the local state and records. Requires the lock."""
+        engine, snapshots = self._engine, self._snapshots
+        async with engine.loop.quiesced():
+            if engine.driver.sealed is not None or not self.keeps_own_state(configuration):
+                return  # this replica has reached the seal by itself
+            snapshots.checkpointer.commit()
+            task = snapshots.begin(engine.driver.manifest_inheriting(configuration, engine.state.machine.applied))
             await snapshots.write(task)
-            await replica.loop.commit(coordinator.manifest_writes(task.manifest))
-            replica.storage.snapshot_taken(task.manifest)
+            await snapshots.commit(task.manifest)
             self.enter(task.manifest, installed=False)
-        replica.log.info("followed the others", epoch=configuration.epoch)
+        engine.log.info("entered the peers' epoch", epoch=configuration.epoch)

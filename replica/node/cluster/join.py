@@ -1,4 +1,4 @@
-"""Becoming a member: taught by the leader before, or sent the state by the others after."""
+"""Joins a running cluster: catches up as a learner before the membership change, or fetches a snapshot after it."""
 
 from __future__ import annotations
 
@@ -7,148 +7,144 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.frontiers import reach
 from replica.consensus.interface import Deliver, Put, ReplicaId
 from replica.driver.catch_up import CatchUpAborted, CatchUpBatch, Learner
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
-from replica.kv.machine import StateMachine
-from replica.node.cluster.snapshot_fetcher import SnapshotFetcher
-from replica.node.persistence.data_directory import Stored
+from replica.node.availability import Condition
+from replica.node.engine import Engine
+from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.persistence.snapshots import Snapshotter
 from replica.storage.errors import CorruptSnapshot, StorageFull, WrongCluster
 from replica.storage.snapshots.transfer import SnapshotReceiver
 from replica.transport import SnapshotError
 
+from .epochs import EpochSwitcher
+from .links import PeerLinks
+from .snapshot_fetcher import SnapshotFetcher
+
 __all__ = ["Joiner"]
 
 JOIN_PAUSE_S: Final = 0.5
-"""Between two rounds of asking the members whether this replica is one of them."""
+"""Delay between two rounds of contacting the members."""
 
-_news: Final[msgspec.msgpack.Decoder[CatchUpBatch]] = msgspec.msgpack.Decoder(CatchUpBatch)
+_batches: Final = msgspec.msgpack.Decoder(CatchUpBatch)
 
 
 class Joiner:
-    """How one replica becomes a member. On the event loop's thread."""
+    """Makes a newly formatted replica a member. Implements the transport's interface for a learner."""
 
-    def __init__(self, replica: Stored, snapshots: Snapshotter, catching_up: SnapshotFetcher) -> None:
-        self._replica = replica
+    _peer: ReplicaId
+    _receiver: SnapshotReceiver
+
+    def __init__(
+        self,
+        engine: Engine,
+        disk: ReplicaStorage,
+        snapshots: Snapshotter,
+        links: PeerLinks,
+        *,
+        epochs: EpochSwitcher,
+        fetcher: SnapshotFetcher,
+    ) -> None:
+        self._engine = engine
+        self._disk = disk
         self._snapshots = snapshots
-        self._catching_up = catching_up
+        self._links = links
+        self._epochs = epochs
+        self._fetcher = fetcher
+        self._learner: Learner | None = None
+        """Set while a catch-up from ``_peer`` is past its snapshot."""
 
-    def begin(self) -> None:
-        """Wait to be made a member: ask those named in the configuration until one sends a snapshot."""
-        self._replica.spawn(self._join())
-
-    async def _join(self) -> None:
-        replica = self._replica
-        peers = [member for member in replica.config.members if member.replica != replica.config.replica]
-        replica.ask({member.replica: member.peer for member in peers})
-        replica.log.info("waiting to be made a member", asked=[member.replica for member in peers])
-        while replica.storage.manifest is None:
-            for member in peers:
-                # Who is to become a member is taught by the leader; who has become one without is sent the state.
-                if await self._learn(member.replica) or await self._catching_up.fetch(member.replica, 0, 0):
+    async def run(self) -> None:
+        """Contact the configured members in turn, until this replica is a member."""
+        config = self._engine.config
+        peers = {member.replica: member.peer for member in config.members if member.replica != config.replica}
+        self._links.transport.set_peers(peers)
+        self._engine.log.info("waiting to be made a member", asked=list(peers))
+        while self._disk.storage.manifest is None:
+            for peer in peers:
+                # A replica that was added without catching up as a learner fetches a snapshot instead.
+                if await self._catch_up(peer) or await self._fetcher.fetch(peer, 0, 0):
                     return
             await asyncio.sleep(JOIN_PAUSE_S)
 
-    async def _learn(self, peer: ReplicaId) -> bool:
-        """Be taught by ``peer`` until the epoch begins in which this replica is a member. False when it does not teach,
-        or the lesson broke.
-        """
-        replica = self._replica
-        receiver = SnapshotReceiver(replica.storage.snapshots)
+    async def _catch_up(self, peer: ReplicaId) -> bool:
+        """Follow ``peer`` as a learner until this replica is a member. Return False if that is refused or aborted."""
+        engine, storage = self._engine, self._disk.storage
+        self._peer, self._receiver = peer, SnapshotReceiver(storage.snapshots)
         try:
-            await replica.learn(peer, sink=receiver, learning=_Lesson(self, peer, receiver))
+            await self._links.transport.learn(peer, sink=self._receiver, learning=self)
         except StorageFull as error:
-            replica.storage.state.abort()
-            self._unlearned(peer, error, news=True)
+            storage.state.abort()
+            engine.log.warning("learner catch-up failed", peer=peer, problem=str(error))
         except (SnapshotError, CorruptSnapshot, WrongCluster, CatchUpAborted, OSError) as error:
-            self._unlearned(peer, error, news=bool(replica.learning))
+            log = engine.log.debug if self._learner is None else engine.log.warning
+            log("learner catch-up failed", peer=peer, problem=str(error))
         finally:
-            receiver.abandon()
-            replica.learning = ""
-        return replica.storage.manifest is not None
+            self._receiver.abandon()
+            self._learner = None
+            if not engine.started:
+                engine.availability.set(Condition.JOINING)
+        return storage.manifest is not None
 
-    def _unlearned(self, peer: ReplicaId, error: Exception, *, news: bool) -> None:
-        log = self._replica.log
-        (log.warning if news else log.debug)("not taught", peer=peer, problem=str(error))
-
-    # ---------------------------------------------------------------------------------------------------- the lesson
-
-    async def take_up(self, receiver: SnapshotReceiver, size: int) -> int:
-        """Go on from a snapshot without a place in its epoch; returns the position reached."""
-        replica = self._replica
-        storage = replica.storage
-        manifest = await asyncio.to_thread(receiver.finish, total_bytes=size)
+    async def begin(self, total_bytes: int, /) -> int:
+        """Install the received snapshot, and return its position."""
+        storage = self._disk.storage
+        manifest = await asyncio.to_thread(self._receiver.finish, total_bytes=total_bytes)
         installation = await asyncio.to_thread(storage.prepare_installation, manifest)
-        # No anchor is committed: a replica that stops before it is a member begins anew, and looks at none of it.
-        self._catching_up.take_over(storage.adopt(installation))
-        return reach(replica.machine.applied)
+        # The manifest is not committed: a learner that restarts ignores this state and starts over.
+        self._fetcher.load_installed(storage.adopt(installation))
+        position = self._engine.state.progress
+        self._learner = Learner(self._engine.config.replica, position)
+        self._report_progress(position)
+        return position
 
-    @property
-    def replica_id(self) -> ReplicaId:
-        """Who joins."""
-        return self._replica.config.replica
+    async def take(self, data: bytes, /) -> int | None:
+        """Apply a batch and return the position reached, or None after the seal. Raises `CatchUpAborted`,
+        `StorageFull`.
+        """
+        try:
+            batch = _batches.decode(data)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise CatchUpAborted(f"a batch from replica {self._peer} does not decode: {error}") from None
+        learner = self._learner
+        assert learner is not None
+        await self._apply(learner.accept(batch))
+        self._report_progress(learner.applied)
+        if batch.sealed is None:
+            return learner.applied
+        manifest = learner.manifest(batch.sealed)
+        if manifest is None:
+            raise CatchUpAborted("the epoch ended without making this replica a member")
+        await self._become_member(manifest)
+        return None
 
-    def tell(self, peer: ReplicaId, position: int) -> None:
-        """Let the status say how far the lesson has come."""
-        self._replica.learning = f"learns from replica {peer}, has reached position {position}, and waits"
+    def _report_progress(self, position: int) -> None:
+        self._engine.availability.set(
+            Condition.JOINING,
+            f"the replica learns from replica {self._peer}, has reached position {position}, and waits to be made a "
+            "member of the cluster",
+        )
 
-    async def learned(self, deliveries: list[Deliver]) -> None:
-        """Apply what a teacher has applied. Raises `StorageFull`."""
-        machine = self._replica.machine
-        assert isinstance(machine, StateMachine), "lessons need one order"
+    async def _apply(self, deliveries: list[Deliver]) -> None:
+        machine = self._engine.state.ordered
+        assert machine is not None, "learner catch-up needs a total order"
         operations = 0
         for delivery in deliveries:
             operations += sum(command.count for command in delivery.commands)
             steps = machine.apply_steps(delivery.position, delivery.commands, [])
-            await self._replica.slicer.run(steps, lambda: "learner catch-up")
+            await self._engine.slicer.run(steps, lambda: "learner catch-up")
         machine.run_deferred()
-        self._snapshots.commits.learned(operations)
+        self._snapshots.checkpointer.applied_as_learner(operations)
 
-    async def graduate(self, manifest: SnapshotManifest) -> None:
-        """The state has everything before the seal that ``manifest`` stands behind: enter its epoch."""
-        replica = self._replica
-        storage = replica.storage
-        replica.machine.commit()
-        self._snapshots.commits.forget()
+    async def _become_member(self, manifest: SnapshotManifest) -> None:
+        """Snapshot the state, which has everything before the seal, and start in the epoch of ``manifest``."""
+        storage = self._disk.storage
+        self._engine.state.machine.commit()
+        self._snapshots.checkpointer.reset()
         task = storage.begin_snapshot(manifest)
         await self._snapshots.write(task)
         storage.log.commit([[Put(META_TABLE, MANIFEST_KEY, task.manifest)]])
         storage.snapshot_taken(task.manifest)
-        replica.log.info("joined", epoch=manifest.configuration.epoch, frontier=manifest.frontier, learned=True)
-        replica.begin(task.manifest)
-
-
-class _Lesson:
-    """The learner's side of one lesson (`replica.transport.Learning`)."""
-
-    def __init__(self, joining: Joiner, peer: ReplicaId, receiver: SnapshotReceiver) -> None:
-        self._joining = joining
-        self._peer = peer
-        self._receiver = receiver
-        self._learner: Learner
-
-    async def begin(self, total_bytes: int, /) -> int:
-        """See `replica.transport.Learning`."""
-        position = await self._joining.take_up(self._receiver, total_bytes)
-        self._learner = Learner(self._joining.replica_id, position)
-        self._joining.tell(self._peer, position)
-        return position
-
-    async def take(self, news: bytes, /) -> int | None:
-        """See `replica.transport.Learning`. Raises `CatchUpAborted`, `StorageFull`."""
-        try:
-            told = _news.decode(news)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise CatchUpAborted(f"what replica {self._peer} told does not decode: {error}") from None
-        learner = self._learner
-        await self._joining.learned(learner.accept(told))
-        self._joining.tell(self._peer, learner.applied)
-        if told.sealed is None:
-            return learner.applied
-        manifest = learner.manifest(told.sealed)
-        if manifest is None:
-            raise CatchUpAborted("the epoch ended without making this replica a member")
-        await self._joining.graduate(manifest)
-        return None
+        self._engine.log.info("joined", epoch=manifest.configuration.epoch, frontier=manifest.frontier, learned=True)
+        self._epochs.start(task.manifest)

@@ -1,18 +1,17 @@
-"""The configuration of a node: one frozen struct, read once and validated once.
+"""Replica configuration: a frozen struct that is loaded from flags, environment and a TOML file, and validated once.
 
-A value comes from, in order of precedence: a flag of the command line, an environment variable, the TOML
-file, the default. The name of an environment variable is ``SYNOD_`` and the path of the field with
-underscores, in capitals: ``listen.peer`` is ``SYNOD_LISTEN_PEER``. Two fields that are no scalars have a
-notation of their own, for flags and environment alike:
+The order of precedence is: command-line flag, environment variable, TOML file, default. A field's environment variable
+is ``SYNOD_`` plus its path in capitals with underscores: ``listen.peer`` is ``SYNOD_LISTEN_PEER``. Two non-scalar
+fields have their own notation in flags and variables:
 
 - ``members``: ``ID=PEER[/CLIENT][@REGION[/ZONE]]``, separated by commas;
 - ``protocol.options``: ``NAME=VALUE``, separated by commas.
 
-Every error is a `ConfigurationError` whose text begins with the path of the field.
+Every error is a `ConfigurationError` whose message starts with the path of the field.
 
-What is pinned when the data folder is formatted (cluster, replica, protocol, its options, the members) is
-changed by a reconfiguration and never by editing the file; `replica.node.replica` compares them. Only
-*addresses* of members may be edited: where a replica can be reached is not a matter of consensus.
+Formatting the data directory pins the cluster, the replica id, the protocol, its options and the members. Editing the
+file does not change them; only a reconfiguration does. The *addresses* of members may be edited, because they are not
+subject to consensus.
 """
 
 from replica.consensus.interface import ConfigurationError

@@ -1,4 +1,4 @@
-"""The fields there are, with their defaults."""
+"""Schema of a replica's configuration: all fields with their types, defaults and documentation."""
 
 from __future__ import annotations
 
@@ -17,241 +17,281 @@ Bytes: TypeAlias = int
 
 
 class Listen(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Where the replica listens: ``HOST:PORT``, ``[V6]:PORT``; port 0 takes a free one. Loopback unless
-    told otherwise.
-    """
+    """Listen addresses, as ``HOST:PORT`` or ``[V6]:PORT``. Port 0 picks a free port."""
 
     peer: str = "127.0.0.1:7101"
+    """Address for connections from other replicas."""
     client: str = "127.0.0.1:7001"
+    """Address for clients and operators."""
     metrics: str = ""
-    """Prometheus exposition over HTTP; empty: none."""
+    """Address for Prometheus metrics over plain HTTP. Empty disables it."""
 
 
 class Advertise(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Where others reach the replica, if that differs from where it listens."""
+    """Addresses at which others reach the replica, if they differ from the listen addresses."""
 
     peer: str = ""
+    """Validated but not used: replicas connect to the peer addresses in ``members``."""
     client: str = ""
+    """Address that this replica reports for itself to clients. Empty uses its address in ``members``."""
 
 
 class TlsConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """PEM files of one listener. Empty: plain text."""
+    """TLS settings of one listener. Without a certificate, connections are not encrypted."""
 
     certificate: str = ""
+    """Path of the listener's PEM certificate. Requires ``key``."""
     key: str = ""
+    """Path of the certificate's PEM private key."""
     authority: str = ""
-    """Certificates by which the other side is recognised; with it, whoever connects must show one."""
+    """Path of the PEM CA certificates that verify the other side. If set, it must present a certificate."""
 
 
 class SecurityConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Who may connect, and do what. Files are read again when they change."""
+    """Encryption, authentication and authorization. The files are reloaded when they change."""
 
     peer: TlsConfig = TlsConfig()
-    """Between replicas, always mutual; the certificate of replica N names ``replica-N.synod``."""
+    """TLS between replicas, always mutual. The certificate of replica N must name ``replica-N.synod``."""
     client: TlsConfig = TlsConfig()
+    """TLS on the client listener."""
     tokens: str = ""
-    """The TOML file of tokens (`replica.node.clients.access`); empty: whoever can connect may do everything."""
+    """Path of the TOML token file that `synod token` maintains. If empty, every client has full access."""
 
 
 class MemberConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One replica of the initial configuration (or, for one that joins, one to ask)."""
+    """A member of the initial configuration or, for a joining replica, a member to contact."""
 
     replica: int
+    """The member's id: a unique positive integer."""
     peer: str
+    """``HOST:PORT`` at which other replicas reach the member."""
     client: str = ""
+    """``HOST:PORT`` at which clients reach the member."""
     region: str = ""
+    """The member's region, for topology-aware protocols and clients."""
     zone: str = ""
+    """The member's zone within its region."""
 
 
 class ProtocolConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The protocol by its name in the entry-point group ``synod.protocols``, and its options."""
+    """The replication protocol. Pinned when the data directory is formatted."""
 
     name: str = "multipaxos"
+    """Name of the protocol in the entry-point group ``synod.protocols``."""
     options: dict[str, int | float | str | bool] = {}
+    """Protocol-specific options. In flags and variables: ``NAME=VALUE``, separated by commas."""
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Bounds. What goes beyond them is refused before it is proposed."""
+    """Resource limits. A request that exceeds one is rejected before it is proposed."""
 
     queued_operations_max: int = 100_000
-    """Operations proposed and not yet decided, over all sessions."""
+    """Maximum number of proposed but undecided operations, across all sessions."""
     queued_bytes_max: Bytes = 256 << 20
-    """Their payloads together."""
+    """Maximum total payload size of proposed but undecided operations."""
     queued_reads_max: int = 20_000
-    """Reads that wait for their frontier, over all sessions."""
+    """Maximum number of waiting reads, across all sessions."""
     session_operations_max: int = SESSION_WINDOW
-    """Operations of one attached session that are not yet answered."""
+    """Maximum number of unanswered operations per session."""
     session_outgoing_bytes_max: Bytes = 64 << 20
-    """Answers that a client has not taken yet; beyond it the stream is closed."""
+    """Maximum size of the unsent responses of one stream. Beyond it, the stream is closed."""
     response_memory_bytes_max: Bytes = 1 << 30
-    """Memory for all responses to reads that are being built or sent; further reads wait. A single response may have
-    three quarters of it, and a larger one is refused."""
-    read_timeout_s: float = 60.0
-    """How long a large read may take, waiting for memory and sending included. It holds back garbage collection."""
-    sessions_attached_max: int = 4096
-    client_streams_max: int = 4096
-    """Streams of one client: of one token or else certificate or else host."""
-    client_operations_per_s_max: int = 0
-    """Operations a second that one client may write, in the mean over a second; 0: as many as it likes."""
-    session_watches_max: int = 4096
-    """Watches of one stream."""
-    watches_max: int = 100_000
-    """Watches of all streams."""
-    watch_stream_bytes_max: Bytes = 16 << 20
-    """What the watches of one stream have been told and their client has not taken; beyond it they end as slow."""
-    watch_bytes_max: Bytes = 256 << 20
-    """The same over all streams; beyond it those that leave much untaken are ended."""
-    run_operations_max: int = BATCH_OPERATIONS_MAX
-    """Operations in one run."""
-    frame_bytes_max: Bytes = 8 << 20
-    """A frame from a client, and as a rule a frame to it (one result may be larger); a larger limit is for those that
-    clients send."""
-    turn_events_max: int = 4096
-    """Events that one turn digests; the rest waits for the next."""
-    turn_operations_max: int = 16_384
-    """Operations that one turn proposes; the rest waits for the next."""
-    storage_reserve_bytes: Bytes = 64 << 20
-    """Proposals are refused once less than this is free, on the disk or in the maps of the two
-    environments.
+    """Memory for all read responses that are being built or sent; further reads wait. One response may use three
+    quarters of it, and a larger one is rejected.
     """
+    read_timeout_s: float = 60.0
+    """Time limit for a large read, including waiting for memory and sending. A running read delays garbage
+    collection.
+    """
+    sessions_attached_max: int = 4096
+    """Maximum number of client streams."""
+    client_streams_max: int = 4096
+    """Maximum number of streams per client, identified by token, else certificate, else host."""
+    client_operations_per_s_max: int = 0
+    """Write operations per second and client, averaged over one second. 0 is unlimited."""
+    session_watches_max: int = 4096
+    """Maximum number of watches per stream."""
+    watches_max: int = 100_000
+    """Maximum number of watches, across all streams."""
+    watch_stream_bytes_max: Bytes = 16 << 20
+    """Maximum size of the unsent watch events of one stream. Beyond it, its watches end as slow."""
+    watch_bytes_max: Bytes = 256 << 20
+    """Maximum size of all unsent watch events. Beyond it, watches on streams with a large backlog end."""
+    run_operations_max: int = BATCH_OPERATIONS_MAX
+    """Maximum number of operations in one client batch."""
+    frame_bytes_max: Bytes = 8 << 20
+    """Maximum size of a frame from a client. Frames to a client stay within it and within 8 MiB, except for a single
+    larger result.
+    """
+    turn_events_max: int = 4096
+    """Maximum number of peer messages that one main loop iteration processes."""
+    turn_operations_max: int = 16_384
+    """Maximum number of operations that one main loop iteration proposes."""
+    storage_reserve_bytes: Bytes = 64 << 20
+    """Writes are rejected when less than this is free on the disk, or in the log's or the state's memory map."""
 
 
 class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """When the replica takes a snapshot and truncates its log behind it, whichever comes first; 0: never."""
+    """When the replica takes a snapshot and truncates its log: at whichever threshold is reached first."""
 
     every_positions: int = 200_000
+    """Log positions applied since the last snapshot. 0 disables this threshold."""
     every_bytes: Bytes = 16 << 20
-    """Written to the log since the last one. A snapshot costs about as much as has changed since then, and until it is
-    there the disk holds that twice.
+    """Bytes written to the log since the last snapshot. 0 disables this threshold. A snapshot costs about as much as
+    has changed since the last one, and the disk holds those changes twice until it is complete.
     """
 
 
 class CompactionPolicy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Which revisions the leader keeps when nobody asks; what either of the bounds keeps is kept. Both 0: all of them,
-    until a client compacts.
+    """Automatic compaction of old revisions. A revision is kept if either bound keeps it.
 
-    The leader's policy counts, so give all replicas the same.
+    If both bounds are 0, only clients compact. The leader's policy applies, so give all replicas the same one.
     """
 
     keep_revisions: int = 0
-    """So many of the last changes can still be watched, and the revision before them be read."""
+    """Number of recent changes that can still be watched; the revision before them stays readable."""
     keep_s: float = 0.0
-    """The revisions of the last so many seconds stay readable."""
+    """Revisions younger than this many seconds stay readable."""
     every_s: float = 60.0
-    """How often the leader looks."""
+    """Seconds between the leader's compaction checks."""
 
     @property
     def enabled(self) -> bool:
-        """Is anything given up?"""
+        """Whether automatic compaction is on."""
         return bool(self.keep_revisions or self.keep_s)
 
 
 class StorageConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Address space reserved for the two environments (sparse: it costs nothing until it is used)."""
+    """Memory map sizes, and how often the state is checkpointed."""
 
     log_map_bytes: Bytes = 16 << 30
+    """Address space reserved for the log's LMDB map. It is sparse, so unused space costs nothing."""
     state_map_bytes: Bytes = 64 << 30
+    """Address space reserved for the state's LMDB map. It is sparse too."""
     state_commit_ms: float = 1000.0
-    """How long applied commands may wait to be committed to the state, so that a process that was killed need not
-    replay them from the log; a busy replica may take twice as long.
+    """Maximum time until applied commands are checkpointed, after which a restart need not replay them. A busy replica
+    may take twice as long.
     """
     state_commit_bytes: Bytes = 16 << 20
-    """So much written to the log has the state committed sooner: what waits is held in memory."""
+    """Checkpoint early after this many bytes of log writes, because pending changes are held in memory."""
 
 
 class IntegrityConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How a replica looks for damage that nobody has met yet."""
+    """Background checks for corruption."""
 
     scrub_every_s: float = 6 * 3600.0
-    """So often the whole state is read and compared with its checksums, beside all else; 0: never."""
+    """Seconds between scrubs, which verify the checksums of the whole state. 0 disables them."""
     compare_every_s: float = 3600.0
-    """So often the replicas compare fingerprints of what they hold; 0: never. Where that takes long it is done less
-    often, so that it costs a hundredth of a processor at most."""
+    """Seconds between comparisons of the replicas' state fingerprints. 0 disables them. Slow comparisons run less
+    often, so that they use at most 1 % of a CPU.
+    """
 
 
 class LogConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The replica's account of itself on standard error."""
+    """Logging to standard error."""
 
     level: Literal["debug", "info", "warning", "error"] = "info"
+    """The lowest level that is logged."""
     format: Literal["console", "json"] = "console"
-    """``json``: every line on standard error is a JSON object."""
+    """``console`` is for people; with ``json``, every line on standard error is a JSON object."""
     announce: bool = True
-    """Say on standard output, in a line each, when the replica listens and when it is ready: for scripts."""
+    """Print one line on standard output when the replica listens and one when it is ready, for scripts."""
     metrics_every_s: float = 0.0
-    """So often the metrics are logged, under the names by which they are exposed; 0: never."""
+    """Seconds between log lines with all metrics. 0 disables them."""
 
 
 class EtcdConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """etcd's v3 interface on the clients' listener (`replica.gateways.etcd`)."""
+    """The etcd v3 API on the client listener."""
 
     enabled: bool = False
-    """Serve it. Protocols that order by object cannot."""
+    """Serve the etcd API. Requires a protocol with a total order."""
     origins: list[str] = []
-    """Pages of these origins (``https://example.org``) may call it as JSON; without any, no page may."""
+    """Origins (``https://example.org``) whose web pages may call the JSON API. By default, none may."""
     hosts: list[str] = []
-    """Names by which it may be asked for as JSON, beside addresses, ``localhost`` and the host of the own address."""
+    """Host names that the JSON API accepts, besides IP addresses, ``localhost`` and the members' own hosts."""
 
 
 class ConsoleConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The pages of ``synod console`` (extra ``console``), by a process that the replica starts and ends."""
+    """The web console, run as a child process of the replica. Requires the extra ``console``."""
 
     listen: str = ""
-    """``HOST:PORT``; empty: none is started."""
+    """``HOST:PORT`` of the console. If empty, no console is started."""
     options: str = ""
-    """Further options of ``synod console``, as one types them."""
+    """Further options for ``synod console``, in shell syntax."""
 
 
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Everything that a node is told from outside."""
+    """The configuration of one replica."""
 
     cluster: str
-    """The cluster's identity: replicas and clients of another one are refused."""
+    """Name of the cluster. Replicas and clients of another cluster are rejected."""
     replica: int
-    """This replica's id, 1 or more; never reused."""
+    """This replica's id: a positive integer that is never reused."""
     data: str
-    """The data folder."""
+    """Path of the data directory."""
     region: str = ""
+    """This replica's region. Informational: protocols and clients use the one in ``members``."""
     zone: str = ""
+    """This replica's zone. Informational, like ``region``."""
     members: tuple[MemberConfig, ...] = ()
+    """The initial members or, for a joining replica, the members to contact. Addresses given here override the stored
+    ones. In flags and variables: ``ID=PEER[/CLIENT][@REGION[/ZONE]]``, separated by commas.
+    """
     listen: Listen = Listen()
+    """Listen addresses."""
     advertise: Advertise = Advertise()
+    """Addresses that are reported to others."""
     protocol: ProtocolConfig = ProtocolConfig()
+    """The replication protocol and its options."""
     durability: Literal["sync", "none"] = "sync"
-    """``none`` is for experiments: a power cut or a crash of the operating system may lose acknowledged
-    writes.
+    """``sync`` syncs writes to disk before they are acknowledged. ``none`` is for experiments: a power failure or an
+    operating system crash may lose acknowledged writes.
     """
     sync_mode: Literal["inline", "thread", "auto"] = "auto"
-    """Where syncs run; ``auto`` measures the disk at the start and moves to the thread after slow syncs."""
+    """Whether log syncs run ``inline`` on the event loop or on a writer ``thread``. ``auto`` measures the disk at
+    startup, and switches to the thread after slow syncs.
+    """
     reads: Literal["auto", "read-index", "lease", "quorum", "log"] = "auto"
-    """How a read that asks for ``linearizable`` is served; ``auto`` takes the first of that list that there
-    is.
+    """How linearizable reads are served. ``auto`` uses the first of ``read-index``, ``lease``, ``quorum`` and ``log``
+    that the protocol supports.
     """
     batch_max: int = 512
-    """Operations of one session that are proposed as one command; 1 turns batching off."""
+    """Maximum number of a session's operations that are proposed as one command. 1 disables batching."""
     spare_interval_ms: float = 10.0
-    """A busy leader sends the followers outside its quickest quorum one frame in so much time, with all that has
-    gathered. They then sync less often, and lag by up to that time. 0, or ``batch_max = 1``: everything at once."""
+    """A busy leader sends one batched frame per interval to followers outside its fastest quorum. They sync less often,
+    and lag by up to this time. 0, or ``batch_max = 1``, sends everything at once.
+    """
     security: SecurityConfig = SecurityConfig()
+    """TLS and tokens."""
     limits: Limits = Limits()
+    """Resource limits."""
     snapshot: SnapshotPolicy = SnapshotPolicy()
+    """When snapshots are taken."""
     integrity: IntegrityConfig = IntegrityConfig()
+    """Background checks for corruption."""
     compaction: CompactionPolicy = CompactionPolicy()
+    """Automatic compaction of old revisions."""
     storage: StorageConfig = StorageConfig()
+    """Memory map sizes and checkpoints."""
     log: LogConfig = LogConfig()
+    """Logging."""
     etcd: EtcdConfig = EtcdConfig()
+    """The etcd-compatible API."""
     console: ConsoleConfig = ConsoleConfig()
+    """The web console."""
     enable_fault_injection: bool = False
+    """Allow `Admin.InjectFaults`, which disrupts links and the disk. For experiments only."""
     bootstrap: bool = False
-    """Format an empty data folder as that of a member of the initial configuration."""
+    """Format an empty data directory for a member of a new cluster."""
     join: bool = False
-    """Format an empty data folder as that of a replica which waits to be made a member."""
+    """Format an empty data directory for a replica that waits to be added to a running cluster."""
 
     def member(self, replica: int) -> MemberConfig | None:
-        """The member with that id, or None."""
+        """Return the member with this id, or None."""
         return next((member for member in self.members if member.replica == replica), None)
 
     def initial_configuration(self) -> Configuration:
-        """The configuration of the first epoch."""
+        """Return the cluster configuration of the first epoch."""
         return Configuration(
             epoch=1,
             members=tuple(

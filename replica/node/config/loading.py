@@ -1,4 +1,4 @@
-"""Fields from a file, the environment and flags; and from text, where they are no scalars."""
+"""Loads a replica's configuration by merging a TOML file, environment variables and command-line flags."""
 
 from __future__ import annotations
 
@@ -28,10 +28,9 @@ def load_config(
     environment: Mapping[str, str] | None = None,
     flags: Mapping[str, object] | None = None,
 ) -> NodeConfig:
-    """Read, merge and validate.
+    """Load, merge and validate a configuration. Raises `ConfigurationError`.
 
-    ``flags`` maps the path of a field (``"listen.peer"``) to its value, or to its text. Raises
-    `ConfigurationError`.
+    ``flags`` maps the path of a field (``"listen.peer"``) to its value, or to the value as text.
     """
     merged: dict[str, Any] = {}
     if path is not None:
@@ -44,7 +43,7 @@ def load_config(
             if field_path == "cluster" and "cluster" not in (flags or {}) and merged.get("cluster", text) != text:
                 raise ConfigurationError(
                     f"cluster: {path} says {merged['cluster']!r}, and {variable} says {text!r}, which may be meant for "
-                    "`synod cluster`, where it names a folder: unset it, or say --cluster"
+                    "`synod cluster`, where it names a directory: unset it, or pass --cluster"
                 )
             _insert(merged, field_path, _parse(field_path, kind, text, f" (from {variable})"))
     kinds = dict(_fields(NodeConfig))
@@ -57,26 +56,26 @@ def load_config(
     except msgspec.ValidationError as error:
         raise ConfigurationError(_rephrase(error)) from None
     validate(config)
-    if not named and _is_folder(config.cluster) and not is_formatted(Path(config.data)):
+    if not named and _looks_like_directory(config.cluster) and not is_formatted(Path(config.data)):
         raise ConfigurationError(
-            f"cluster: {variable_of('cluster')} says {config.cluster!r}, a folder, as `synod cluster` wants it: say "
+            f"cluster: {variable_of('cluster')} says {config.cluster!r}, a directory meant for `synod cluster`: pass "
             "--cluster NAME"
         )
     return config
 
 
-def _is_folder(cluster: str) -> bool:
-    """Does an identity look like the folder of a local cluster?"""
+def _looks_like_directory(cluster: str) -> bool:
+    """Return True if a cluster name looks like the directory of a local cluster."""
     return cluster.startswith("~") or Path(cluster).is_absolute() or Path(cluster, "cluster.json").is_file()
 
 
 def variable_of(field_path: str) -> str:
-    """The environment variable of a field."""
+    """Return the name of a field's environment variable."""
     return ENVIRONMENT_PREFIX + field_path.replace(".", "_").upper()
 
 
 def variables() -> list[str]:
-    """All environment variables that a configuration is read from."""
+    """Return the names of all configuration environment variables."""
     return [variable_of(field_path) for field_path, _ in _fields(NodeConfig)]
 
 
@@ -119,7 +118,7 @@ def _parse(path: str, kind: Any, value: object, origin: str) -> Any:
     try:
         return msgspec.convert(value, kind, strict=False)
     except msgspec.ValidationError as error:
-        raise ConfigurationError(f"{path}: {lower_first(str(error))}{origin}") from None
+        raise ConfigurationError(f"{path}: {_lower_first(str(error))}{origin}") from None
 
 
 def _parse_members(text: str, origin: str) -> list[dict[str, Any]]:
@@ -146,7 +145,7 @@ def _parse_options(text: str, origin: str) -> dict[str, int | float | str | bool
 
 
 def parse_scalar(text: str) -> int | float | str | bool:
-    """A value of an option from its text."""
+    """Parse a protocol option as a boolean, integer, float or string."""
     if text in {"true", "false"}:
         return text == "true"
     for kind in (int, float):
@@ -158,12 +157,12 @@ def parse_scalar(text: str) -> int | float | str | bool:
 
 
 def spell(value: float | str | bool) -> str:
-    """The text from which `parse_scalar` makes the value."""
+    """Format an option value; the inverse of `parse_scalar`."""
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _rephrase(error: msgspec.ValidationError) -> str:
-    """msgspec says "Expected `int`, got `str` - at `$.listen.peer`"; here the path stands in front."""
+    """Move the field's path from the end of a msgspec message ("… - at `$.listen.peer`") to the front."""
     message, _, path = str(error).partition(" - at `")
     path = path.removesuffix("`").removeprefix("$").removeprefix(".")
     message = message.replace("`", "")
@@ -171,12 +170,12 @@ def _rephrase(error: msgspec.ValidationError) -> str:
         if message.startswith(opening):
             name = message.removeprefix(opening)
             missing = opening.startswith("Object missing")
-            what = "is required and was not given" if missing else f"there is no such field{_known(path)}"
+            what = "is required and was not given" if missing else f"there is no such field{_list_fields(path)}"
             return f"{path}.{name}: {what}" if path else f"{name}: {what}"
-    return f"{path or 'config'}: {lower_first(message)}"
+    return f"{path or 'config'}: {_lower_first(message)}"
 
 
-def _known(path: str) -> str:
+def _list_fields(path: str) -> str:
     kind: Any = NodeConfig
     for name in filter(None, path.split(".")):
         field = next((f for f in msgspec.structs.fields(kind) if f.name == name), None)
@@ -186,5 +185,5 @@ def _known(path: str) -> str:
     return f" (there are: {', '.join(field.name for field in msgspec.structs.fields(kind))})"
 
 
-def lower_first(message: str) -> str:
+def _lower_first(message: str) -> str:
     return message[:1].lower() + message[1:].replace("`", "")

@@ -1,4 +1,4 @@
-"""What is refused, and why: every error names its field."""
+"""Validates a replica's configuration. Every error message starts with the name of the field."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ from .fields import CompactionPolicy, MemberConfig, NodeConfig, SecurityConfig, 
 
 __all__ = ["split_address", "validate"]
 
-COMPACTION_LOOKS_MAX: Final = 100_000
-"""Revisions that a replica notes within `CompactionPolicy.keep_s`."""
+COMPACTION_SAMPLES_MAX: Final = 100_000
+"""Maximum number of revision samples that a replica keeps for `CompactionPolicy.keep_s`."""
 
 SPARE_INTERVAL_MS_MAX: Final = 20
-"""Heartbeats are held back as well, so this stays far below an election timeout."""
+"""Heartbeats are delayed too, so this must stay far below an election timeout."""
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port of ``HOST:PORT`` or ``[V6]:PORT``. Raises ValueError."""
+    """Split ``HOST:PORT`` or ``[V6]:PORT`` into host and port. Raises `ValueError`."""
     host, separator, port = address.rpartition(":")
     if not separator or not host or not port.isdecimal() or int(port) > 65_535:
         raise ValueError(f"{address!r} is not HOST:PORT")
@@ -45,17 +45,14 @@ def split_address(address: str) -> tuple[str, int]:
 def _check_console(config: NodeConfig) -> None:
     if not config.console.listen:
         return
-    try:
-        split_address(config.console.listen)
-    except ValueError as error:
-        raise ConfigurationError(f"console.listen: {error}") from None
+    _check_address("console.listen", config.console.listen)
     try:
         options = shlex.split(config.console.options)
     except ValueError as error:
         raise ConfigurationError(f"console.options: {error}") from None
     if config.security.client.certificate and not any(word.startswith("--tls-authority") for word in options):
         raise ConfigurationError(
-            "console.options: this replica's clients speak TLS; say --tls-authority FILE, by which it is recognised"
+            "console.options: the client listener uses TLS; add --tls-authority FILE so that the console can verify it"
         )
 
 
@@ -87,10 +84,10 @@ def validate(config: NodeConfig) -> None:
     _check_compaction(config.compaction)
     if config.compaction.enabled and not spec.capabilities.total_order:
         raise ConfigurationError(
-            f"compaction: protocol {spec.name!r} orders by object and has no revisions of the store to keep or give up"
+            f"compaction: protocol {spec.name!r} orders by object and has no store revisions to compact"
         )
     options = parse_options(spec, config.protocol.options)
-    # Whoever does not found the cluster is told of members and quorums by it, and names here whom it may ask.
+    # A replica that is not bootstrapping gets members and quorums from the cluster; the file only lists contacts.
     if not config.join and not is_formatted(Path(config.data)):
         options = validate_configuration(spec, config.initial_configuration())
     offered = spec.offers(options).reads
@@ -108,10 +105,10 @@ def _check_compaction(policy: CompactionPolicy) -> None:
         raise ConfigurationError(f"compaction.keep_s: {policy.keep_s} is not a time in seconds (0: no bound)")
     if not 0 < policy.every_s < math.inf:
         raise ConfigurationError(f"compaction.every_s: {policy.every_s} is not a positive time in seconds")
-    if policy.keep_s / policy.every_s > COMPACTION_LOOKS_MAX:
+    if policy.keep_s / policy.every_s > COMPACTION_SAMPLES_MAX:
         raise ConfigurationError(
             f"compaction.every_s: {policy.every_s} is too often for keep_s {policy.keep_s}: at most "
-            f"{COMPACTION_LOOKS_MAX} looks within it are remembered"
+            f"{COMPACTION_SAMPLES_MAX} samples are kept"
         )
 
 
@@ -130,7 +127,7 @@ def _check_addresses(config: NodeConfig) -> None:
     for index, (path, address) in enumerate(listening):
         for other_path, other in listening[:index]:
             if other == address:
-                raise ConfigurationError(f"{path}: {address} is already that of {other_path}")
+                raise ConfigurationError(f"{path}: {address} is already used by {other_path}")
 
 
 def _check_address(path: str, address: str) -> None:

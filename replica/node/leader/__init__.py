@@ -1,1 +1,1 @@
-"""What only the replica that leads does, unasked: it ends leases, and has old revisions given up."""
+"""Commands that the leader proposes by itself: lease expiry, automatic compaction and feature level upgrades."""

@@ -1,78 +1,63 @@
-"""Compaction without anybody asking for it: whoever leads proposes it, now and then.
+"""Automatic compaction: the leader periodically proposes to discard old revisions.
 
-Which revisions are given up is decided through the log, like everything else that changes the state: all replicas
-forget the same ones at the same position, whatever their clocks and settings say. Only what is proposed depends on
-them, and on the leader's alone. Each replica notes now and then which revision it stands at, so that one that comes to
-lead knows how old revisions are; a replica that was started just now knows of none, and gives nothing up by age before
-it has been up for as long as is to be kept.
+Compaction goes through the log, so all replicas discard the same revisions at the same position. Only the leader's
+clock and settings determine what is proposed. Every replica samples its revision periodically, so that a new leader
+knows the age of revisions. A restarted replica has no samples, and compacts nothing by age until it has been up for the
+retention time.
 
-A proposal that is lost or refused is not made again: the next look makes up for it.
+A lost or rejected proposal is not retried; the next check supersedes it.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Protocol
+
+from replica.node.config import CompactionPolicy
 
 __all__ = ["Compactor"]
 
 
-class Policy(Protocol):
-    """What is to be kept (`replica.node.config.CompactionPolicy` satisfies it)."""
-
-    @property
-    def keep_revisions(self) -> int: ...
-
-    @property
-    def keep_s(self) -> float: ...
-
-    @property
-    def every_s(self) -> float: ...
-
-
 class Compactor:
-    """Proposes compactions by a policy that keeps something. Not thread-safe."""
+    """Proposes compactions according to a retention policy. Not thread-safe."""
 
     def __init__(
         self,
-        policy: Policy,
+        policy: CompactionPolicy,
         *,
         clock: Callable[[], float],
-        standing: Callable[[], tuple[int, int]],
-        leads: Callable[[], bool],
+        revisions: Callable[[], tuple[int, int]],
+        is_leader: Callable[[], bool],
         propose: Callable[[int], None],
     ) -> None:
-        """``standing`` gives the present revision and the oldest that can be read; ``propose`` has a compaction at a
-        revision decided, or not.
-        """
+        """``revisions`` returns the current and the oldest readable revision. ``propose`` may fail silently."""
         self.policy = policy
         self._clock = clock
-        self._standing = standing
-        self._leads = leads
+        self._revisions = revisions
+        self._is_leader = is_leader
         self._propose = propose
-        self._seen: deque[tuple[float, int]] = deque()
-        """When the replica stood at which revision, oldest first."""
+        self._samples: deque[tuple[float, int]] = deque()
+        """(time, revision), oldest first."""
 
-    def look(self) -> None:
-        """To be called every ``every_s``."""
-        revision, compacted = self._standing()
+    def check(self) -> None:
+        """Sample the revision, and propose a compaction if one is due. Call every ``every_s``."""
+        revision, compacted = self._revisions()
         now = self._clock()
         if self.policy.keep_s:
-            self._seen.append((now, revision))
-            # The first is the newest that is old enough, once there is one that is.
-            while len(self._seen) > 1 and self._seen[1][0] <= now - self.policy.keep_s:
-                self._seen.popleft()
+            self._samples.append((now, revision))
+            # Keep only the newest of the samples that are old enough.
+            while len(self._samples) > 1 and self._samples[1][0] <= now - self.policy.keep_s:
+                self._samples.popleft()
         target = self._target(now, revision)
-        if target > compacted and self._leads():
+        if target > compacted and self._is_leader():
             self._propose(target)
 
     def _target(self, now: float, revision: int) -> int:
-        """The oldest revision that must remain readable; what either of the bounds keeps is kept. 0: all of them."""
+        """Return the oldest revision that either bound keeps, or 0 to keep all."""
         target = revision
         if self.policy.keep_revisions:
             target = min(target, revision - self.policy.keep_revisions)
         if self.policy.keep_s:
-            noted, then = self._seen[0]
-            target = min(target, then if noted <= now - self.policy.keep_s else 0)
+            sampled_at, sampled = self._samples[0]
+            target = min(target, sampled if sampled_at <= now - self.policy.keep_s else 0)
         return max(target, 0)

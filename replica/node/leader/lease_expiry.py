@@ -1,18 +1,16 @@
-"""The timers of key leases: kept by whoever leads, outside the replicated state.
+"""Lease expiry timers, kept outside the replicated state and acted on by the leader.
 
-The state machine knows that a lease lives for so long, and which of its renewals was the last; it knows no clock. Each
-replica notes when it applied the last grant or renewal of a lease, by its own clock. When the time of one has run out
-at the leader, it proposes a revocation that names the renewal that it saw: whoever renews before the proposal is
-decided keeps the lease, whatever the leader's clock says. So errors of clocks and leaders make a lease end early or
-late, never differently on two replicas, and they err on the side of late:
+The state machine stores each lease's TTL and latest renewal, but has no clock. Each replica records, by its own clock,
+when it applied the latest grant or renewal. When a lease expires at the leader, the leader proposes a revocation that
+names the renewal it saw, so a renewal that is decided first keeps the lease. Clock errors and leader changes can thus
+end a lease early or late, but never differently on two replicas. The timers err on the late side:
 
-- A replica that comes to lead grants every lease its full time: it cannot know which keep-alives the one before it
-  received.
-- A replica that was not run for a while (stopped, swapped out) lets every lease live as much longer: keep-alives may
-  have been waiting for it as it has for the processor. So does a leader that could take on no proposals for a while:
-  keep-alives were refused, too. But it does not begin anew, or leases would live for as long as it has too much to do.
+- A new leader gives every lease its full TTL, because it cannot know which keep-alives its predecessor received.
+- A replica that was paused (stopped, swapped out) extends all leases by the pause, because keep-alives may have been
+  waiting for it. So does a leader that could not accept proposals for a while. It does not restart the TTLs, or no
+  lease would expire under sustained overload.
 
-A proposal may be lost or refused. It is made again after `RETRY_S`, as long as the lease is there and was not renewed.
+A proposal may be lost or rejected. It is retried after `RETRY_S` if the lease still exists and was not renewed.
 """
 
 from __future__ import annotations
@@ -30,26 +28,26 @@ from replica.kv.operations import AnyResult, LeaseDescribed, LeasesListed, Revok
 __all__ = ["TICK_S", "LeaseExpiry"]
 
 TICK_S: Final = 0.1
-"""How often it is looked whether a lease has run out, while there are leases."""
+"""Interval between expiry checks, while there are leases."""
 
 LATE_S: Final = 1.0
-"""A look that comes later than this after the last one says that the replica was not run meanwhile."""
+"""A longer gap between two checks means that the process was paused."""
 
 RETRY_S: Final = 2.0
-"""How long a proposal to end a lease has before it is made again."""
+"""Delay before a revocation is proposed again."""
 
 PROPOSED_MAX: Final = 256
-"""Leases whose end is proposed at one look; the others wait for the next."""
+"""Maximum number of revocations proposed per check."""
 
 EXAMINED_MAX: Final = 8192
-"""Timers that are examined at one look."""
+"""Maximum number of timers examined per check."""
 
 SLACK: Final = 64
-"""So many timers may be void, beside one for each lease, before they are cleared away."""
+"""Stale timers that may stay in the heap, in addition to one per lease, before it is rebuilt."""
 
 
 class LeaseExpiry:
-    """The timers of one replica. Not thread-safe."""
+    """The lease timers of a replica. Not thread-safe."""
 
     def __init__(
         self,
@@ -59,44 +57,44 @@ class LeaseExpiry:
         term: Callable[[], str],
         propose: Callable[[list[RevokeLease]], None],
     ) -> None:
-        """``leases`` gives the present table; ``term`` names what this replica leads by (its ballot, which nobody leads
-        by again), or is empty while it does not, or can propose nothing; ``propose`` has revocations decided, or not.
+        """``leases`` returns the current lease table. ``term`` returns a unique id of this replica's leadership, or an
+        empty string while it is not the leader or cannot propose. ``propose`` may fail silently.
         """
         self._leases = leases
         self._clock = clock
         self._term_of = term
         self._propose = propose
         self._term = ""
-        """What this replica led by last."""
+        """The latest term in which this replica was the leader."""
         self._unable_since: float | None = None
-        """Since when it has not led, or could propose nothing."""
+        """Since when this replica has been unable to propose."""
         self._deadlines: dict[int, float] = {}
         self._timers: list[tuple[float, int]] = []
-        self._looked = clock()
-        self._absent_s = 0.0
-        """The time that did not count against any lease. Deadlines are by the clock less this."""
+        self._checked_at = clock()
+        self._paused_s = 0.0
+        """Total time that did not count against leases. Deadlines are in clock time minus this."""
         self._term_began = -inf
-        """Every lease has its full time from here on."""
+        """Every lease has its full TTL from this time."""
 
     @property
     def needed(self) -> bool:
-        """Are there leases?"""
+        """Whether there are leases or timers to check."""
         return bool(self._timers) or len(self._leases()) > 0
 
     def observe(self) -> None:
-        """Leases were granted or renewed: their time begins now."""
+        """Restart the timers of the leases that were granted or renewed."""
         leases = self._leases()
-        now = self._clock() - self._absent_s
+        now = self._clock() - self._paused_s
         for lease in leases.touched:
-            self._begin(lease, now + leases.require(lease).ttl_ms / 1000)
+            self._set_deadline(lease, now + leases.require(lease).ttl_ms / 1000)
         leases.touched.clear()
         if len(self._timers) > 2 * len(leases) + SLACK:
             self._rebuild(leases)
 
-    def _begin(self, lease: int, deadline: float) -> None:
+    def _set_deadline(self, lease: int, deadline: float) -> None:
         known = self._deadlines.get(lease)
         self._deadlines[lease] = deadline
-        # A timer that fires too early looks again; only one that would fire too late needs another beside it.
+        # A timer that fires early is rescheduled, so only an earlier deadline needs a new one.
         if known is None or deadline < known:
             heapq.heappush(self._timers, (deadline, lease))
 
@@ -106,27 +104,27 @@ class LeaseExpiry:
         heapq.heapify(self._timers)
 
     def tick(self) -> None:
-        """Look whether a lease has run out. To be called every `TICK_S` while there are leases."""
+        """Propose the revocation of expired leases. Call every `TICK_S` while there are leases."""
         leases = self._leases()
         self.observe()
         now = self._clock()
-        looked, self._looked = self._looked, now
+        checked_at, self._checked_at = self._checked_at, now
         term = self._term_of()
         if not term:
             if self._unable_since is None:
-                self._unable_since = looked
+                self._unable_since = checked_at
             return
         unable_since, self._unable_since = self._unable_since, None
         if term != self._term:
             self._term = term
-            self._term_began = now - self._absent_s
-        elif unable_since is not None or now - looked > LATE_S:
-            self._absent_s += now - (looked if unable_since is None else unable_since)
-        self._expire(leases, now - self._absent_s)
+            self._term_began = now - self._paused_s
+        elif unable_since is not None or now - checked_at > LATE_S:
+            self._paused_s += now - (checked_at if unable_since is None else unable_since)
+        self._expire(leases, now - self._paused_s)
 
     def idle(self) -> None:
-        """There was nothing to look at: the time until the next look says nothing."""
-        self._looked = self._clock()
+        """Record that checks were skipped for lack of leases, so that the gap does not count as a pause."""
+        self._checked_at = self._clock()
 
     def _expire(self, leases: Leases, now: float) -> None:
         ended: list[RevokeLease] = []
@@ -147,22 +145,22 @@ class LeaseExpiry:
         if ended:
             self._propose(ended)
 
-    # -------------------------------------------------------------------------------------------------------- reading
+    # --------------------------------------------------------------------------------------------------- remaining time
 
     def annotate(self, result: AnyResult) -> AnyResult:
-        """Add to what is told of leases how much of their time is left, as this replica sees it."""
+        """Add the remaining TTL, as this replica sees it, to a result that describes leases."""
         match result:
             case LeaseDescribed():
-                return self._annotated(result)
+                return self._with_remaining_time(result)
             case LeasesListed():
-                return msgspec.structs.replace(result, leases=tuple(map(self._annotated, result.leases)))
+                return msgspec.structs.replace(result, leases=tuple(map(self._with_remaining_time, result.leases)))
             case _:
                 return result
 
-    def _annotated(self, described: LeaseDescribed) -> LeaseDescribed:
+    def _with_remaining_time(self, described: LeaseDescribed) -> LeaseDescribed:
         deadline = self._deadlines.get(described.lease)
         if deadline is None:
             return described
         deadline = max(deadline, self._term_began + described.ttl_ms / 1000)
-        remaining_ms = max(0, round((deadline + self._absent_s - self._clock()) * 1000))
+        remaining_ms = max(0, round((deadline + self._paused_s - self._clock()) * 1000))
         return msgspec.structs.replace(described, remaining_ms=remaining_ms)

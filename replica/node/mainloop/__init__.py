@@ -1,28 +1,27 @@
-"""The turn: one synchronous call that drives a protocol over disk, network, state and clients.
+"""The replica's main loop: steps the protocol, commits its writes, applies decided commands and answers clients.
 
-Nothing in it awaits, so nothing interleaves with it. `Loop` has each part do its work when it is due:
+An iteration is one synchronous call, so nothing interleaves with it. `MainLoop` runs these phases:
 
-1. Take what is in the `Inbox` (what peers sent, what clients proposed, what operators want) and the reads that they ask
-   for (`Grants`). Bounded by events, by operations and by the time that earlier turns took; what is left waits for the
-   next turn.
-2. Sample ``now``, step the coordinator.
-3. Hand the messages that wait for nothing to the transport, and flush it: they are in the sockets before the disk is
-   touched, so that leader and followers sync at the same time.
-4. Commit the turn's group: inline, as the next callback of the event loop, or on the writer thread, while
-   turns go on.
-5. When the group is durable: `Coordinator.durable`, which releases the messages that waited and may ask for more.
-6. Apply what was decided, hand each session its results, answer the reads whose frontier has been reached
-   (`Outcomes`). Applying is sliced (`replica.node.slices`): what exceeds the budget continues in the next iteration of
-   the event loop, and turns go on meanwhile. Later commands and linearizable reads wait for it.
-7. When the answers are in the sockets, settle: do what applying has put off because no answer needed it.
+1. Take peer messages, client commands and control events from the `Inbox`, and new reads from `ReadGrants`. The batch
+   is bounded by events, by operations and by the duration of earlier iterations; the rest waits.
+2. Read the clock and step the protocol driver.
+3. Send the messages that do not depend on the disk. They reach the sockets before the commit starts, so that leader and
+   followers sync in parallel.
+4. Commit the iteration's write group: inline as the next event loop callback, or on the writer thread while iterations
+   continue.
+5. When the group is durable, call `ProtocolDriver.durable`, which releases the dependent messages and may produce more
+   effects.
+6. Apply decided commands, return their results, and answer the reads whose frontier has been reached (`Applier`).
+   Applying is sliced (`replica.node.slices`): work beyond the budget continues in the next event loop iteration, while
+   the protocol keeps stepping. Later commands and linearizable reads wait for it.
+7. After the responses are sent, flush the state machine's deferred work.
 
-Where somebody attached here waits for the results, step 6 comes before step 4: the client works on while the disk does.
-On a replica that only votes, the vote comes first, and what nobody waits for is applied at leisure, a few milliseconds
-later, and so in fewer and larger pieces.
+If a local client waits for results, phase 6 precedes phase 4, so that the client works while the disk does. A replica
+that only votes sends its vote first, and defers applying by a few milliseconds, which gives larger batches.
 
-A turn is scheduled with ``call_soon`` when something has arrived, so that whatever arrives together is digested
-together and a single request waits for no company.
+An iteration is scheduled with ``call_soon`` as soon as input arrives. Input that arrives together is batched, and a
+single request never lingers.
 
-What is waited for elsewhere (snapshots, fetching them, changing the epoch) is in `replica.node.persistence`; it takes
-hold of the loop with `Loop.at_rest`, which begins when no group is in flight.
+Snapshots, state transfer and epoch changes run outside the loop (`replica.node.persistence`, `replica.node.cluster`).
+They pause it with `MainLoop.quiesced`, which waits until no write group is in flight.
 """

@@ -1,4 +1,4 @@
-"""What has come in since the last turn: from peers, from clients, from the replica itself."""
+"""The main loop's input queue: peer messages, client commands and control events."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ __all__ = ["Inbox"]
 
 
 class Inbox:
-    """The inbox of one loop, by kind. Commands and reads are counted against their bounds where they come in."""
+    """Input for the next iteration, by kind. Producers enforce the limits on commands and reads."""
 
-    __slots__ = ("_room", "commands", "control", "received", "received_count")
+    __slots__ = ("_drained", "commands", "control", "received", "received_count")
 
     def __init__(self) -> None:
         self.received: deque[tuple[int, list[Any]]] = deque()
-        """Messages of peers, in the order of sending."""
+        """Peer messages, in sending order."""
         self.received_count = 0
         self.commands: list[Command] = []
         self.control: list[Event] = []
         """Events that are neither messages nor commands."""
-        self._room: asyncio.Future[None] | None = None
+        self._drained: asyncio.Future[None] | None = None
 
     def take(self, events_max: int, operations_max: int) -> tuple[list[Event], int]:
-        """The events of the next turn, and how many operations they propose; what is beyond the bounds stays."""
+        """Remove the next iteration's events, up to the limits. Return them and their number of operations."""
         events: list[Event] = []
         if self.control:
             events.extend(self.control)
@@ -38,8 +38,8 @@ class Inbox:
             events.extend(map(Received, repeat(sender), messages))
             events_max -= len(messages)
             self.received_count -= len(messages)
-        if self._room is not None:
-            self._make_room()
+        if self._drained is not None:
+            self._notify_if_drained()
         operations = 0
         commands = self.commands
         if commands:
@@ -57,19 +57,19 @@ class Inbox:
             events.append(Proposed(tuple(commands)))
         return events, operations
 
-    async def room(self) -> None:
-        """Return once the messages that wait have been taken."""
+    async def drained(self) -> None:
+        """Wait until all queued peer messages have been taken."""
         if self.received_count:
-            self._room = self._room or asyncio.get_running_loop().create_future()
-            await asyncio.shield(self._room)
+            self._drained = self._drained or asyncio.get_running_loop().create_future()
+            await asyncio.shield(self._drained)
 
-    def _make_room(self) -> None:
-        if self._room is not None and not self.received_count:
-            self._room.set_result(None)
-            self._room = None
+    def _notify_if_drained(self) -> None:
+        if self._drained is not None and not self.received_count:
+            self._drained.set_result(None)
+            self._drained = None
 
-    def forget_received(self) -> None:
-        """The epoch has changed: what was received in the old one is void."""
+    def drop_received(self) -> None:
+        """Discard all queued peer messages."""
         self.received.clear()
         self.received_count = 0
-        self._make_room()
+        self._notify_if_drained()

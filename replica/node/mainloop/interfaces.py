@@ -1,24 +1,33 @@
-"""What a loop stands on: the parts of the transport and of a group writer that it uses."""
+"""Interfaces that the main loop requires of the network, the log writer and its owner."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
-from replica.consensus.interface import Send, Write
+from replica.consensus.interface import Sealed, Send, SnapshotWish, Write
 
-__all__ = ["Network", "Writer"]
+__all__ = ["LoopHooks", "Network", "Writer"]
+
+
+class LoopHooks(NamedTuple):
+    """Callbacks for the events that are handled outside the main loop."""
+
+    on_applied: Callable[[int], None]
+    """Receives the number of operations that a slice has applied."""
+    on_sealed: Callable[[Sealed], None]
+    on_snapshot_request: Callable[[SnapshotWish], None]
 
 
 class Network(Protocol):
-    """The part of the transport that the loop uses."""
+    """Sends the protocol's messages."""
 
     def send(self, sends: Sequence[Send], /) -> None:
-        """Have a turn's messages leave: they are in the sockets before the next callback of the event loop begins."""
+        """Send an iteration's messages. They reach the sockets before the next event loop callback."""
 
 
 class Writer(Protocol):
-    """The part of a group writer that the loop uses (`replica.storage.log.writer.GroupWriter` is one)."""
+    """Commits write groups to the log, like `replica.storage.log.writer.GroupWriter`."""
 
     @property
     def mode(self) -> str:
@@ -29,4 +38,4 @@ class Writer(Protocol):
         """Groups that were submitted and not yet reported."""
 
     def submit(self, group: int, writes: Sequence[Write], notify: Callable[[], None] | None = None, /) -> int:
-        """Commit; the group when that is done on return, 0 when it will be reported. ``notify`` when it is durable."""
+        """Commit a group, and call ``notify`` when it is durable. Return the group if it already is, else 0."""

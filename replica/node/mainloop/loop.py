@@ -1,6 +1,6 @@
-"""The loop: when there is a turn, when what it came to is committed, and when that is carried out.
+"""Scheduler of the main loop: decides when to step the protocol, commit its writes and apply its decisions.
 
-What a turn is, and why, stands in `replica.node.mainloop`.
+`replica.node.mainloop` describes the phases of an iteration.
 """
 
 from __future__ import annotations
@@ -20,52 +20,58 @@ from replica.node.clients.sessions import Sessions
 from replica.node.clients.stream import PendingRead
 from replica.node.clients.watches import Watches
 from replica.node.config import Limits
-from replica.node.state import Machine
+from replica.node.peers.learners import Learners
+from replica.node.state import ReplicatedState
 from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.metrics import NodeMetrics
 
 from .applier import Applier, ResultCallback
 from .inbox import Inbox
-from .interfaces import Network, Writer
+from .interfaces import LoopHooks, Network, Writer
 from .read_grants import ReadGrants
 from .timers import DeferralTimer, ProtocolTimer
 
 __all__ = ["MainLoop"]
 
-TURN_SECONDS_AIM: Final = 0.02
-"""Turns that take longer than this (syncs apart) make the next ones smaller: heartbeats go out between
-turns.
+ITERATION_TARGET_S: Final = 0.02
+"""A longer iteration (excluding syncs) shrinks the next ones, because heartbeats go out between iterations."""
+
+ITERATION_OPERATIONS_MIN: Final = 256
+"""Lower bound on the adaptive limit of operations per iteration."""
+
+FOLD_ITERATIONS: Final = 512
+"""Iterations between two folds of the histograms' buffers."""
+
+DEFERRAL_S: Final = 0.005
+"""Maximum delay of work that no client waits for, which is then batched: applying other replicas' commands, and
+processing surplus votes. Followers learn of decisions while the next votes are in flight, and on few cores applying
+them at once would take the CPU from the leader that counts those votes.
 """
 
-TURN_OPERATIONS_MIN: Final = 256
-"""A turn may always propose as many operations, however slow the machine."""
-
-FOLD_TURNS: Final = 512
-"""Turns between two countings of what the histograms have noted."""
-
-LEISURE_S: Final = 0.005
-"""What nobody waits for is put off for up to so long, and then done together: applying what was decided, at a replica
-whose clients did not ask for it, and turns for votes that are not needed any more. Followers hear of decisions while
-the votes for the next commands are under way, and on few cores they would take the processor from the leader who counts
-those.
+EAGER_APPLY_OPERATIONS: Final = 32
+"""A batch of this size is applied right after the vote is sent, while the response travels. Deferring it would delay a
+later vote.
 """
-
-MUCH_OPERATIONS: Final = 32
-"""So many operations are not put off, but applied right behind the vote that has just left. That takes time, for which
-a later vote would have to wait. While the answer travels, and the client works on it, there is time."""
 
 
 class MainLoop:
-    """Drives one coordinator. Every method is to be called on the event loop's thread."""
+    """Drives one `ProtocolDriver`. Call all methods on the event loop's thread."""
+
+    grants_type = ReadGrants
+    applier_type = Applier
 
     def __init__(
         self,
         *,
-        coordinator: ProtocolDriver,
+        driver: ProtocolDriver,
         writer: Writer,
         network: Network,
-        machine: Machine,
+        state: ReplicatedState,
         sessions: Sessions,
+        watches: Watches,
+        learners: Learners,
+        hooks: LoopHooks,
+        on_leases: Callable[[], None],
         clock: Callable[[], float],
         limits: Limits,
         metrics: NodeMetrics,
@@ -73,12 +79,13 @@ class MainLoop:
         fail: Callable[[BaseException], None],
         detached_base: int,
     ) -> None:
-        """``fail`` is told of anything that must stop the replica; the loop is then halted.
+        """``on_leases`` is called after leases were granted or renewed, and ``fail`` after an error has halted the
+        loop.
 
-        ``detached_base``: commands outside a session are numbered from here on, unlike those of any other
-        replica or incarnation, so that whoever applies them knows whether it asked.
+        Commands outside sessions are numbered from ``detached_base``, which is unique to this replica and incarnation,
+        so that a replica recognizes its own commands when it applies them.
         """
-        self._coordinator = coordinator
+        self._driver = driver
         self._network = network
         self._clock = clock
         self._limits = limits
@@ -89,175 +96,159 @@ class MainLoop:
         self._events = asyncio.get_running_loop()
         self.sessions = sessions
         self._writes = sessions.writes
-        sessions.writes.propose, sessions.reads.request = self.propose, self.request_read
-        sessions.reads.offered = coordinator.capabilities.reads
+        self._watches = watches
+        self._on_applied = hooks.on_applied
+        self._on_leases = on_leases
         self.inbox = Inbox()
-        self.grants, self.outcomes = self._make_parts(machine, detached_base)
-        self._writer = writer
-        self._groups: list[tuple[int, Sequence[Write]]] = []
-        """The protocol's groups that wait to be committed, by number."""
-        self._extra: list[tuple[Sequence[Write], asyncio.Future[None]]] = []
-        """Writes outside those groups; the future ends when they are durable."""
-        self._scheduled = False
-        self._commit_scheduled = False
-        self._outcome_due = False
-        self._outcome_hurries = False
-        self._outcome_overdue = False
-        self._settling = False
-        self._alarm = ProtocolTimer(coordinator.next_deadline, clock, self._rung)
-        self._leisure = DeferralTimer(self._leisure_over)
-        self._turned = False
-        """Has there been a turn since leisure began?"""
-        self.halted = False
-        """The loop has stopped for good. Set by `halt` alone."""
-        self._paused = False
-        self._resting = False
-        self._idle: asyncio.Future[None] | None = None
-        self._idle_needs_applies = True
-        self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
-        self._operations_budget = limits.turn_operations_max
-        self.on_applied: Callable[[int], None]
-        """Told of the operations that a turn applied, if any."""
-        self.on_leases: Callable[[], None]
-        """Told when a turn granted or renewed leases."""
-        self.watches: Watches | None = None
-        """Told when a turn has applied something, and there are any."""
-
-    def _make_parts(self, machine: Machine, detached_base: int) -> tuple[ReadGrants, Applier]:
-        grants = ReadGrants(self.sessions.reads)
-        return grants, Applier(
-            machine=machine,
-            sessions=self.sessions,
-            grants=grants,
+        self.grants = self.grants_type(sessions.reads)
+        self.applier = self.applier_type(
+            state=state,
+            learners=learners,
+            hooks=hooks,
+            sessions=sessions,
+            grants=self.grants,
             stages=self._stages,
-            lag=self._lag,
+            lag=lag,
             detached_base=detached_base,
         )
+        self._writer = writer
+        self._groups: list[tuple[int, Sequence[Write]]] = []
+        """The protocol's write groups that wait to be committed, with their numbers."""
+        self._extra_writes: list[tuple[Sequence[Write], asyncio.Future[None]]] = []
+        """Writes outside those groups, each with a future that completes when they are durable."""
+        self._iteration_scheduled = False
+        self._commit_scheduled = False
+        self._apply_due = False
+        self._apply_scheduled = False
+        self._apply_overdue = False
+        self._flush_scheduled = False
+        self._protocol_timer = ProtocolTimer(driver.next_deadline, clock, self._on_protocol_timer)
+        self._deferral_timer = DeferralTimer(self._run_deferred)
+        self._iterated = False
+        """Whether an iteration has run since the deferral timer was set."""
+        self.halted = False
+        """The loop has stopped permanently. Set only by `halt`."""
+        self._paused = False
+        self._suspended = False
+        self._idle: asyncio.Future[None] | None = None
+        self._idle_needs_applies = True
+        self._waiters: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
+        self._operations_budget = limits.turn_operations_max
 
-    # ------------------------------------------------------------------------------------------ what comes in
+    # ------------------------------------------------------------------------------------------------------------ input
 
     def received(self, sender: int, messages: list[Any]) -> None:
-        """Messages of the present epoch from a peer, in the order of sending."""
-        if self._resting or self.halted:
-            return  # lost, as on a link that is down
+        """Queue a peer's messages of the current epoch, in sending order."""
+        if self._suspended or self.halted:
+            return  # dropped, as if the link were down
         inbox = self.inbox
         inbox.received.append((sender, messages))
         inbox.received_count += len(messages)
-        if self._scheduled:
+        if self._iteration_scheduled:
             return
-        if self._coordinator.can_wait(messages) and not self._awaited():
-            self._do_in_time(LEISURE_S)
+        if self._driver.can_wait(messages) and not self._is_apply_awaited():
+            self._defer(DEFERRAL_S)
         else:
             self.wake()
 
-    async def room(self) -> None:
-        """Return once what waits has been digested."""
+    async def drained(self) -> None:
+        """Wait until the queued peer messages have been processed."""
         if not self.halted:
-            await self.inbox.room()
+            await self.inbox.drained()
 
     def propose(self, *commands: Command) -> None:
-        """Have commands proposed in the next turn."""
+        """Queue commands for the next iteration."""
         stages = self._stages
         if stages.sequence < 0 and commands and commands[0].session:
-            if stages.to_pass < len(commands):
-                stages.follow(commands[stages.to_pass], perf_counter())
+            if stages.to_skip < len(commands):
+                stages.trace(commands[stages.to_skip], perf_counter())
             else:
-                stages.to_pass -= len(commands)
+                stages.to_skip -= len(commands)
         self.inbox.commands += commands
         self.wake()
 
     def propose_detached(self, operations: bytes, count: int, done: ResultCallback, *, system: bool = False) -> None:
-        """Propose operations outside any session; ``done`` is told their results, or the refusal."""
-        self.propose_unnumbered(pack_payload(0, operations, system=system), count, done)
+        """Propose operations outside any session. ``done`` receives their results or the rejection."""
+        self.propose_payload(pack_payload(0, operations, system=system), count, done)
 
-    def propose_unnumbered(
+    def propose_payload(
         self, payload: bytes, count: int, done: ResultCallback, footprint: Footprint | None = None
     ) -> None:
-        """The same for operations that are packed already."""
-        self.propose(self.outcomes.detach(payload, count, done, footprint))
+        """Like `propose_detached`, for a packed payload."""
+        self.propose(self.applier.detach(payload, count, done, footprint))
 
     def request_read(self, read: PendingRead) -> None:
-        """Have a linearizable read granted and answered; all of a kind that arrive before the next turn share one
-        token.
-        """
-        self.grants.asked.append(read)
+        """Queue a linearizable read. Reads of one kind that arrive before the next iteration share a token."""
+        self.grants.incoming.append(read)
         self.wake()
 
     def post(self, event: Event) -> None:
-        """An event that is neither a message nor a command."""
+        """Queue a control event."""
         self.inbox.control.append(event)
         self.wake()
 
-    def ask(self, make: Callable[[int], Event], answered: Callable[[RejectRead | None], None]) -> int:
-        """Post an event with a token of its own (a read without reads, a reconfiguration).
+    def request(self, make: Callable[[int], Event], answered: Callable[[RejectRead | None], None]) -> int:
+        """Queue the event that ``make`` builds for a new token, such as a reconfiguration, and return the token.
 
-        ``answered`` is told None when it is granted, and the refusal otherwise. Returns the token, for
-        `forget`.
+        ``answered`` receives None if the request is granted, and otherwise the rejection.
         """
         token = self.grants.take_token()
-        self.grants.questions[token] = answered
+        self.grants.callbacks[token] = answered
         self.post(make(token))
         return token
 
-    def forget(self, token: int) -> None:
-        """Nobody waits for the answer any more."""
-        self.grants.questions.pop(token, None)
+    def cancel_request(self, token: int) -> None:
+        """Drop the callback of a `request`."""
+        self.grants.callbacks.pop(token, None)
 
     def commit(self, writes: Sequence[Write]) -> asyncio.Future[None]:
-        """Commit writes outside the protocol's groups, in order with them. The future ends when they are
-        durable.
-        """
+        """Commit writes in order with the protocol's groups. The future completes when they are durable."""
         future: asyncio.Future[None] = self._events.create_future()
-        self._extra.append((writes, future))
+        self._extra_writes.append((writes, future))
         self._schedule_commit()
         return future
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Return once ``condition`` holds, looked at after every turn; also when the loop has halted."""
+        """Wait until ``condition`` holds or the loop halts. It is checked after every iteration."""
         if condition() or self.halted:
             return
         future: asyncio.Future[None] = self._events.create_future()
-        self._watchers.append((condition, future))
+        self._waiters.append((condition, future))
         await future
 
-    def _look(self) -> None:
-        still = []
-        for condition, future in self._watchers:
+    def _check_waiters(self) -> None:
+        remaining = []
+        for condition, future in self._waiters:
             if future.done():
                 continue
             if condition() or self.halted:
                 future.set_result(None)
             else:
-                still.append((condition, future))
-        self._watchers = still
+                remaining.append((condition, future))
+        self._waiters = remaining
 
     def wake(self) -> None:
-        """Have a turn soon."""
-        if not self._scheduled:
-            self._scheduled = True
-            self._events.call_soon(self._guarded_turn)
+        """Schedule an iteration."""
+        if not self._iteration_scheduled:
+            self._iteration_scheduled = True
+            self._events.call_soon(self._guarded_iterate)
 
-    # -------------------------------------------------------------------------------------------------- turns
+    # ------------------------------------------------------------------------------------------------------- iterations
 
     def start(self) -> None:
-        """Start the protocol. The loop runs from here on."""
-        self._guard(lambda: self._carry_out(self._coordinator.start(self._clock())))
+        """Start the protocol."""
+        self._guard(lambda: self._dispatch(self._driver.start(self._clock())))
 
     def switch(self, manifest: SnapshotManifest, *, installed: bool) -> None:
-        """The anchor is durable: tell the protocol, or start that of the next epoch. The loop must be
-        quiet.
-        """
-        self._guard(lambda: self._carry_out(self._coordinator.switch(self._clock(), manifest, installed=installed)))
-        self.sessions.reads.offered = self._coordinator.capabilities.reads
+        """Pass a durable manifest to the protocol, or start the next epoch's protocol. The loop must be quiesced."""
+        self._guard(lambda: self._dispatch(self._driver.switch(self._clock(), manifest, installed=installed)))
 
     def admit(self) -> None:
-        """The admission is durable: tell the protocol in the next turn, and not before the loop goes on if it is at
-        rest.
-        """
+        """Notify the protocol, in the next iteration, that this replica's admission is durable."""
         self.post(Admitted())
 
     def _guard(self, function: Callable[[], None]) -> None:
-        """Nothing that goes wrong in here can be survived: whatever it is, the replica stops and says so."""
+        """Call ``function`` unless the loop has halted. Any exception is fatal to the replica."""
         if self.halted:
             return
         try:
@@ -269,95 +260,95 @@ class MainLoop:
         self.halt()
         self._fail(error)
 
-    def _guarded_turn(self) -> None:
-        self._scheduled = False
-        if self.halted or self._paused or self._resting:
+    def _guarded_iterate(self) -> None:
+        self._iteration_scheduled = False
+        if self.halted or self._paused or self._suspended:
             return
-        if self.outcomes.backlog_bytes > self._limits.queued_bytes_max:
+        if self.applier.backlog_bytes > self._limits.queued_bytes_max:
             return  # backpressure: the next slice of applying wakes the loop
         if self._commit_scheduled:
-            # A group of the last turn is about to be committed inline; what has come meanwhile shares the next.
-            self._events.call_soon(self._guarded_turn)
-            self._scheduled = True
+            # The previous group is about to be committed inline. Input that arrives meanwhile shares the next one.
+            self._events.call_soon(self._guarded_iterate)
+            self._iteration_scheduled = True
             return
         try:
-            self._turn()
+            self._iterate()
         except Exception as error:  # noqa: BLE001 - as in `_guard`
             self._stop(error)
 
-    def _turn(self) -> None:
+    def _iterate(self) -> None:
         began = perf_counter()
-        self._turned = True
+        self._iterated = True
         inbox, grants = self.inbox, self.grants
         if inbox.control and any(isinstance(event, Admitted) for event in inbox.control):
-            # A protocol object that is built from here on votes, even if a seal keeps the present one from hearing.
-            self._coordinator.voting = True
+            # Later protocol instances must vote, even if a seal hides the event from the current one.
+            self._driver.voting = True
         events, operations = inbox.take(self._limits.turn_events_max, self._operations_budget)
-        if grants.asked and (token := grants.ask(events)):
-            # Behind this turn, which asks the others.
+        if grants.incoming and (token := grants.request(events)):
+            # Runs after this iteration has sent the confirmation requests.
             self._events.call_soon(self._guarded_prepare, token)
-        turn = self._coordinator.step(self._clock(), events)
+        result = self._driver.step(self._clock(), events)
         stages = self._stages
         if stages.sequence >= 0:
-            # What was taken up has left the inbox; turns take from its front.
+            # A command that is no longer in the inbox was taken by this iteration.
             if stages.waiting and not any(command is stages.command for command in inbox.commands):
-                stages.stepped(began, perf_counter(), turn.group)
+                stages.stepped(began, perf_counter(), result.group)
             stages.expire(began)
-        self._carry_out(turn)
+        self._dispatch(result)
         seconds = perf_counter() - began
         metrics = self._metrics
-        metrics.turns += 1
+        metrics.iterations += 1
         metrics.events += len(events)
-        metrics.turn_seconds.observe(seconds)
-        if not metrics.turns % FOLD_TURNS:
+        metrics.iteration_seconds.observe(seconds)
+        if not metrics.iterations % FOLD_ITERATIONS:
             metrics.fold()
         if operations:
             metrics.operations_proposed += operations
-            metrics.proposed_per_turn.observe(operations)
-        if seconds > TURN_SECONDS_AIM:
-            self._operations_budget = max(TURN_OPERATIONS_MIN, self._operations_budget // 2)
+            metrics.proposed_per_iteration.observe(operations)
+        if seconds > ITERATION_TARGET_S:
+            self._operations_budget = max(ITERATION_OPERATIONS_MIN, self._operations_budget // 2)
         elif self._operations_budget < self._limits.turn_operations_max:
             self._operations_budget = min(self._operations_budget * 2, self._limits.turn_operations_max)
-        if inbox.received or inbox.commands or grants.asked or inbox.control:
+        if inbox.received or inbox.commands or grants.incoming or inbox.control:
             self.wake()
 
     def _guarded_prepare(self, token: int) -> None:
-        self._guard(lambda: self.grants.prepare(token, self.outcomes.machine))
+        self._guard(lambda: self.grants.prepare(token, self.applier.state))
 
-    def _carry_out(self, turn: StepResult) -> None:
-        """What leaves the replica or must become durable, now; the rest in the order that serves who waits."""
-        if turn.sends:
-            self._network.send(turn.sends)
-        groups, waiting = self._groups, self.outcomes.waiting
-        if turn.group:
-            groups.append((turn.group, turn.writes))
+    def _dispatch(self, result: StepResult) -> None:
+        """Send a step's messages and queue its writes, then apply its decisions now or later."""
+        if result.sends:
+            self._network.send(result.sends)
+        groups, waiting = self._groups, self.applier.waiting
+        if result.group:
+            groups.append((result.group, result.writes))
         if (
-            turn.deliveries
-            or turn.reads
-            or turn.rejections
-            or turn.refused_reads
-            or turn.sealed
-            or turn.snapshot_request
-            or turn.answers
-            or turn.installs
+            result.deliveries
+            or result.reads
+            or result.rejections
+            or result.refused_reads
+            or result.sealed
+            or result.snapshot_request
+            or result.answers
+            or result.installs
         ):
-            waiting.append(turn)
-            if self.outcomes.paused:
-                self.outcomes.add_to_backlog(turn)
-        if waiting and not self.outcomes.paused:
-            if self._writes.in_flight_operations or not (turn.sends or groups):
-                self._outcome()
+            waiting.append(result)
+            if self.applier.paused:
+                self.applier.add_to_backlog(result)
+        if waiting and not self.applier.paused:
+            if self._writes.in_flight_operations or not (result.sends or groups):
+                self._apply()
             else:
-                # Nobody here waits for it, and somebody elsewhere waits for what was sent or for the disk.
-                self._outcome_due = True
+                # No local client waits for the results, but a peer waits for the messages or the commit.
+                self._apply_due = True
         if self._groups:
             self._schedule_commit()
-        if self._outcome_due and not self._commit_scheduled:
-            self._schedule_outcome()
-        if self._watchers:
-            self._look()
-        if (deadline := self._coordinator.next_deadline()) is not None and deadline < self._alarm.at:
-            self._alarm.set()
+        if self._apply_due and not self._commit_scheduled:
+            self._schedule_apply()
+        if self._waiters:
+            self._check_waiters()
+        if (deadline := self._driver.next_deadline()) is not None and deadline < self._protocol_timer.at:
+            self._protocol_timer.set()
 
     # ------------------------------------------------------------------------------------------------ commits
 
@@ -365,7 +356,7 @@ class MainLoop:
         if self._commit_scheduled or self.halted:
             return
         if self._writer.mode == "inline":
-            # Behind this callback the event loop puts the frames of this turn into their sockets.
+            # Let the event loop write this iteration's frames to the sockets first.
             self._commit_scheduled = True
             self._events.call_soon(self._guarded_commit)
         else:
@@ -381,11 +372,11 @@ class MainLoop:
             self._stop(error)
 
     def _commit(self) -> None:
-        """Commit together all that waits."""
-        groups, extra = self._groups, self._extra
+        """Commit all pending writes as one group."""
+        groups, extra = self._groups, self._extra_writes
         if not (groups or extra):
             return
-        self._groups, self._extra = [], []
+        self._groups, self._extra_writes = [], []
         last = groups[-1][0] if groups else 0
         writes = groups[0][1] if len(groups) == 1 else [write for _, part in groups for write in part]
         if extra:
@@ -393,243 +384,243 @@ class MainLoop:
         durable = self._writer.submit(last, writes, partial(self._extra_durable, extra) if extra else None)
         if durable:
             self._durable(durable)
-        if self._outcome_due and not self._commit_scheduled:
-            self._schedule_outcome()
+        if self._apply_due and not self._commit_scheduled:
+            self._schedule_apply()
         if self._idle is not None:
-            self._settled()
+            self._notify_if_idle()
 
     def _extra_durable(self, extra: list[tuple[Sequence[Write], asyncio.Future[None]]]) -> None:
         for _, future in extra:
             if not future.done():
                 future.set_result(None)
-        self._settled()  # where nothing but these was committed, nobody else tells of it
+        self._notify_if_idle()  # a commit without a protocol group is not reported otherwise
 
     def durable(self, group: int) -> None:
-        """The writer thread reports a group."""
+        """Handle the writer thread's report that ``group`` is durable."""
         self._guard(lambda: self._durable(group))
 
     def _durable(self, group: int) -> None:
         if 0 < self._stages.group <= group:
             self._stages.durable(perf_counter())
-        turn = self._coordinator.durable(self._clock(), group, defer=True)
-        if self._coordinator.has_deferred_events:
-            # All that there is now are the messages that waited.
-            if turn.sends:
-                self._network.send(turn.sends)
-            self._do_in_time(LEISURE_S)
+        result = self._driver.durable(self._clock(), group, defer=True)
+        if self._driver.has_deferred_events:
+            # The protocol has not stepped; only the messages that waited for the disk are released.
+            if result.sends:
+                self._network.send(result.sends)
+            self._defer(DEFERRAL_S)
         else:
-            self._carry_out(turn)
+            self._dispatch(result)
         if self._idle is not None:
-            self._settled()
+            self._notify_if_idle()
 
-    # ----------------------------------------------------------------------------------------------- outcomes
+    # --------------------------------------------------------------------------------------------------------- applying
 
-    def _schedule_outcome(self) -> None:
-        if self._outcome_hurries or self.outcomes.paused:
+    def _schedule_apply(self) -> None:
+        if self._apply_scheduled or self.applier.paused:
             return
-        if self._outcome_overdue or self._awaited() or _operations_in(self.outcomes.waiting[-1]) >= MUCH_OPERATIONS:
-            self._outcome_hurries = True
-            self._events.call_soon(self._guarded_outcome)
+        if (
+            self._apply_overdue
+            or self._is_apply_awaited()
+            or _operations_in(self.applier.waiting[-1]) >= EAGER_APPLY_OPERATIONS
+        ):
+            self._apply_scheduled = True
+            self._events.call_soon(self._guarded_apply)
         else:
-            self._do_in_time(LEISURE_S)
+            self._defer(DEFERRAL_S)
 
-    def _do_in_time(self, seconds: float) -> None:
-        """See to what can wait, but not for ever."""
-        if self._leisure.end_within(seconds):
-            self._turned = False
+    def _defer(self, seconds: float) -> None:
+        """Run the deferred work within ``seconds``."""
+        if self._deferral_timer.fire_within(seconds):
+            self._iterated = False
 
-    def _leisure_over(self) -> None:
+    def _run_deferred(self) -> None:
         if self.halted:
             return
-        waits = bool(self.inbox.received) or self._coordinator.has_deferred_events
-        if waits and not self._turned:
-            self.wake()  # and whatever is due is carried out behind it
+        pending = bool(self.inbox.received) or self._driver.has_deferred_events
+        if pending and not self._iterated:
+            self.wake()  # the iteration also applies what is due
             return
-        if self._outcome_due and self.busy:
-            self._outcome_overdue = True  # a vote is in the making, and goes first
-        elif self._outcome_due:
-            self._guard(self._outcome)
-        if waits or self._outcome_due:
-            self._do_in_time(LEISURE_S)  # turns come by themselves: the next may be near
+        if self._apply_due and self.busy:
+            self._apply_overdue = True  # a pending vote goes first
+        elif self._apply_due:
+            self._guard(self._apply)
+        if pending or self._apply_due:
+            self._defer(DEFERRAL_S)  # iterations are running; the next may be imminent
 
-    def _awaited(self) -> bool:
-        """Does anybody wait for what was decided to be carried out?"""
-        grants, outcomes = self.grants, self.outcomes
+    def _is_apply_awaited(self) -> bool:
+        """Return True if anything waits for decided commands to be applied."""
+        grants, applier = self.grants, self.applier
         return bool(
             self._paused
-            or self._watchers
+            or self._waiters
             or grants.granted
             or grants.by_token
-            or grants.questions
-            or outcomes.detached
+            or grants.callbacks
+            or applier.detached
             or self._writes.in_flight_operations
-            or (self.watches is not None and self.watches.count)
+            or self._watches.count
             or any(
-                turn.reads
-                or turn.rejections
-                or turn.refused_reads
-                or turn.sealed
-                or turn.snapshot_request
-                or turn.answers
-                or turn.installs
-                for turn in outcomes.waiting
+                result.reads
+                or result.rejections
+                or result.refused_reads
+                or result.sealed
+                or result.snapshot_request
+                or result.answers
+                or result.installs
+                for result in applier.waiting
             )
         )
 
-    def _guarded_outcome(self) -> None:
-        self._outcome_hurries = False
-        self._guard(self._outcome)
+    def _guarded_apply(self) -> None:
+        self._apply_scheduled = False
+        self._guard(self._apply)
 
-    def _outcome(self) -> None:
-        """Carry out, in order, what the protocol has decided; unless its next slice is scheduled already."""
-        self._outcome_due = self._outcome_overdue = False
-        if not self.outcomes.paused:
+    def _apply(self) -> None:
+        """Apply decided commands, unless the next slice is already scheduled."""
+        self._apply_due = self._apply_overdue = False
+        if not self.applier.paused:
             self._apply_slice()
 
     def _apply_slice(self) -> None:
-        throttled = self.outcomes.backlog_bytes > self._limits.queued_bytes_max
-        applied = self.outcomes.carry_out()
-        if self.outcomes.paused:
+        throttled = self.applier.backlog_bytes > self._limits.queued_bytes_max
+        applied = self.applier.apply_slice()
+        if self.applier.paused:
             self._events.call_soon(self._guard, self._apply_slice)
         if throttled:
             self.wake()
-        machine = self.outcomes.machine
-        if self._watchers:
-            self._look()
-        if not (self._settling or machine.deferred_done):
-            # Behind the tasks that have just been woken to send the answers.
-            self._settling = True
-            self._events.call_soon(self._guarded_settle)
+        machine = self.applier.state.machine
+        if self._waiters:
+            self._check_waiters()
+        if not (self._flush_scheduled or machine.deferred_done):
+            # Runs after the tasks that were just woken to send the responses.
+            self._flush_scheduled = True
+            self._events.call_soon(self._guarded_flush)
         if applied:
             self._metrics.operations_applied += applied
-            self._metrics.applied_per_turn.observe(applied)
+            self._metrics.applied_per_iteration.observe(applied)
             if machine.leases.touched:
-                self.on_leases()
-            if self.watches is not None and self.watches.count:
-                self.watches.applied()
-            self.on_applied(applied)
+                self._on_leases()
+            if self._watches.count:
+                self._watches.applied()
+            self._on_applied(applied)
         if self._idle is not None:
-            self._settled()
+            self._notify_if_idle()
 
-    def _guarded_settle(self) -> None:
-        """A piece at a time, with a look at the sockets in between: whatever somebody waits for goes first."""
-        machine = self.outcomes.machine
+    def _guarded_flush(self) -> None:
+        """Flush the state machine's deferred work in pieces, yielding to I/O and pending iterations."""
+        machine = self.applier.state.machine
         if not self.busy:
             self._guard(machine.run_deferred)
-        self._settling = not (self.halted or machine.deferred_done)
-        if self._settling:
-            self._events.call_soon(self._guarded_settle)
+        self._flush_scheduled = not (self.halted or machine.deferred_done)
+        if self._flush_scheduled:
+            self._events.call_soon(self._guarded_flush)
 
-    def lose_reads(self, reason: str) -> None:
-        """Reads that wait for a grant will not be granted by the protocol object that was asked."""
-        self.grants.lose(reason)
+    def fail_reads(self, reason: str) -> None:
+        """Reject the reads that wait for a grant, because the protocol instance will not answer them."""
+        self.grants.fail_all(reason)
         self.sessions.flush()
 
-    # ----------------------------------------------------------------------------------- timers and stillness
+    # ----------------------------------------------------------------------------------------------- timers and pausing
 
-    def _rung(self) -> None:
-        if self.halted or self._paused or self._resting:
+    def _on_protocol_timer(self) -> None:
+        if self.halted or self._paused or self._suspended:
             return
-        if self._alarm.rightly:
+        if self._protocol_timer.is_due:
             self.wake()
         else:
-            self._alarm.set()
+            self._protocol_timer.set()
 
     @property
-    def _quiet(self) -> bool:
-        applying = self._idle_needs_applies and self.outcomes.waiting
-        return not (self._groups or self._extra or self._writer.in_flight or applying)
+    def _is_idle(self) -> bool:
+        applying = self._idle_needs_applies and self.applier.waiting
+        return not (self._groups or self._extra_writes or self._writer.in_flight or applying)
 
-    def _settled(self) -> None:
-        if self._idle is not None and self._quiet and not self._idle.done():
+    def _notify_if_idle(self) -> None:
+        if self._idle is not None and self._is_idle and not self._idle.done():
             self._idle.set_result(None)
 
     async def position_boundary(self) -> None:
-        """Return when no position is partly applied. That holds until the caller's next ``await``."""
-        outcomes = self.outcomes
-        if outcomes.inside_position:
-            outcomes.holds += 1
+        """Wait until no position is partly applied. That holds until the caller's next ``await``."""
+        applier = self.applier
+        if applier.inside_position:
+            applier.holds += 1
             try:
-                await self.until(lambda: not outcomes.inside_position)
+                await self.until(lambda: not applier.inside_position)
             finally:
-                outcomes.holds -= 1
+                applier.holds -= 1
 
     async def quiesce(self, *, applies: bool = True) -> None:
-        """Step no further until `resume`, and return once nothing is in flight to the disk or, with ``applies``, waits
-        to be applied. That can take as long as a large delete, without heartbeats.
+        """Stop stepping until `resume`, and wait for in-flight writes and, with ``applies``, for pending applies.
+
+        That can take as long as a large delete, and no heartbeats are sent meanwhile.
         """
         self._paused, self._idle_needs_applies = True, applies
-        if self._outcome_due and not self._commit_scheduled:
-            self._schedule_outcome()
-        while not self._quiet and not self.halted:
+        if self._apply_due and not self._commit_scheduled:
+            self._schedule_apply()
+        while not self._is_idle and not self.halted:
             self._idle = self._events.create_future()
             await self._idle
         self._idle = None
 
     def resume(self) -> None:
-        """Go on after `quiesce`."""
+        """Continue after `quiesce`."""
         self._paused = False
         if not self.halted:
-            self._alarm.set()
+            self._protocol_timer.set()
             self.wake()
 
     @contextlib.asynccontextmanager
-    async def at_rest(self, *, applies: bool = True) -> AsyncIterator[None]:
-        """Within, the loop steps no further and nothing is in flight (see `quiesce`)."""
+    async def quiesced(self, *, applies: bool = True) -> AsyncIterator[None]:
+        """Keep the loop quiesced inside the context."""
         await self.quiesce(applies=applies)
         try:
             yield
         finally:
             self.resume()
 
-    def rest(self) -> None:
-        """Step no further until `rouse`, and lose what arrives: to its peers this replica is as if cut off.
+    def suspend(self) -> None:
+        """Stop stepping until `unsuspend` and drop incoming messages, as if this replica were partitioned.
 
-        What waits for its turn is refused for certain; what was proposed stays open.
+        Queued requests are rejected definitely. Those already proposed stay pending.
         """
-        self._resting = True
+        self._suspended = True
         inbox, grants = self.inbox, self.grants
-        inbox.forget_received()
+        inbox.drop_received()
         commands, inbox.commands = inbox.commands, []
         for command in commands:
-            self.outcomes.reject(Reject(command, Reason.OVERLOADED, True))
-        reads, grants.asked = grants.asked, []
+            self.applier.reject(Reject(command, Reason.OVERLOADED, True))
+        reads, grants.incoming = grants.incoming, []
         for read in reads:
             grants.reads.reject(read, RejectRead(0, Reason.OVERLOADED))
         self.sessions.flush()
 
-    def rouse(self) -> None:
-        """Go on after `rest`."""
-        self._resting = False
+    def unsuspend(self) -> None:
+        """Continue after `suspend`."""
+        self._suspended = False
         if not self._paused:
             self.resume()
 
     def halt(self) -> None:
-        """Step no more, for good."""
+        """Stop permanently."""
         self.halted = True
-        self._alarm.cancel()
-        self._leisure.cancel()
+        self._protocol_timer.cancel()
+        self._deferral_timer.cancel()
         if self._idle is not None and not self._idle.done():
             self._idle.set_result(None)
-        for _, future in self._extra:
+        for _, future in self._extra_writes:
             future.cancel()
-        self._look()
-
-    @property
-    def resting(self) -> bool:
-        """Between `rest` and `rouse`?"""
-        return self._resting
+        self._check_waiters()
 
     @property
     def sealed(self) -> bool:
-        """The epoch has ended and the next one has not begun here."""
-        return self._coordinator.sealed is not None
+        """Whether the epoch has ended and the next one has not started here."""
+        return self._driver.sealed is not None
 
     @property
     def busy(self) -> bool:
-        """Something waits for the next turn already."""
-        return self._scheduled or self._commit_scheduled
+        """Whether an iteration or a commit is scheduled."""
+        return self._iteration_scheduled or self._commit_scheduled
 
 
-def _operations_in(turn: StepResult) -> int:
-    return sum([command.count for deliver in turn.deliveries for command in deliver.commands])
+def _operations_in(result: StepResult) -> int:
+    return sum([command.count for deliver in result.deliveries for command in deliver.commands])

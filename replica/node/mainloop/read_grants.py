@@ -1,4 +1,4 @@
-"""What the protocol is asked, reads above all, until it has answered and the state has come as far."""
+"""Tracks linearizable reads and other requests to the protocol until they are granted and their frontier is applied."""
 
 from __future__ import annotations
 
@@ -9,43 +9,42 @@ from replica.consensus.frontiers import covers
 from replica.consensus.interface import Event, Frontier, ReadRequested, RejectRead
 from replica.node.clients.reads import Reads
 from replica.node.clients.stream import PendingRead
-from replica.node.state import Machine
+from replica.node.state import ReplicatedState
 
 __all__ = ["ReadGrants"]
 
 PREPARED_TOKENS_MAX: Final = 4
-"""While the reads of more turns wait, the answers to those that come in are not worked out ahead: nobody may be there
-who lets them be given."""
+"""With more tokens outstanding, responses are not computed ahead: the quorum may be unreachable."""
 
 PREPARED_BYTES_MAX: Final = 1 << 20
-"""Nor are more answers of one turn than have this size, or one."""
+"""An iteration stops computing responses ahead once they reach this size."""
 
 
 class ReadGrants:
-    """What one replica has asked and not been answered, by token."""
+    """The outstanding requests to the protocol, by token."""
 
     def __init__(self, reads: Reads) -> None:
-        """``reads``: who answers clients."""
         self.reads = reads
-        self.asked: list[PendingRead] = []
-        """Reads that have come in since the last turn."""
+        self.incoming: list[PendingRead] = []
+        """Reads that have arrived since the last iteration."""
         self.granted: list[tuple[Frontier, int]] = []
-        """What may be answered once the state has reached a frontier, in the order asked."""
+        """Granted tokens that wait for the state to reach their frontier, in request order."""
         self.by_token: dict[int, list[PendingRead]] = {}
-        self.questions: dict[int, Callable[[RejectRead | None], None]] = {}
+        self.callbacks: dict[int, Callable[[RejectRead | None], None]] = {}
         self._next_token = 1
 
     def take_token(self) -> int:
-        """A token of its own for a question."""
+        """Return an unused token."""
         token = self._next_token
         self._next_token += 1
         return token
 
-    def ask(self, events: list[Event]) -> int:
-        """Have the reads that have arrived granted, all of a kind by one token. Returns the token of those whose
-        answers can be prepared meanwhile; 0 when there are none.
+    def request(self, events: list[Event]) -> int:
+        """Append read requests for the incoming reads to ``events``, with one token per kind of read.
+
+        Return the token of the reads whose responses can be computed ahead, or 0.
         """
-        reads, self.asked = self.asked, []
+        reads, self.incoming = self.incoming, []
         by_lease = [read for read in reads if read.by_lease]
         if by_lease:
             reads = [read for read in reads if not read.by_lease]
@@ -61,52 +60,48 @@ class ReadGrants:
         self.by_token[token] = reads
         return token
 
-    def prepare(self, token: int, machine: Machine) -> None:
-        """Work out the answers to reads while the others are asked whether they may be given.
+    def prepare(self, token: int, state: ReplicatedState) -> None:
+        """Compute responses speculatively, while the protocol confirms the reads with a quorum.
 
-        A read may see the state as it stood at any moment since it came in, if by then everything had been applied that
-        was decided before: so the answer counts if the read is granted at a position that the state had reached.
+        A read may observe the state at any time after its arrival, provided that everything decided before its arrival
+        had been applied. So the response is valid if the read is granted at a position that the state had reached.
         """
-        applied = machine.applied
+        applied = state.machine.applied
         if not isinstance(applied, int) or len(self.by_token) > PREPARED_TOKENS_MAX:
             return
-        room = PREPARED_BYTES_MAX
+        capacity = PREPARED_BYTES_MAX
         for read in self.by_token.get(token, ()):
-            if room <= 0:
+            if capacity <= 0:
                 break
             self.reads.prepare(read, applied)
-            room -= len(read.prepared)
+            capacity -= len(read.prepared)
 
-    def answer(self, machine: Machine) -> None:
-        """Answer what has been granted at a frontier that has been applied."""
+    def answer(self, state: ReplicatedState) -> None:
+        """Answer the granted reads whose frontier has been applied."""
         waiting: list[tuple[Frontier, int]] = []
         for frontier, token in self.granted:
-            if not self._reached(frontier, machine):
+            if not state.covers(frontier):
                 waiting.append((frontier, token))
                 continue
-            question = self.questions.pop(token, None)
-            if question is not None:
-                question(None)
+            callback = self.callbacks.pop(token, None)
+            if callback is not None:
+                callback(None)
             for read in self.by_token.pop(token, ()):
                 if read.prepared and not covers(read.prepared_at, frontier):
                     read.prepared = b""
                 self.reads.answer(read)
         self.granted = waiting
 
-    def _reached(self, frontier: Frontier, machine: Machine) -> bool:
-        """Has everything up to ``frontier`` been applied?"""
-        return covers(machine.applied, frontier)
-
     def refuse(self, refused: RejectRead) -> None:
-        """The protocol refuses what it was asked."""
-        question = self.questions.pop(refused.token, None)
-        if question is not None:
-            question(refused)
+        """Report the protocol's rejection of a token."""
+        callback = self.callbacks.pop(refused.token, None)
+        if callback is not None:
+            callback(refused)
         for read in self.by_token.pop(refused.token, ()):
             self.reads.reject(read, refused)
 
-    def lose(self, reason: str) -> None:
-        """Nothing will be granted by the protocol object that was asked."""
+    def fail_all(self, reason: str) -> None:
+        """Reject all outstanding requests, because the protocol instance will not answer them."""
         self.granted = []
-        for token in [*self.by_token, *self.questions]:
+        for token in [*self.by_token, *self.callbacks]:
             self.refuse(RejectRead(token, reason))

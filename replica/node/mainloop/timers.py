@@ -1,4 +1,4 @@
-"""The two timers of a loop: the protocol's, and the one for what can wait."""
+"""The main loop's two timers: one for the protocol's deadlines, and one for deferred work."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ from typing import Final
 __all__ = ["ProtocolTimer", "DeferralTimer"]
 
 TIMER_GRAIN_S: Final = 0.0005
-"""uvloop counts in whole milliseconds, rounded. With so much more a timer is never called before it is due: the loop
-would ask for the rest of the time, be given none, and come round without a pause until it is over.
+"""uvloop rounds delays to whole milliseconds. This margin keeps a timer from firing early, which would make the loop
+spin on the remaining fraction.
 """
 
 
 class ProtocolTimer:
-    """Rings when the protocol's earliest timer is due, or before."""
+    """Fires at or before the protocol's earliest deadline."""
 
-    __slots__ = ("_clock", "_deadline", "_handle", "_ring", "at", "events")
+    __slots__ = ("_clock", "_deadline", "_handle", "_callback", "at", "events")
 
     def __init__(
-        self, deadline: Callable[[], float | None], clock: Callable[[], float], ring: Callable[[], None]
+        self, deadline: Callable[[], float | None], clock: Callable[[], float], callback: Callable[[], None]
     ) -> None:
-        """``deadline`` says when the earliest timer is due, by ``clock``; None while there is none."""
+        """``deadline`` returns the earliest deadline in ``clock`` time, or None."""
         self.events = asyncio.get_running_loop()
         self._deadline = deadline
         self._clock = clock
-        self._ring = ring
+        self._callback = callback
         self._handle: asyncio.TimerHandle | None = None
         self.at = inf
-        """When it rings; infinite while it is not set."""
+        """When it fires; infinite if it is not set."""
 
     def set(self) -> None:
-        """Ring when the earliest timer is due. An alarm that is set for earlier serves: who hears it looks again."""
+        """Arm the timer for the earliest deadline. An earlier setting is kept: the callback checks `is_due`."""
         deadline = self._deadline()
         if deadline is None or self.at <= deadline:
             return
@@ -41,54 +41,54 @@ class ProtocolTimer:
             self._handle.cancel()
         self.at = deadline
         remaining = deadline - self._clock()
-        self._handle = self.events.call_later(remaining + TIMER_GRAIN_S if remaining > 0 else 0, self._due)
+        self._handle = self.events.call_later(remaining + TIMER_GRAIN_S if remaining > 0 else 0, self._fire)
 
-    def _due(self) -> None:
+    def _fire(self) -> None:
         self._handle, self.at = None, inf
-        self._ring()
+        self._callback()
 
     @property
-    def rightly(self) -> bool:
-        """Is a timer due now?"""
+    def is_due(self) -> bool:
+        """Whether a protocol deadline has passed."""
         deadline = self._deadline()
         return deadline is not None and deadline <= self._clock()
 
     def cancel(self) -> None:
-        """Ring no more, unless it is set again."""
+        """Disarm the timer."""
         if self._handle is not None:
             self._handle.cancel()
             self._handle, self.at = None, inf
 
 
 class DeferralTimer:
-    """Ends in time for what can wait, but not for ever."""
+    """Bounds how long deferred work waits."""
 
-    __slots__ = ("_due", "_events", "_over", "handle")
+    __slots__ = ("_due", "_events", "_callback", "handle")
 
-    def __init__(self, over: Callable[[], None]) -> None:
+    def __init__(self, callback: Callable[[], None]) -> None:
         self._events = asyncio.get_running_loop()
-        self._over = over
+        self._callback = callback
         self.handle: asyncio.Handle | None = None
-        """None while nothing waits."""
+        """None if the timer is not set."""
         self._due = 0.0
-        """When that is; uvloop's own handles do not say so where there was next to no time left."""
+        """When it fires. uvloop's handles for very short delays do not report that."""
 
-    def end_within(self, seconds: float) -> bool:
-        """End so soon, or before; False if it ends before already."""
+    def fire_within(self, seconds: float) -> bool:
+        """Fire within ``seconds``. Return False if the timer is already set to fire by then."""
         due = self._events.time() + seconds
         if self.handle is not None:
             if self._due <= due:
                 return False
             self.handle.cancel()
-        self.handle, self._due = self._events.call_at(due, self._ended), due
+        self.handle, self._due = self._events.call_at(due, self._fire), due
         return True
 
-    def _ended(self) -> None:
+    def _fire(self) -> None:
         self.handle = None
-        self._over()
+        self._callback()
 
     def cancel(self) -> None:
-        """Do not end, unless something comes to wait again."""
+        """Disarm the timer."""
         if self.handle is not None:
             self.handle.cancel()
             self.handle = None

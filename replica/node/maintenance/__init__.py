@@ -1,1 +1,1 @@
-"""What a replica looks after by itself: its readiness, its files, and whether it holds what the others do."""
+"""Background maintenance of a replica: readiness, gauges, disk space, scrubbing and consistency checks."""

@@ -1,17 +1,16 @@
-"""Do the replicas hold the same? One of them asks all, now and then, or when an operator wants to know.
+"""Cross-replica consistency check: compares fingerprints of all members' states, periodically or on request.
 
-How it goes
------------
-1. *Prepare.* Whoever asks (the leader; without one, the lowest member that is up) names a mark to every member.
-2. With one order over all commands, the mark is then proposed as a command that changes nothing. Each replica meets it
-at the same position, commits what it has applied, and takes a fingerprint of that (`replica.kv.fingerprints`) on
-another thread, while it goes on. Orders by object need no mark: fingerprints say by themselves what can be compared.
-3. *Collect.* The fingerprints are gathered and compared. Where they differ, the part that does is looked at again, in
-smaller and smaller parts, until it is known from which revision on.
-4. *Tell.* All members are told what came of it. Who contradicts a majority of them serves no more, and for good; where
-there is no majority, all who differ raise an alarm, and go on.
+1. *Prepare.* The initiator (the leader or, without one, the lowest reachable member) sends a unique mark to all
+   members.
+2. With a total order, it then proposes the mark as a no-op command. Each replica applies it at the same position,
+   checkpoints, and computes a fingerprint (`replica.kv.fingerprints`) on a worker thread while it continues to serve.
+   Per-key fingerprints need no mark, because they record which parts are comparable.
+3. *Collect.* The initiator compares the fingerprints. If they differ, further rounds narrow the difference down to the
+   first affected revision.
+4. *Report.* All members receive the result. A replica that contradicts a majority has diverged, and stops serving
+   permanently. Without a majority, the differing replicas raise an alarm and continue.
 
-A member that is down, slow, or of another release takes no part, and that is said.
+A member that is down, slow or on another release is left out, and reported as such.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from typing import Final, TypeAlias
 
@@ -35,55 +34,54 @@ from replica.kv.fingerprints import (
     Fingerprint,
     KeyedSums,
     compare,
-    fingerprint_of,
-    object_fingerprint_of,
     revision_range,
 )
 from replica.kv.layout import CorruptState
-from replica.kv.long_keys import LongKeyReader
-from replica.kv.machine import StateMachine
-from replica.kv.objects import ObjectMachine, RegisterMachine
 from replica.kv.operations import SYSTEM_PREFIX, Get
-from replica.kv.store import Reader
-from replica.node.cluster.host import Linked
+from replica.node.cluster.links import PeerLinks
+from replica.node.engine import Engine
+from replica.node.persistence.replica_storage import ReplicaStorage
+from replica.node.persistence.scans import ScanCancelled, ViewScan
+from replica.node.persistence.snapshots import Snapshotter
 from replica.storage.errors import UnreadableRecord
-from replica.storage.state.stack import StackView
 from replica.transport import Unanswered
 
-__all__ = ["ConsistencyChecker", "Finding", "CheckFailed"]
+from .quarantine import Quarantine
 
-MARK_S: Final = 30.0
-"""How long a replica waits for a mark that it was told of."""
+__all__ = ["ConsistencyChecker", "CheckResult", "CheckFailed"]
 
-ASK_S: Final = 5.0
-"""How long a peer may take to answer what needs no work."""
+MARK_TIMEOUT_S: Final = 30.0
+"""How long a replica waits for an announced mark to be applied."""
 
-FINGERPRINT_S: Final = 3600.0
-"""How long a peer may take to work out a fingerprint: that hangs on the size of its state."""
+REQUEST_TIMEOUT_S: Final = 5.0
+"""Timeout of the requests that need no computation."""
+
+FINGERPRINT_TIMEOUT_S: Final = 3600.0
+"""Timeout for a peer's fingerprint, whose cost grows with its state."""
 
 PAUSE_S: Final = 0.0002
-"""After each stretch of keys the thread sleeps, however briefly, so that the loop's thread gets the interpreter."""
+"""A fingerprint sleeps this long between groups of keys, to release the GIL to the event loop."""
 
 LAST_REGISTER: Final = b"\xff" * 512
-"""Behind every key."""
+"""Sorts after every key."""
 
 ROUNDS_MAX: Final = 5
-"""Each divides what differs into `PARTS`."""
+"""Maximum number of narrowing rounds. Each splits the differing range into `PARTS`."""
 
 MARK_KEY: Final = SYSTEM_PREFIX + b"compare"
-"""What the mark reads; nobody ever writes it."""
+"""The key that the mark reads. It is never written."""
 
 
-MADE_HERE: Final = f"{FINGERPRINT_VERSION}/{__version__}"
-"""What releases hold in a state may differ in ways that no client sees: only those of one release are compared."""
+LOCAL_VERSION: Final = f"{FINGERPRINT_VERSION}/{__version__}"
+"""Only replicas of the same release are compared: states may differ between releases in ways that no client sees."""
 
 
 class CheckFailed(Exception):
-    """Nothing was compared; the text says why."""
+    """The check could not be run."""
 
 
 class Prepare(msgspec.Struct, frozen=True, tag="prepare"):
-    """Take a fingerprint where you meet the mark, of these revisions (0, 0: of all)."""
+    """Requests a fingerprint of the revisions ``first`` to ``last`` (0, 0: all) when ``mark`` is applied."""
 
     mark: bytes
     first: int = 0
@@ -91,130 +89,102 @@ class Prepare(msgspec.Struct, frozen=True, tag="prepare"):
 
 
 class Collect(msgspec.Struct, frozen=True, tag="collect"):
-    """What did it come to?"""
+    """Fetches the fingerprint that was prepared for ``mark``."""
 
     mark: bytes
 
 
-class Finding(msgspec.Struct, frozen=True, tag="finding"):
-    """What a comparison came to, as all members are told."""
+class CheckResult(msgspec.Struct, frozen=True, tag="finding"):
+    """The result of a check, which is sent to all members."""
 
     members: tuple[int, ...]
     position: int
-    """Where they were compared."""
-    apart: tuple[int, ...] = ()
-    """Who differs from others."""
-    outvoted: tuple[int, ...] = ()
-    """Who contradicts a majority of the members."""
+    """The log position of the comparison."""
+    differing: tuple[int, ...] = msgspec.field(default=(), name="apart")
+    """Members that differ from others."""
+    diverged: tuple[int, ...] = msgspec.field(default=(), name="outvoted")
+    """Members that contradict a majority."""
     where: str = ""
-    """From where on, in words."""
+    """Describes where the difference starts."""
     compared: int = 0
-    """Parts of the state that stood at the same place at two members or more."""
+    """Parts of the state that at least two members had at the same version."""
     parts: int = 0
-    """How many there are."""
+    """The total number of parts."""
 
-    def of(self, replica: int) -> str:
-        """What is to be said of a replica; empty when there is nothing."""
-        if replica not in self.apart:
+    def describe(self, replica: int) -> str:
+        """Describe how ``replica`` differs; empty if it does not."""
+        if replica not in self.differing:
             return ""
-        others = [each for each in self.members if each != replica and each not in self.outvoted]
-        whom = ", ".join(map(str, others if self.outvoted else [each for each in self.apart if each != replica]))
-        return f"replica {replica} holds something else than {whom} do, {self.where} (compared at {self.position})"
+        others = [each for each in self.members if each != replica and each not in self.diverged]
+        names = ", ".join(map(str, others if self.diverged else [each for each in self.differing if each != replica]))
+        return f"replica {replica} differs from {names}, {self.where} (compared at {self.position})"
 
 
-Question: TypeAlias = Prepare | Collect | Finding
+Request: TypeAlias = Prepare | Collect | CheckResult
 
 _encode = msgspec.msgpack.Encoder().encode
-_questions: Final = msgspec.msgpack.Decoder(Question)
+_requests: Final = msgspec.msgpack.Decoder(Request)
 _fingerprints: Final = msgspec.msgpack.Decoder(Fingerprint)
 
 
-class FingerprintCancelled(Exception):
-    """It was given up before it was complete."""
-
-
-class FingerprintTask:
-    """A fingerprint about to be worked out. `run` takes long and may run on any thread, while the replica goes on."""
-
-    def __init__(self, view: StackView, make: Callable[[Reader, Callable[[], None]], Fingerprint]) -> None:
-        self._view = view
-        self._make = make
-        self._cancelled = False
-
-    def cancel(self) -> None:
-        """Have `run` give up soon. From any thread."""
-        self._cancelled = True
-
-    def run(self) -> Fingerprint:
-        """The fingerprint of the view, which is closed then. Raises `CorruptState`, `FingerprintCancelled`."""
-        try:
-            return self._make(LongKeyReader(self._view), self._between)
-        finally:
-            self._view.close()
-
-    def _between(self) -> None:
-        if self._cancelled:
-            raise FingerprintCancelled
-        time.sleep(PAUSE_S)
-
-
 class ConsistencyChecker:
-    """One replica's part in comparing, as the one who asks and as one who is asked. On its event loop's thread."""
+    """Initiates consistency checks, and takes part in those of other members."""
 
-    def __init__(self, replica: Linked) -> None:
-        self._replica = replica
-        self._met: dict[bytes, asyncio.Future[Fingerprint]] = {}
-        self._asking = asyncio.Lock()
-        self.finding: Finding | None = None
-        """What the last comparison came to, as far as this replica was told."""
+    def __init__(
+        self, engine: Engine, disk: ReplicaStorage, snapshots: Snapshotter, links: PeerLinks, quarantine: Quarantine
+    ) -> None:
+        self._engine = engine
+        self._disk = disk
+        self._snapshots = snapshots
+        self._links = links
+        self._quarantine = quarantine
+        self._pending: dict[bytes, asyncio.Future[Fingerprint]] = {}
+        self._lock = asyncio.Lock()
+        self.result: CheckResult | None = None
+        """The latest result that this replica received."""
         self.seconds = 0.0
-        """How long the last one took that was asked for here."""
+        """Duration of the latest check that this replica initiated."""
 
-    # --------------------------------------------------------------------------------------------------------- asking
+    # -------------------------------------------------------------------------------------------------------- initiator
 
     @property
-    def asks(self) -> bool:
-        """Is it for this replica to ask, when nobody wants to know?"""
-        replica = self._replica
-        if len(replica.coordinator.configuration.replicas) < 2:
+    def is_initiator(self) -> bool:
+        """Whether this replica is the one to start periodic checks."""
+        engine = self._engine
+        if len(engine.driver.configuration.replicas) < 2:
             return False
-        if replica.coordinator.capabilities.routing != "leader":
-            peers = replica.transport.peers()
-            up = [
-                each for each in replica.coordinator.configuration.replicas if each in peers and peers[each].connected
-            ]
-            return replica.config.replica <= min(up, default=0)
-        status = replica.coordinator.status()
-        return status.accepting and status.leader == replica.config.replica
+        if engine.driver.capabilities.routing != "leader":
+            peers = self._links.transport.peers()
+            up = [each for each in engine.driver.configuration.replicas if each in peers and peers[each].connected]
+            return engine.config.replica <= min(up, default=0)
+        status = engine.driver.status()
+        return status.accepting and status.leader == engine.config.replica
 
-    async def ask(self) -> tuple[Finding, dict[int, Fingerprint | str]]:
-        """Have all members compared; what it came to, and each one's fingerprint or why there is none.
-
-        Raises `CheckFailed`.
-        """
-        replica = self._replica
-        async with self._asking:
+    async def check(self) -> tuple[CheckResult, dict[int, Fingerprint | str]]:
+        """Compare all members. Return the result, and each one's fingerprint or error. Raises `CheckFailed`."""
+        engine = self._engine
+        async with self._lock:
             began = time.monotonic()
-            members = replica.coordinator.configuration.replicas
+            members = engine.driver.configuration.replicas
             answers = await self._round(members, 0, 0)
             found = {each: answer for each, answer in answers.items() if isinstance(answer, Fingerprint)}
             difference = compare(found, len(members))
             where = await self._locate(members, found, difference) if difference.differing else ""
-            finding = Finding(
+            result = CheckResult(
                 members=members,
                 position=max((each.position for each in found.values()), default=0),
-                apart=difference.differing,
-                outvoted=difference.diverged,
+                differing=difference.differing,
+                diverged=difference.diverged,
                 where=where,
                 compared=difference.compared,
                 parts=max((len(each.content_sums) for each in found.values()), default=0),
             )
-            await asyncio.gather(*(self._put(member, finding) for member in members), return_exceptions=True)
+            await asyncio.gather(*(self._send(member, result) for member in members), return_exceptions=True)
             self.seconds = time.monotonic() - began
-            return finding, answers
+            return result, answers
 
     async def _locate(self, members: tuple[int, ...], found: dict[int, Fingerprint], difference: Difference) -> str:
-        """From where on do they differ?"""
+        """Narrow down where the states differ, and describe it."""
         one = found[difference.differing[0]]
         if not one.width:
             return "in keys of which they have the same version"
@@ -230,28 +200,30 @@ class ConsistencyChecker:
             try:
                 again = await self._round(members, first, last)
             except CheckFailed:
-                break  # it is known that they differ, and that is to be told
+                break  # still report the difference
             closer = {each: answer for each, answer in again.items() if isinstance(answer, Fingerprint)}
             difference = compare(closer, len(members))
             span = revision_range(next(iter(closer.values())), difference.part) if difference.part >= 0 else None
             if span is None:
-                break  # it was overwritten meanwhile, or somebody takes no part any more
+                break  # it was overwritten meanwhile, or a member dropped out
             first, last = span[0], min(span[1], last)
         return f"from revision {first} on" if first >= last else f"from a revision between {first} and {last} on"
 
     async def _round(self, members: tuple[int, ...], first: int, last: int) -> dict[int, Fingerprint | str]:
-        """A fingerprint of each member, or why there is none."""
-        # What a session would acknowledge means nothing outside one, and makes the payload one of a kind.
+        """Collect each member's fingerprint or error."""
+        # The acknowledgement field is unused outside sessions, so a random one makes the payload unique.
         payload = pack_payload(int.from_bytes(os.urandom(7), "big"), encode_operations([Get(MARK_KEY)]))
         prepare = Prepare(payload, first, last)
-        ready = await asyncio.gather(*(self._put(member, prepare) for member in members), return_exceptions=True)
+        ready = await asyncio.gather(*(self._send(member, prepare) for member in members), return_exceptions=True)
         problems = {
             member: str(each) for member, each in zip(members, ready, strict=True) if isinstance(each, Exception)
         }
-        if isinstance(self._replica.machine, StateMachine):
+        if self._engine.state.ordered is not None:
             await self._propose(payload)
         asked = [member for member in members if member not in problems]
-        found = await asyncio.gather(*(self._put(member, Collect(payload)) for member in asked), return_exceptions=True)
+        found = await asyncio.gather(
+            *(self._send(member, Collect(payload)) for member in asked), return_exceptions=True
+        )
         answers: dict[int, Fingerprint | str] = dict(problems)
         for member, answer in zip(asked, found, strict=True):
             if isinstance(answer, BaseException):
@@ -262,10 +234,10 @@ class ConsistencyChecker:
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 answers[member] = f"it runs another release, whose fingerprints cannot be read: {error}"
                 continue
-            if fingerprint.version == MADE_HERE:
+            if fingerprint.version == LOCAL_VERSION:
                 answers[member] = fingerprint
             else:
-                answers[member] = f"it runs another release, whose fingerprints are made as {fingerprint.version}"
+                answers[member] = f"it runs another release, whose fingerprints have version {fingerprint.version}"
         return dict(sorted(answers.items()))
 
     async def _propose(self, payload: bytes) -> None:
@@ -275,145 +247,139 @@ class ConsistencyChecker:
             if decided.done():
                 return
             if isinstance(outcome, Reject):
-                decided.set_exception(CheckFailed(f"this replica may not propose anything: {outcome.reason}"))
+                decided.set_exception(CheckFailed(f"this replica cannot propose: {outcome.reason}"))
             else:
                 decided.set_result(None)
 
-        self._replica.loop.propose_unnumbered(payload, 1, done, Footprint((MARK_KEY,), ()))
+        self._engine.loop.propose_payload(payload, 1, done, Footprint((MARK_KEY,), ()))
         try:
-            async with asyncio.timeout(MARK_S):
+            async with asyncio.timeout(MARK_TIMEOUT_S):
                 await decided
         except TimeoutError:
-            raise CheckFailed(f"nothing was decided within {MARK_S:g} s") from None
+            raise CheckFailed(f"nothing was decided within {MARK_TIMEOUT_S:g} s") from None
 
-    async def _put(self, member: int, question: Question) -> bytes:
-        """Ask a member, who may be this replica itself. Raises `Unanswered`."""
-        replica = self._replica
-        if member == replica.config.replica:
-            return await self.answer(question)
-        timeout_s = FINGERPRINT_S if isinstance(question, Collect) else ASK_S
-        return await replica.transport.ask(member, _encode(question), timeout_s=timeout_s)
+    async def _send(self, member: int, request: Request) -> bytes:
+        """Send a request to a member, which may be this replica. Raises `Unanswered`."""
+        engine = self._engine
+        if member == engine.config.replica:
+            return await self._handle(request)
+        timeout_s = FINGERPRINT_TIMEOUT_S if isinstance(request, Collect) else REQUEST_TIMEOUT_S
+        return await self._links.transport.ask(member, _encode(request), timeout_s=timeout_s)
 
-    # ------------------------------------------------------------------------------------------------------ answering
+    # ------------------------------------------------------------------------------------------------------ participant
 
-    async def asked(self, question: bytes) -> bytes:
-        """A member has a question. Raises `Unanswered`."""
+    async def handle_request(self, request: bytes) -> bytes:
+        """Answer another member's encoded request. Raises `Unanswered`."""
         try:
-            decoded = _questions.decode(question)
+            decoded = _requests.decode(request)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise Unanswered(f"the question does not decode: {error}") from None
-        return await self.answer(decoded)
+            raise Unanswered(f"the request does not decode: {error}") from None
+        return await self._handle(decoded)
 
-    async def answer(self, question: Question) -> bytes:
-        """Answer a member. Raises `Unanswered`."""
-        match question:
+    async def _handle(self, request: Request) -> bytes:
+        match request:
             case Prepare():
-                self._prepare(question)
+                self._prepare(request)
                 return b""
             case Collect(mark=mark):
                 return await self._collect(mark)
-            case Finding():
-                self._hear(question)
+            case CheckResult():
+                self._handle_result(request)
                 return b""
 
-    def _prepare(self, question: Prepare) -> None:
-        replica = self._replica
-        if not replica.begun or replica.unavailable():
-            raise Unanswered(replica.unavailable() or "it is no member yet")
+    def _prepare(self, request: Prepare) -> None:
+        engine = self._engine
+        if engine.availability.reason:
+            raise Unanswered(engine.availability.reason)
         loop = asyncio.get_running_loop()
-        met: asyncio.Future[Fingerprint] = loop.create_future()
-        self._met[question.mark] = met
-        loop.call_later(MARK_S, self._forget, question.mark, met)
-        if isinstance(replica.machine, RegisterMachine):
-            replica.spawn(self._read_registers(met))
-        elif isinstance(replica.machine, ObjectMachine):
-            self._take(met, lambda view, between: object_fingerprint_of(view, between=between))
+        future: asyncio.Future[Fingerprint] = loop.create_future()
+        self._pending[request.mark] = future
+        loop.call_later(MARK_TIMEOUT_S, self._expire, request.mark, future)
+        if not engine.state.has_snapshots:
+            engine.spawn(self._read_registers(future))
+        elif engine.state.ordered is None:
+            self._take(future, request)
         else:
-            replica.loop.outcomes.marks[question.mark] = lambda: self._take(
-                met,
-                lambda view, between: fingerprint_of(view, first=question.first, last=question.last, between=between),
-            )
+            engine.loop.applier.marks[request.mark] = partial(self._take, future, request)
 
-    def _take(
-        self, met: asyncio.Future[Fingerprint], make: Callable[[Reader, Callable[[], None]], Fingerprint]
-    ) -> None:
-        """Take the fingerprint of what has been applied by now."""
-        replica = self._replica
-        replica.transitions.commits.commit()
-        if replica.loop.halted:
+    def _take(self, future: asyncio.Future[Fingerprint], request: Prepare) -> None:
+        """Start computing the fingerprint of the currently applied state."""
+        engine = self._engine
+        self._snapshots.checkpointer.commit()
+        if engine.loop.halted:
             return
-        task = FingerprintTask(replica.storage.state.view(), make)
+        compute = partial(engine.state.fingerprint, first=request.first, last=request.last)
+        task = ViewScan(self._disk.storage.state.view(), compute, PAUSE_S)
 
         async def work() -> None:
             try:
-                found = await replica.transitions.readings.aside(task, task.run)
-            except FingerprintCancelled:
-                met.set_exception(Unanswered("its state was replaced meanwhile"))
+                found = await self._snapshots.scans.run_concurrently(task, task.run)
+            except ScanCancelled:
+                future.set_exception(Unanswered("its state was replaced meanwhile"))
             except CorruptState as error:
-                replica.fail(error)
-                met.set_exception(Unanswered("its state is damaged"))
+                engine.fail(error)
+                future.set_exception(Unanswered("its state is damaged"))
             except Exception as error:
-                # It says nothing of the data, and must not cost the replica, which would end with this task.
-                replica.log.error("no fingerprint", exc_info=error)
-                met.set_exception(Unanswered(f"it failed to work out a fingerprint: {error}"))
+                # This is no evidence of corruption, and must not stop the replica.
+                engine.log.error("no fingerprint", exc_info=error)
+                future.set_exception(Unanswered(f"it failed to compute a fingerprint: {error}"))
             else:
-                met.set_result(found)
+                future.set_result(found)
 
-        replica.spawn(work())
+        engine.spawn(work())
 
-    async def _read_registers(self, met: asyncio.Future[Fingerprint]) -> None:
-        """Registers are in the log, which this thread alone reads: a few at a time."""
-        coordinator = self._replica.coordinator
-        if coordinator.spec.registers is None:
-            met.set_exception(Unanswered(f"the registers of protocol {coordinator.spec.name!r} cannot be compared"))
+    async def _read_registers(self, future: asyncio.Future[Fingerprint]) -> None:
+        """Fingerprint the registers in small steps: they are in the log, which only this thread may read."""
+        driver = self._engine.driver
+        if driver.spec.registers is None:
+            future.set_exception(Unanswered(f"the registers of protocol {driver.spec.name!r} cannot be compared"))
             return
-        table, split = coordinator.spec.registers
+        table, split = driver.spec.registers
         sums = KeyedSums()
         try:
-            records = self._replica.storage.log.reader(coordinator.spec).scan(table, b"", LAST_REGISTER)
+            records = self._disk.storage.log.reader(driver.spec).scan(table, b"", LAST_REGISTER)
             while some := list(islice(records, KEYS_PER_PAUSE)):
                 for key, record in some:
                     sums.add(key, *split(record))
                 await asyncio.sleep(PAUSE_S)
         except UnreadableRecord as error:
-            met.set_exception(Unanswered(str(error)))
+            future.set_exception(Unanswered(str(error)))
         else:
-            met.set_result(sums.fingerprint())
+            future.set_result(sums.fingerprint())
 
-    def _forget(self, mark: bytes, met: asyncio.Future[Fingerprint]) -> None:
-        """The mark has not come, or nobody has asked for what it came to."""
-        if self._replica.loop.outcomes.marks.pop(mark, None) is not None:
-            met.set_exception(Unanswered(f"it did not come as far within {MARK_S:g} s"))
-        if met.done():
-            self._met.pop(mark, None)
-            met.exception()
+    def _expire(self, mark: bytes, future: asyncio.Future[Fingerprint]) -> None:
+        """Drop a fingerprint whose mark was not applied, or that was not collected, in time."""
+        if self._engine.loop.applier.marks.pop(mark, None) is not None:
+            future.set_exception(Unanswered(f"it did not apply the mark within {MARK_TIMEOUT_S:g} s"))
+        if future.done():
+            self._pending.pop(mark, None)
+            future.exception()
         else:
-            asyncio.get_running_loop().call_later(MARK_S, self._forget, mark, met)
+            asyncio.get_running_loop().call_later(MARK_TIMEOUT_S, self._expire, mark, future)
 
     async def _collect(self, mark: bytes) -> bytes:
-        met = self._met.get(mark)
-        if met is None:
-            raise Unanswered("it knows of no such comparison: it was started anew meanwhile, or took too long")
+        future = self._pending.get(mark)
+        if future is None:
+            raise Unanswered("it knows of no such comparison: it restarted meanwhile, or took too long")
         try:
-            return _encode(msgspec.structs.replace(await asyncio.shield(met), made_as=MADE_HERE))
+            return _encode(msgspec.structs.replace(await asyncio.shield(future), made_as=LOCAL_VERSION))
         finally:
-            self._met.pop(mark, None)
+            self._pending.pop(mark, None)
 
-    def _hear(self, finding: Finding) -> None:
-        """What all members are told."""
-        replica = self._replica
-        before, self.finding = self.finding, finding
-        for each in finding.apart:
-            if before is None or each not in before.apart:
-                replica.log.error("replicas differ", problem=finding.of(each))
-        if replica.config.replica in finding.outvoted:
-            replica.outvoted(finding.of(replica.config.replica))
+    def _handle_result(self, result: CheckResult) -> None:
+        engine = self._engine
+        before, self.result = self.result, result
+        for each in result.differing:
+            if before is None or each not in before.differing:
+                engine.log.error("replicas differ", problem=result.describe(each))
+        if engine.config.replica in result.diverged:
+            self._quarantine.diverged(result.describe(engine.config.replica))
 
     def alarm(self, replica: int) -> str:
-        """What the last comparison says of a member; empty when it agreed or took no part."""
-        return self.finding.of(replica) if self.finding is not None else ""
+        """Describe how a member differed in the last check; empty if it agreed or was left out."""
+        return self.result.describe(replica) if self.result is not None else ""
 
 
-def digest_of(fingerprint: Fingerprint) -> str:
-    """One number for all of it, in hexadecimal: equal at replicas that stand at one position and hold the same."""
+def summarize(fingerprint: Fingerprint) -> str:
+    """Reduce a fingerprint to one hexadecimal number, equal for equal states at the same position."""
     return f"{sum(each * (2 * part + 1) for part, each in enumerate(fingerprint.content_sums)) & (1 << 64) - 1:016x}"

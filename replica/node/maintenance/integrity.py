@@ -1,9 +1,8 @@
-"""Does this replica still hold what it was given? It looks by itself, and stops serving what it can't vouch for.
+"""Background corruption detection: scrubs the state, checks files for truncation, and starts consistency checks.
 
-The replicas compare what they hold (`replica.node.maintenance.consistency_check`), and each looks for damage to its own
-data. That is met in three ways: a record that is read is not what was written, the scrub finds one that nobody reads,
-or a file is shorter than it was. The replica then gives up its state (`Replica.give_up_state`) and takes part in
-nothing more, while the process stays up and says so: in its log, its health, its status and its metrics.
+Local corruption shows in three ways: a read fails its checksum, the scrub finds a bad record, or a file has shrunk. The
+replica is then quarantined (`replica.node.maintenance.quarantine`), and reports that in its log, health, status and
+metrics.
 """
 
 from __future__ import annotations
@@ -13,126 +12,148 @@ import time
 from typing import Final
 
 from replica.kv.layout import CorruptState
-from replica.node.cluster.host import Linked
+from replica.node.availability import Condition
+from replica.node.cluster.links import PeerLinks
+from replica.node.engine import Engine
+from replica.node.persistence.replica_storage import ReplicaStorage
+from replica.node.persistence.snapshots import Snapshotter
 from replica.storage.errors import CorruptStorage
 from replica.storage.state.scrub import ScrubCancelled, TruncationDetector
 
 from .consistency_check import CheckFailed, ConsistencyChecker
+from .quarantine import Quarantine
 
 __all__ = ["IntegrityMonitor"]
 
-LOOK_S: Final = 1.0
-"""How often the files' lengths are looked at, and whether a scrub is due."""
+POLL_S: Final = 1.0
+"""Interval between checks of the file sizes, and of whether a scrub or a comparison is due."""
 
 FIRST_COMPARISON_S: Final = 60.0
-"""A replica that was started, and comes to ask, asks soon."""
+"""Delay of the first consistency check after startup."""
 
 COMPARING_SHARE_MAX: Final = 0.01
-"""Of the time, at most, that the replicas work out fingerprints."""
+"""Maximum fraction of the time spent on consistency checks."""
 
 FIRST_SCRUB_S: Final = 60.0
-"""A replica that was started reads its state soon: after a clean stop nobody else has."""
+"""Delay of the first scrub. It comes early because a start after a clean shutdown verifies nothing."""
 
 
 class IntegrityMonitor:
-    """The looking of one replica. On its event loop's thread."""
+    """Schedules a replica's integrity checks."""
 
-    def __init__(self, replica: Linked, comparison: ConsistencyChecker) -> None:
-        self._replica = replica
-        self._comparison = comparison
-        self._extents = TruncationDetector()
-        self._layers = TruncationDetector()
+    def __init__(
+        self,
+        engine: Engine,
+        disk: ReplicaStorage,
+        snapshots: Snapshotter,
+        links: PeerLinks,
+        *,
+        checker: ConsistencyChecker,
+        quarantine: Quarantine,
+    ) -> None:
+        self._engine = engine
+        self._disk = disk
+        self._snapshots = snapshots
+        self._links = links
+        self._checker = checker
+        self._quarantine = quarantine
+        self._log_file = TruncationDetector()
+        self._state_files = TruncationDetector()
         self._scrubbed_at = time.monotonic()
         self._scrubs = 0
         self._compared_at = time.monotonic()
         self._comparisons = 0
 
-    def begin(self) -> None:
-        """Look now and then, for as long as there is anything to be looked at."""
-        self._replica.spawn(self._keep_measuring())
-        self._replica.spawn(self._keep_reading())
+    def start(self) -> None:
+        """Start the checks, which run until the replica fails or is quarantined."""
+        self._engine.spawn(self._check_files_periodically())
+        self._engine.spawn(self._scan_periodically())
 
     @property
-    def _goes_on(self) -> bool:
-        return not (self._replica.damaged or self._replica.failed.done())
+    def _is_healthy(self) -> bool:
+        return not (Condition.DAMAGED in self._engine.availability or self._engine.failed.done())
 
-    async def _keep_measuring(self) -> None:
-        """A file that is cut short can end the process at any moment, also while it is read to its end."""
-        while self._goes_on:
-            if self._replica.begun:
-                self._measure()
-            await asyncio.sleep(LOOK_S)
+    async def _check_files_periodically(self) -> None:
+        """Runs separately from the scrub, because a truncated mapped file can crash the process at any time."""
+        while self._is_healthy:
+            if self._engine.started:
+                self._check_files()
+            await asyncio.sleep(POLL_S)
 
-    async def _keep_reading(self) -> None:
-        while self._goes_on:
-            if self._replica.begun and not self._replica.resting and self._is_scrub_due():
+    async def _scan_periodically(self) -> None:
+        while self._is_healthy:
+            if self._engine.started and Condition.LOW_DISK not in self._engine.availability and self._is_scrub_due():
                 await self.scrub()
                 self._scrubbed_at = time.monotonic()
             if self._is_comparison_due():
                 await self._compare()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     def _is_comparison_due(self) -> bool:
-        replica = self._replica
-        every = replica.config.integrity.compare_every_s
-        if not every or replica.problem() or replica.refusal(removing=True) or not self._comparison.asks:
+        engine = self._engine
+        every = engine.config.integrity.compare_every_s
+        if (
+            not every
+            or self._links.readiness_problem()
+            or engine.availability.refusal(removing=True)
+            or not self._checker.is_initiator
+        ):
             return False
-        pause = max(every, self._comparison.seconds / COMPARING_SHARE_MAX)
+        pause = max(every, self._checker.seconds / COMPARING_SHARE_MAX)
         return time.monotonic() - self._compared_at >= (pause if self._comparisons else min(every, FIRST_COMPARISON_S))
 
     async def _compare(self) -> None:
-        """Have all members compare what they hold."""
-        replica = self._replica
+        engine = self._engine
         try:
-            finding, _ = await self._comparison.ask()
+            result, _ = await self._checker.check()
         except CheckFailed as error:
-            replica.log.debug("replicas not compared", problem=str(error))
+            engine.log.debug("replicas not compared", problem=str(error))
         except Exception as error:
-            # Whatever it is, it must not cost the replica, which would end with this task.
-            replica.log.error("replicas not compared", exc_info=error)
+            # A failed check must not stop the replica.
+            engine.log.error("replicas not compared", exc_info=error)
         else:
-            replica.log.debug("replicas compared", position=finding.position, apart=finding.apart)
+            engine.log.debug("replicas compared", position=result.position, differing=result.differing)
         self._comparisons += 1
         self._compared_at = time.monotonic()
 
     def _is_scrub_due(self) -> bool:
-        every = self._replica.config.integrity.scrub_every_s
+        every = self._engine.config.integrity.scrub_every_s
         pause = every if self._scrubs else min(every, FIRST_SCRUB_S)
         return every > 0 and time.monotonic() - self._scrubbed_at >= pause
 
-    def _measure(self) -> None:
-        """Are the files as long as they were? The log can't be built anew, and ends the replica."""
-        replica = self._replica
-        log, *state = replica.storage.files()
+    def _check_files(self) -> None:
+        """Check that no file has shrunk. A truncated log is fatal, because it cannot be rebuilt."""
+        engine = self._engine
+        log, *state = self._disk.storage.files()
         try:
-            self._extents.check([log])
+            self._log_file.check([log])
         except CorruptStorage as error:
-            replica.fail(CorruptStorage(f"{error}: what this replica promised is lost; {replica.replacement}"))
+            engine.fail(CorruptStorage(f"{error}: this replica's promises are lost; {self._quarantine.replace_hint}"))
             return
         try:
-            self._layers.check([*state, *replica.storage.layer_files()])
+            self._state_files.check([*state, *self._disk.storage.layer_files()])
         except CorruptStorage as error:
-            replica.give_up_state(str(error))
+            self._quarantine.state_damaged(str(error))
 
     async def scrub(self) -> None:
-        """Read the whole state once, beside all else."""
-        replica = self._replica
+        """Verify the checksums of the whole state on a worker thread."""
+        engine = self._engine
         began = time.monotonic()
         try:
-            await replica.transitions.commits.checkpoint()
-            if replica.loop.halted:
+            await self._snapshots.checkpointer.checkpoint()
+            if engine.loop.halted:
                 return
-            scrub = replica.storage.scrub()
-            await replica.transitions.readings.aside(scrub, scrub.run)
+            scrub = self._disk.storage.scrub()
+            await self._snapshots.scans.run_concurrently(scrub, scrub.run)
         except ScrubCancelled:
-            return  # the state was replaced by another meanwhile
+            return  # a snapshot replaced the state meanwhile
         except (CorruptState, CorruptStorage) as error:
-            replica.give_up_state(str(error))
+            self._quarantine.state_damaged(str(error))
             return
         except Exception as error:
-            # It says nothing of the data, and must not cost the replica, which would end with this task.
-            replica.log.error("state not scrubbed", exc_info=error)
+            # This is no evidence of corruption, and must not stop the replica.
+            engine.log.error("state not scrubbed", exc_info=error)
             return
         self._scrubs += 1
-        replica.metrics.scrubs += 1
-        replica.log.debug("state scrubbed", bytes=scrub.bytes, seconds=time.monotonic() - began)
+        engine.metrics.scrubs += 1
+        engine.log.debug("state scrubbed", bytes=scrub.bytes, seconds=time.monotonic() - began)

@@ -1,1 +1,1 @@
-"""What a replica knows of the others, and what it gives them: recognition, lessons, snapshots on their way."""
+"""Bookkeeping about other replicas: their disk identities, feature levels, learner catch-up and log retention."""

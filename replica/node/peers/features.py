@@ -1,4 +1,4 @@
-"""The feature gate: which feature level (`replica.kv.features`) this replica may use.
+"""Feature gate for rolling upgrades: tracks the feature level (`replica.kv.features`) that all members support.
 
 Theory of operation
 -------------------
@@ -40,7 +40,7 @@ class FeatureGate:
         self._deferred: dict[ReplicaId, tuple[int, int]] = {}
         """Epoch and supported level from the handshakes of peers that were in a later epoch."""
         self.level = BASE_LEVEL
-        """The cluster's level: whatever needs no more may be proposed."""
+        """The cluster's level. Operations up to this level may be proposed."""
         self.advertised: dict[ReplicaId, int] = {}
         """The level that each peer advertised last."""
 
@@ -83,7 +83,7 @@ class FeatureGate:
         return True
 
     def supported_by(self, member: ReplicaId) -> int:
-        """Return the level that a member advertised last, or 0 if it has never been heard."""
+        """Return the level that a member advertised last, or 0 if it has never connected."""
         return SUPPORTED_LEVEL if member == self._replica else self.advertised.get(member, 0)
 
     def refusal(self, level: int, what: str) -> str:

@@ -1,11 +1,11 @@
-"""Lessons that this replica gives: to those who are to become members, and to nobody else.
+"""Sender side of learner catch-up: streams a snapshot and then applied commands to a replica that is being added.
 
-Whoever is asked to add a member *expects* it, for as long as that takes. A newcomer asks every replica that it knows of
-for a lesson, and is refused by all but that one, which takes a snapshot and from that moment on keeps what it applies
-until the newcomer has it. What the two halves of a lesson promise stands in `replica.driver.catch_up`.
+The replica that handles a request to add a member *expects* the learner for the duration of that request. The learner
+asks every replica that it knows, and only that one accepts. It takes a snapshot, and buffers everything that it applies
+afterwards until the learner has acknowledged it. `replica.driver.catch_up` states the invariants.
 
-Where commands are ordered by object, or records are registers, there are no lessons: a new member is sent the state
-once it is one. It has to *knock* all the same, so that nobody is made a member who is not there.
+Per-key and register protocols have no catch-up: a new member gets the state after it has joined. It must still make
+contact first, so that an absent replica is never added.
 """
 
 from __future__ import annotations
@@ -24,67 +24,67 @@ from replica.transport import SnapshotSource, SnapshotUnserved
 
 __all__ = ["LearnerFeed", "Learners"]
 
-SILENCE_S: Final = 1.0
-"""A learner is told that there is nothing new when there has been nothing for so long."""
+HEARTBEAT_S: Final = 1.0
+"""An idle feed sends an empty message at this interval."""
 
 
 class LearnerFeed:
-    """One lesson on its way (`replica.transport.LessonSource`)."""
+    """The catch-up stream to one learner, as the transport consumes it."""
 
-    def __init__(self, teaching: Learners, lesson: CatchUpSender) -> None:
-        self.lesson = lesson
+    def __init__(self, learners: Learners, sender: CatchUpSender) -> None:
+        self.sender = sender
         self.snapshot: SnapshotSource
-        self._teaching = teaching
-        self.stirred = asyncio.Event()
+        self._learners = learners
+        self.changed = asyncio.Event()
 
     async def news(self) -> bytes | None:
         """See `replica.transport.LessonSource`."""
-        lesson = self.lesson
-        if not (lesson.has_unsent or lesson.problem):
-            if lesson.sealed is not None:
+        sender = self.sender
+        if not (sender.has_unsent or sender.problem):
+            if sender.sealed is not None:
                 return None
-            self.stirred.clear()
+            self.changed.clear()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(SILENCE_S):
-                    await self.stirred.wait()
-        if not (lesson.has_unsent or lesson.problem):
+                async with asyncio.timeout(HEARTBEAT_S):
+                    await self.changed.wait()
+        if not (sender.has_unsent or sender.problem):
             return b""
         try:
-            return msgspec.msgpack.encode(lesson.take())
+            return msgspec.msgpack.encode(sender.take())
         except CatchUpAborted as broken:
             raise SnapshotUnserved(str(broken), busy=True) from None
 
     def applied(self, position: int, /) -> None:
-        """See `replica.transport.LessonSource`."""
+        """Record the learner's acknowledgement."""
         try:
-            self.lesson.acknowledge(position)
+            self.sender.acknowledge(position)
         except CatchUpAborted as broken:
-            self.lesson.abort(str(broken))
-            self.stirred.set()
-        self._teaching.progressed()
+            self.sender.abort(str(broken))
+            self.changed.set()
+        self._learners.progressed()
 
     def close(self) -> None:
-        """See `replica.transport.LessonSource`."""
-        self._teaching.end(self)
+        """End the feed."""
+        self._learners.end(self)
 
 
 class Learners:
-    """The lessons of one replica, on the event loop's thread."""
+    """The learners that a replica expects or feeds. Not thread-safe."""
 
     def __init__(self) -> None:
         self._expected: Counter[ReplicaId] = Counter()
-        self.given: dict[ReplicaId, LearnerFeed] = {}
-        """The lessons on their way, by learner. To be looked at from outside, and changed here alone."""
+        self.feeds: dict[ReplicaId, LearnerFeed] = {}
+        """Active feeds, by learner. Read-only outside this class."""
         self._problems: dict[ReplicaId, str] = {}
-        self._knocked: set[ReplicaId] = set()
+        self._contacted: set[ReplicaId] = set()
         self._rejected: dict[ReplicaId, str] = {}
-        self._watching: list[asyncio.Event] = []
+        self._waiters: list[asyncio.Event] = []
 
-    # ----------------------------------------------------------------------------------------------- who is taught
+    # ------------------------------------------------------------------------------------------------ expected learners
 
     @contextlib.contextmanager
     def expecting(self, learner: ReplicaId) -> Iterator[None]:
-        """Let ``learner`` have lessons within."""
+        """Accept catch-up requests from ``learner`` inside the context."""
         self._expected[learner] += 1
         try:
             yield
@@ -93,101 +93,98 @@ class Learners:
             if not self._expected[learner]:
                 del self._expected[learner]
                 self._problems.pop(learner, None)
-                self._knocked.discard(learner)
+                self._contacted.discard(learner)
                 self._rejected.pop(learner, None)
-                given = self.given.get(learner)
-                if given is not None and given.lesson.sealed is None:
-                    self._break(given, "the change of the members was given up")
+                feed = self.feeds.get(learner)
+                if feed is not None and feed.sender.sealed is None:
+                    self._abort(feed, "the membership change was abandoned")
 
     def expects(self, learner: ReplicaId) -> bool:
-        """May ``learner`` have a lesson?"""
+        """Return True if ``learner`` may start a catch-up."""
         return learner in self._expected
 
-    def knocks(self, learner: ReplicaId) -> None:
-        """``learner`` is there, and will be sent the state when it is a member."""
+    def contacted(self, learner: ReplicaId) -> None:
+        """Record that ``learner`` is up, where the protocol has no catch-up."""
         if learner in self._expected:
-            self._knocked.add(learner)
+            self._contacted.add(learner)
             self.progressed()
 
     def reject(self, learner: ReplicaId, reason: str) -> None:
-        """``learner``, which is expected, cannot become a member."""
+        """Record that the expected ``learner`` cannot become a member."""
         self._rejected[learner] = reason
         self.progressed()
 
-    async def near(self, learner: ReplicaId) -> str:
-        """Return once ``learner`` is near enough to become a member, or was rejected: then with the reason."""
-        stirred = asyncio.Event()
-        self._watching.append(stirred)
+    async def wait_until_caught_up(self, learner: ReplicaId) -> str:
+        """Wait until ``learner`` has nearly caught up or is rejected. Return the rejection, or an empty string."""
+        changed = asyncio.Event()
+        self._waiters.append(changed)
         try:
-            while not (self._is_near(learner) or learner in self._rejected):
-                stirred.clear()
-                await stirred.wait()
+            while not (self._is_caught_up(learner) or learner in self._rejected):
+                changed.clear()
+                await changed.wait()
         finally:
-            self._watching.remove(stirred)
+            self._waiters.remove(changed)
         return self._rejected.get(learner, "")
 
-    def _is_near(self, learner: ReplicaId) -> bool:
-        given = self.given.get(learner)
-        return learner in self._knocked or (given is not None and given.lesson.caught_up)
+    def _is_caught_up(self, learner: ReplicaId) -> bool:
+        feed = self.feeds.get(learner)
+        return learner in self._contacted or (feed is not None and feed.sender.caught_up)
 
-    def account(self, learner: ReplicaId) -> str:
-        """How far ``learner`` has come, in words."""
-        given = self.given.get(learner)
-        if given is None:
+    def describe_progress(self, learner: ReplicaId) -> str:
+        """Describe the progress of ``learner``, for an error message."""
+        feed = self.feeds.get(learner)
+        if feed is None:
             if problem := self._problems.get(learner):
-                return f"its last lesson ended early: {problem}"
+                return f"its last catch-up was aborted: {problem}"
             return (
-                "it never asked for the state: it has to run, to have been started with `join`, and to have this "
+                "it never asked for the state: it must be running, started with `join`, and have this "
                 "replica among its members"
             )
-        if given.lesson.lag is None:
-            return "it is still being sent the snapshot, or is installing it"
-        return f"it is {given.lesson.lag} positions behind"
+        if feed.sender.lag is None:
+            return "it is still receiving or installing the snapshot"
+        return f"it is {feed.sender.lag} positions behind"
 
-    # ---------------------------------------------------------------------------------------------------- lessons
+    # ------------------------------------------------------------------------------------------------------------ feeds
 
     def begin(self, learner: ReplicaId, start: int) -> LearnerFeed:
-        """A snapshot that covers ``start`` is being taken for ``learner``: what is applied from now on it is told.
-
-        A lesson that it had before ends.
-        """
-        before = self.given.get(learner)
+        """Start buffering for ``learner`` everything that is applied after ``start``. Aborts its previous feed."""
+        before = self.feeds.get(learner)
         if before is not None:
-            self._break(before, "a new lesson has begun")
-        given = self.given[learner] = LearnerFeed(self, CatchUpSender(learner, start))
-        return given
+            self._abort(before, "a new catch-up has started")
+        feed = self.feeds[learner] = LearnerFeed(self, CatchUpSender(learner, start))
+        return feed
 
-    def end(self, given: LearnerFeed) -> None:
-        """The lesson is over, or has come to nothing."""
-        learner = given.lesson.learner
-        if self.given.get(learner) is given:
-            del self.given[learner]
+    def end(self, feed: LearnerFeed) -> None:
+        """Remove a finished or aborted feed."""
+        learner = feed.sender.learner
+        if self.feeds.get(learner) is feed:
+            del self.feeds[learner]
             if learner in self._expected:
-                self._problems[learner] = given.lesson.problem or "the connection to it was lost"
+                self._problems[learner] = feed.sender.problem or "the connection to it was lost"
 
     def delivered(self, deliveries: Sequence[Deliver]) -> None:
-        """These have just been applied."""
-        for given in self.given.values():
-            given.lesson.add_deliveries(deliveries)
-            given.stirred.set()
+        """Pass newly applied positions to all feeds."""
+        for feed in self.feeds.values():
+            feed.sender.add_deliveries(deliveries)
+            feed.changed.set()
 
     def sealed(self, sealed: Sealed) -> None:
-        """The epoch has ended, and everything before the seal has been applied."""
-        for given in self.given.values():
-            given.lesson.add_seal(sealed)
-            given.stirred.set()
+        """Pass the seal to all feeds, after everything before it was applied."""
+        for feed in self.feeds.values():
+            feed.sender.add_seal(sealed)
+            feed.changed.set()
 
-    def jumped(self) -> None:
-        """The state was replaced by that of another: what lies between has not passed here."""
-        for given in list(self.given.values()):
-            if given.lesson.sealed is None:
-                self._break(given, "the teacher fell behind itself and took over the state of another")
+    def state_replaced(self) -> None:
+        """Abort unsealed feeds after a snapshot was installed: the positions that it covers were not buffered."""
+        for feed in list(self.feeds.values()):
+            if feed.sender.sealed is None:
+                self._abort(feed, "the sender fell behind and installed a snapshot")
 
     def progressed(self) -> None:
-        """A learner has said how far it is."""
-        for stirred in self._watching:
-            stirred.set()
+        """Wake the tasks that wait for a learner's progress."""
+        for changed in self._waiters:
+            changed.set()
 
-    def _break(self, given: LearnerFeed, why: str) -> None:
-        given.lesson.abort(why)
-        given.stirred.set()
+    def _abort(self, feed: LearnerFeed, reason: str) -> None:
+        feed.sender.abort(reason)
+        feed.changed.set()

@@ -1,7 +1,7 @@
-"""Peers that are being sent a snapshot: this replica takes none itself until they have had time to go on from there.
+"""Postpones log truncation while a peer receives a snapshot and catches up from it.
 
-A snapshot of one's own truncates the log. Under load one is due every second or two, while a large state takes longer
-to be sent: its receiver would find that what follows it is gone already, ask for the next one, and never catch up.
+Taking a snapshot truncates the log. Under load one is due every second or two, while sending a large state takes
+longer. The receiver would find the following entries gone, request the next snapshot, and never catch up.
 """
 
 from __future__ import annotations
@@ -11,28 +11,28 @@ from typing import Final
 
 from replica.transport import SnapshotSource
 
-CATCHING_UP_S: Final = 10.0
-"""What a peer that has been sent a snapshot may take to install it and to ask for what follows."""
+CATCH_UP_S: Final = 10.0
+"""Time allowed for a peer to install a snapshot and request the following entries."""
 
-CATCHING_UP_SHARE: Final = 2.0
-"""And so many times as long as the snapshot was on its way, to make up for what was written meanwhile."""
+CATCH_UP_FACTOR: Final = 2.0
+"""Additional time, as a multiple of the transfer time, for the entries written meanwhile."""
 
-KEPT_BYTES_MAX: Final = 512 << 20
-"""With so much written to the log since the last snapshot, one is taken all the same."""
+RETAINED_BYTES_MAX: Final = 512 << 20
+"""After this many bytes of log writes, a snapshot is taken regardless."""
 
 
 class OutgoingSnapshot:
-    """A snapshot on its way to a peer (`replica.transport.SnapshotSource`)."""
+    """A `replica.transport.SnapshotSource` that records when its transfer ends."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._began = clock()
         self._source: SnapshotSource | None = None
-        self.awaited_until: float | None = None
-        """None while it is being sent."""
+        self.retain_until: float | None = None
+        """None during the transfer."""
 
-    def of(self, source: SnapshotSource) -> OutgoingSnapshot:
-        """It is read from ``source``."""
+    def wrap(self, source: SnapshotSource) -> OutgoingSnapshot:
+        """Set the source to read from, and return self."""
         self._source = source
         return self
 
@@ -52,25 +52,25 @@ class OutgoingSnapshot:
         if self._source is not None:
             self._source.close()
         now = self._clock()
-        self.awaited_until = now + CATCHING_UP_S + CATCHING_UP_SHARE * (now - self._began)
+        self.retain_until = now + CATCH_UP_S + CATCH_UP_FACTOR * (now - self._began)
 
 
 class LogRetention:
-    """The snapshots that are being sent, or were a moment ago."""
+    """Tracks current and recent snapshot transfers."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._sent: list[OutgoingSnapshot] = []
 
     def begin(self) -> OutgoingSnapshot:
-        """One is about to be sent. It must be closed, whatever becomes of it."""
+        """Register a transfer. The caller must close the result, even on failure."""
         sent = OutgoingSnapshot(self._clock)
         self._sent.append(sent)
         return sent
 
     def needs_log(self, written: int) -> bool:
-        """Would a peer miss the log that a snapshot truncates? ``written``: to the log, since the last snapshot."""
+        """Return True if a peer still needs the log. ``written`` is the log growth since the last snapshot."""
         if self._sent:
             now = self._clock()
-            self._sent = [sent for sent in self._sent if sent.awaited_until is None or now < sent.awaited_until]
-        return bool(self._sent) and written < KEPT_BYTES_MAX
+            self._sent = [sent for sent in self._sent if sent.retain_until is None or now < sent.retain_until]
+        return bool(self._sent) and written < RETAINED_BYTES_MAX

@@ -1,1 +1,7 @@
-"""What changes where a replica stands: its own snapshots, those of others, the next epoch, joining."""
+"""Durability of a running replica's state: its open storage, checkpoints, snapshots and background scans.
+
+Taking a snapshot, installing one and changing the epoch are *transitions*. They run one at a time, under
+`Snapshotter.lock`, and follow one pattern. The slow part runs on a worker thread while the main loop continues. Then
+the loop is quiesced, the new snapshot manifest is committed to the log, and the driver is switched to it. That commit
+is the only step that a crash can observe.
+"""

@@ -1,112 +1,106 @@
-"""What reads the state on other threads, and has to stop before the state is replaced or closed."""
+"""Runs full scans of the state on worker threads, and cancels them before the state is replaced or closed."""
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
-from replica.kv.layout import CorruptState
-from replica.kv.machine import Digest
-from replica.kv.objects import ObjectDigest, ObjectMachine, RegisterMachine
-from replica.node.errors import NodeFailure
-from replica.node.persistence.data_directory import Stored
+from replica.kv.long_keys import LongKeyReader
+from replica.kv.store import Reader
+from replica.storage.state.stack import StackView
 
-from .checkpoints import Checkpointer
-from .digest import DigestCancelled, DigestTask
-
-__all__ = ["Reading", "BackgroundScans"]
+__all__ = ["BackgroundScans", "ScanCancelled", "ViewScan"]
 
 T = TypeVar("T")
 
 
-class Reading(Protocol):
-    """What reads the state on another thread."""
+class Cancellable(Protocol):
+    """Work on another thread."""
 
     def cancel(self) -> None:
-        """Stop soon. From any thread."""
+        """Stop soon. Thread-safe."""
+
+
+class ScanCancelled(Exception):
+    """A `ViewScan` was cancelled before it finished."""
+
+
+class ViewScan(Generic[T]):
+    """A cancellable computation over a consistent view of the state, such as a digest."""
+
+    def __init__(self, view: StackView, compute: Callable[[Reader, Callable[[], None]], T], pause_s: float) -> None:
+        """``compute`` calls its second argument periodically, which releases the GIL for ``pause_s``."""
+        self._view = view
+        self._compute = compute
+        self._pause_s = pause_s
+        self._cancelled = False
+
+    def cancel(self) -> None:
+        """Make `run` stop soon. Thread-safe."""
+        self._cancelled = True
+
+    def run(self) -> T:
+        """Compute the result and close the view. Call once, on any thread. Raises `CorruptState`, `ScanCancelled`."""
+        try:
+            return self._compute(LongKeyReader(self._view), self._pause)
+        finally:
+            self._view.close()
+
+    def _pause(self) -> None:
+        if self._cancelled:
+            raise ScanCancelled
+        time.sleep(self._pause_s)
 
 
 class BackgroundScans:
-    """Those of one replica. On the event loop's thread."""
+    """The threads that read a replica's state. A cancelled caller waits for its thread to stop."""
 
-    def __init__(self, replica: Stored, lock: asyncio.Lock, commits: Checkpointer) -> None:
-        """``lock`` is held by whatever changes where the replica stands."""
-        self._replica = replica
-        self._lock = lock
-        self._commits = commits
-        self.present: tuple[Reading, asyncio.Future[Any]] | None = None
-        """The one for which the lock is held."""
-        self._asides: dict[asyncio.Future[Any], Reading] = {}
+    def __init__(self) -> None:
+        self.exclusive: tuple[Cancellable, asyncio.Future[Any]] | None = None
+        """The scan that runs under the transition lock."""
+        self._concurrent: dict[asyncio.Future[Any], Cancellable] = {}
 
-    async def run(self, task: Reading, run: Callable[[], T]) -> T:
-        """``run`` the task, which reads the state, on a worker thread; with the lock held.
-
-        Whoever is cancelled here has the thread stop first: it reads the state, which is closed next.
-        """
-        reading = asyncio.ensure_future(asyncio.to_thread(run))
-        self.present = task, reading
+    async def run_exclusively(self, task: Cancellable, run: Callable[[], T]) -> T:
+        """Call ``run`` on a worker thread. The caller holds the transition lock."""
+        future = asyncio.ensure_future(asyncio.to_thread(run))
+        self.exclusive = task, future
         try:
-            return await _result(task, reading)
+            return await _wait(task, future)
         finally:
-            if reading.done():
-                self.present = None
+            if future.done():
+                self.exclusive = None
 
-    async def aside(self, task: Reading, run: Callable[[], T]) -> T:
-        """``run`` the task, which reads the state as it stood, on a worker thread beside everything else. It is
-        cancelled when the state is replaced or closed, and then raises what it raises.
-        """
-        reading = asyncio.ensure_future(asyncio.to_thread(run))
-        self._asides[reading] = task
-        reading.add_done_callback(lambda done: self._asides.pop(done, None))
-        return await _result(task, reading)
+    async def run_concurrently(self, task: Cancellable, run: Callable[[], T]) -> T:
+        """Call ``run`` on a worker thread, without the lock. Replacing or closing the state cancels ``task``."""
+        future = asyncio.ensure_future(asyncio.to_thread(run))
+        self._concurrent[future] = task
+        future.add_done_callback(lambda done: self._concurrent.pop(done, None))
+        return await _wait(task, future)
 
-    async def end_asides(self) -> None:
-        """The state is about to be replaced or closed: have those stop that read it beside everything else."""
-        while self._asides:  # another may have begun meanwhile
-            for task in self._asides.values():
+    async def cancel_concurrent(self) -> None:
+        """Stop the scans that run without the lock, before the state is replaced."""
+        while self._concurrent:  # another may have started meanwhile
+            for task in self._concurrent.values():
                 task.cancel()
-            await asyncio.wait(list(self._asides))
+            await asyncio.wait(list(self._concurrent))
 
-    async def end(self) -> None:
-        """The state is about to be closed: have the threads that read it stop, whoever waits for them."""
-        await self.end_asides()
-        if self.present is not None:
-            task, reading = self.present
+    async def cancel_all(self) -> None:
+        """Stop all scans, before the state is closed."""
+        await self.cancel_concurrent()
+        if self.exclusive is not None:
+            task, future = self.exclusive
             task.cancel()
-            await asyncio.wait([reading])
-
-    async def digest(self) -> Digest | ObjectDigest:
-        """The digest of the state as applied now, worked out beside the loop. One transition at a time: snapshots and
-        changes of the epoch wait for it.
-
-        Raises `NodeFailure`.
-        """
-        async with self._lock:
-            replica = self._replica
-            await self._commits.checkpoint()
-            if replica.loop.halted:
-                raise NodeFailure("the replica has stopped")
-            if isinstance(replica.machine, RegisterMachine):
-                raise NodeFailure("there is no state by itself, apart from the protocol's records")
-            by_object = isinstance(replica.machine, ObjectMachine)
-            task = DigestTask(replica.storage.state.view(), by_object=by_object)
-            try:
-                return await self.run(task, task.run)
-            except DigestCancelled as error:
-                raise NodeFailure("the replica is shutting down") from error
-            except CorruptState as error:
-                replica.fail(error)
-                raise NodeFailure(f"the state cannot be read: {error}") from error
+            await asyncio.wait([future])
 
 
-async def _result(task: Reading, reading: asyncio.Future[T]) -> T:
-    """What the thread comes to. Whoever is cancelled here has it stop before."""
+async def _wait(task: Cancellable, future: asyncio.Future[T]) -> T:
     try:
-        return await asyncio.shield(reading)
+        return await asyncio.shield(future)
     except asyncio.CancelledError:
         task.cancel()
-        await asyncio.wait([reading])
-        if not reading.cancelled():
-            reading.exception()  # it was given up: whatever came of it is of no use
+        await asyncio.wait([future])
+        if not future.cancelled():
+            future.exception()  # mark it as retrieved
         raise

@@ -1,1 +1,1 @@
-"""A replica as a process of its own: signals, the exit status, the configuration read again, the console beside it."""
+"""Runs a replica as an operating system process: signals, exit status, configuration reload and the console."""

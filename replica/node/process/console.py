@@ -1,8 +1,7 @@
-"""The pages of `synod console`, as a process that a replica starts, keeps running and ends.
+"""Supervises the web console (`synod console`) as a child process of a replica.
 
-It is a process of its own because its pages must cost the replica's loop nothing. Its standard input is a pipe that the
-replica holds: when the replica is gone, however it went, the pipe ends, and the console with it. What it says goes into
-the replica's log.
+A separate process keeps page rendering off the replica's event loop. The console's standard input is a pipe from the
+replica, so it exits when the replica does, even after a crash. Its output goes to the replica's log.
 """
 
 from __future__ import annotations
@@ -15,51 +14,51 @@ from typing import Any, Final
 
 from replica.node.config import NodeConfig, split_address
 
-__all__ = ["command", "keep_console"]
+__all__ = ["console_command", "supervise_console"]
 
 PAUSE_S: Final = 1.0
 PAUSE_S_MAX: Final = 300.0
-"""Between the end of a console and the next attempt: twice as long each time."""
+"""Bounds of the exponential backoff between restarts."""
 
 STEADY_S: Final = 60.0
-"""One that ran so long begins with the short pause again."""
+"""The backoff is reset after the console has run this long."""
 
-EVERYWHERE: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - recognised, not listened on
+WILDCARD_HOSTS: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, not listened on
 
 
-def command(config: NodeConfig, client_port: int) -> list[str]:
-    """The command line of the console of a replica that serves clients at that port."""
+def console_command(config: NodeConfig, client_port: int) -> list[str]:
+    """Return the command line of the console for a replica that serves clients at ``client_port``."""
     host, port = split_address(config.console.listen)
     own, _ = split_address(config.listen.client)
-    if own in EVERYWHERE:
+    if own in WILDCARD_HOSTS:
         own = "localhost"
     endpoint = f"[{own}]:{client_port}" if ":" in own else f"{own}:{client_port}"
     fixed = ["--endpoints", endpoint, "--host", host, "--port", str(port), "--until-input-ends"]
     return [sys.executable, "-m", "replica.cli", "console", *fixed, *shlex.split(config.console.options)]
 
 
-async def keep_console(config: NodeConfig, client_port: int, logger: Any) -> None:
-    """Run the console until cancelled, and again whenever it ends."""
+async def supervise_console(config: NodeConfig, client_port: int, logger: Any) -> None:
+    """Run the console until cancelled, restarting it whenever it exits."""
     loop = asyncio.get_running_loop()
     pause_s = PAUSE_S
     while True:
         began = loop.time()
-        status, last = await _run(command(config, client_port), logger)
+        status, last = await _run(console_command(config, client_port), logger)
         if loop.time() - began > STEADY_S:
             pause_s = PAUSE_S
-        logger.warning("the console ended", exit_status=status, last_line=last, again_in_s=pause_s)
+        logger.warning("the console exited", exit_status=status, last_line=last, again_in_s=pause_s)
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
 
-async def _run(words: list[str], logger: Any) -> tuple[int, str]:
+async def _run(arguments: list[str], logger: Any) -> tuple[int, str]:
     process = await asyncio.create_subprocess_exec(
-        *words, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+        *arguments, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
     )
     assert process.stdout is not None
     last = ""
     try:
-        while line := await _line(process.stdout):
+        while line := await _read_line(process.stdout):
             last = line.decode(errors="replace").strip() or last
             logger.info("console", says=last)
         return await process.wait(), last
@@ -70,8 +69,8 @@ async def _run(words: list[str], logger: Any) -> tuple[int, str]:
             await process.wait()
 
 
-async def _line(stream: asyncio.StreamReader) -> bytes:
+async def _read_line(stream: asyncio.StreamReader) -> bytes:
     try:
         return await stream.readline()
-    except ValueError:  # longer than the buffer, which is emptied by this
+    except ValueError:  # the line exceeded the buffer and was discarded
         return b"(a line that is too long for the log)"

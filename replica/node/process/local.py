@@ -1,4 +1,4 @@
-"""The replica behind ``local:``: one member on loopback that stops when no client has been attached for a while.
+"""Background process behind ``local:`` URLs: a single replica on loopback that exits when it is idle.
 
 `replica.metadata.tracking.local` starts it in the store's directory and passes the descriptor of the directory's lock.
 The data directory is that of an embedded store, so ``file:DIRECTORY/data`` opens it too while no replica runs.
@@ -54,12 +54,12 @@ async def serve(directory: Path, idle_s: float) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     await replica.start()
     try:
-        facts = {"address": f"127.0.0.1:{replica.client_port}", "token": token, "host": socket.gethostname()}
-        (directory / "address.new").write_text(json.dumps(facts | {"pid": os.getpid()}))
+        record = {"address": f"127.0.0.1:{replica.client_port}", "token": token, "host": socket.gethostname()}
+        (directory / "address.new").write_text(json.dumps(record | {"pid": os.getpid()}))
         (directory / "address.new").replace(address)
         used_at = time.monotonic()
         while not stop.is_set() and not replica.failed.done() and address.exists():
-            if replica.sessions.attached:
+            if replica.engine.sessions.attached:
                 used_at = time.monotonic()
             elif time.monotonic() - used_at > idle_s:
                 break

@@ -1,4 +1,4 @@
-"""A replica as a process of its own: signals, the two lines for scripts, and the exit status."""
+"""Entry point of `synod serve`: runs a replica, handles signals, prints readiness lines and sets the exit status."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ import click
 
 from replica.node.config import NodeConfig, split_address
 from replica.node.errors import NodeFailure
-from replica.node.replica import Replica
+from replica.node.replica import GatewayFactory, Replica
 from replica.node.telemetry.logs import configure_standard_logging, make_logger
 from replica.node.telemetry.resources import raise_open_file_limit
 from replica.output import printable
 from replica.platforms import keep_freed_memory
 from replica.storage.log.writer import SWITCH_INTERVAL_S
 
-from .console import keep_console
+from .console import supervise_console
 from .reloading import reload, warn_of_readable_secrets
 
 __all__ = ["run"]
@@ -29,22 +29,19 @@ __all__ = ["run"]
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 GC_THRESHOLD: Final = 50_000
-"""Objects allocated between two collections: frames and commands come by the thousand and hold no cycles."""
+"""Allocations between garbage collections. Frames and commands are numerous and have no cycles."""
 
 
-def run(config: NodeConfig, reread: Callable[[], NodeConfig] | None = None) -> int:
-    """Run the replica until it is told to stop or cannot go on; return the exit status.
-
-    ``reread`` gives the configuration as it is now, for a replica that is told to read it again (SIGHUP).
-    """
+def run(config: NodeConfig, reread: Callable[[], NodeConfig], make_gateway: GatewayFactory) -> int:
+    """Run a replica until it is signalled or fails, and return the exit status. SIGHUP calls ``reread``."""
     raise_open_file_limit()
-    # What was made by importing lives as long as the process: no collection needs to look at it again.
+    # Objects created by imports live as long as the process, so exclude them from collections.
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 100)
     keep_freed_memory()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-        return runner.run(_serve(config, reread or (lambda: config)))
+        return runner.run(_serve(config, reread, make_gateway))
 
 
 def _loop_factory() -> type[asyncio.AbstractEventLoop] | None:
@@ -55,43 +52,43 @@ def _loop_factory() -> type[asyncio.AbstractEventLoop] | None:
     return uvloop.Loop
 
 
-async def _serve(config: NodeConfig, reread: Callable[[], NodeConfig]) -> int:
+async def _serve(config: NodeConfig, reread: Callable[[], NodeConfig], make_gateway: GatewayFactory) -> int:
     configure_standard_logging(config.log)
     logger = make_logger(config.log, cluster=config.cluster, replica=config.replica)
-    told = asyncio.Event()
+    stop_requested = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in STOP_SIGNALS:
-        loop.add_signal_handler(number, told.set)
+        loop.add_signal_handler(number, stop_requested.set)
     warn_of_readable_secrets(config.security, logger)
-    replica = Replica(config, logger)
-    loop.add_signal_handler(signal.SIGHUP, reload, replica, reread)
     try:
+        replica = Replica(config, logger, make_gateway)
+        loop.add_signal_handler(signal.SIGHUP, reload, replica, reread)
         await replica.start()
     except NodeFailure as failure:
-        return _give_up(failure, config)
+        return _report_failure(failure, config)
     _announce(replica)
     waiting: list[asyncio.Future[Any]] = [
-        asyncio.ensure_future(told.wait()),
+        asyncio.ensure_future(stop_requested.wait()),
         replica.failed,
         asyncio.ensure_future(_announce_ready(replica)),
     ]
     if config.console.listen:
-        waiting.append(asyncio.ensure_future(keep_console(config, replica.client_port, logger)))
-    while not told.is_set() and not replica.failed.done():
+        waiting.append(asyncio.ensure_future(supervise_console(config, replica.client_port, logger)))
+    while not stop_requested.is_set() and not replica.failed.done():
         _, pending = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         waiting = list(pending)
-    logger.info("stopping", asked=told.is_set())
+    logger.info("stopping", asked=stop_requested.is_set())
     try:
         await replica.stop()
     except NodeFailure as failure:
-        return _give_up(failure, config)
+        return _report_failure(failure, config)
     for future in waiting:
         if isinstance(future, asyncio.Task):
             future.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await future
     if replica.failed.done():
-        return _give_up(replica.failed.result(), config)
+        return _report_failure(replica.failed.result(), config)
     logger.info("stopped")
     return 0
 
@@ -106,36 +103,36 @@ def _announce(replica: Replica) -> None:
         f"listening replica={config.replica}",
         f"cluster={config.cluster}",
         f"client={_address(host, replica.client_port)}",
-        f"peer={_address(peer_host, replica.transport.port)}",
+        f"peer={_address(peer_host, replica.links.transport.port)}",
     ]
-    if replica.exposition is not None:
+    if replica.metrics_server is not None:
         metrics_host, _ = split_address(config.listen.metrics)
-        words.append(f"metrics={_address(metrics_host, replica.exposition.port)}")
-    _say(" ".join(words))
+        words.append(f"metrics={_address(metrics_host, replica.metrics_server.port)}")
+    _print_line(" ".join(words))
 
 
 async def _announce_ready(replica: Replica) -> None:
-    await asyncio.shield(replica.was_ready)
+    await asyncio.shield(replica.housekeeper.first_ready)
     if not replica.config.log.announce:
         return
-    _say(f"ready replica={replica.config.replica}")
+    _print_line(f"ready replica={replica.config.replica}")
 
 
 def _address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _say(line: str) -> None:
-    """One line on standard output, at once; a script that has closed its end does not end the replica."""
+def _print_line(line: str) -> None:
+    """Print and flush one line on standard output. A closed pipe is ignored."""
     with contextlib.suppress(BrokenPipeError):
         click.echo(printable(line))
         sys.stdout.flush()
 
 
-def _give_up(failure: NodeFailure, config: NodeConfig) -> int:
+def _report_failure(failure: NodeFailure, config: NodeConfig) -> int:
     if config.log.format == "json":
         log = make_logger(config.log, cluster=config.cluster, replica=config.replica)
-        log.error("stopped by itself", problem=str(failure), exit_status=failure.exit_status)
+        log.error("fatal error", problem=str(failure), exit_status=failure.exit_status)
     else:
         click.echo(printable(f"Error: {failure}"), err=True)
     return failure.exit_status

@@ -1,8 +1,8 @@
-"""A running replica reads its configuration again (SIGHUP), and takes over what can change without a restart.
+"""Configuration reload on SIGHUP.
 
-That is how much it logs, when it takes snapshots, compacts and looks for damage, and where the other members are
-reached. Certificates and tokens are read again by themselves when their files change. Everything else holds until the
-next start, and the log names what differs. A file that cannot be used changes nothing.
+The settings for logging, snapshots, compaction and integrity checks, and the members' addresses, take effect at once.
+Certificates and tokens are reloaded separately whenever their files change. All other changes need a restart, and are
+named in the log. An invalid file changes nothing.
 """
 
 from __future__ import annotations
@@ -14,58 +14,55 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import ConfigurationError
-from replica.node.cluster.host import Linked
 from replica.node.config import NodeConfig, SecurityConfig
+from replica.node.replica import Replica
 from replica.node.telemetry.logs import Logger, configure_standard_logging, make_logger
 
 __all__ = ["RELOADED", "reload", "warn_of_readable_secrets"]
 
 RELOADED: Final = ("log", "snapshot", "compaction", "integrity", "members")
-"""The fields that a running replica takes over."""
+"""The fields that take effect without a restart."""
 
-STARTS: Final = frozenset({"bootstrap", "join"})
-"""Fields that only mean something at a start."""
+STARTUP_ONLY: Final = frozenset({"bootstrap", "join"})
+"""Fields that have no meaning after startup."""
 
 OTHERS_MAY_READ: Final = 0o077
 
 
-def reload(replica: Linked, read: Callable[[], NodeConfig]) -> None:
-    """Take over what ``read`` gives, as far as it goes."""
+def reload(replica: Replica, read: Callable[[], NodeConfig]) -> None:
+    """Apply the reloadable fields of the configuration that ``read`` returns."""
+    engine = replica.engine
     try:
-        wanted = read()
+        new = read()
     except ConfigurationError as error:
-        replica.log.error("configuration not read again: everything stays as it was", problem=str(error))
+        engine.log.error("configuration not reloaded; nothing was changed", problem=str(error))
         return
-    before = replica.config
-    changed = [field.name for field in msgspec.structs.fields(NodeConfig) if _differs(before, wanted, field.name)]
-    taken = [name for name in changed if name in RELOADED]
-    replica.config = msgspec.structs.replace(before, **{name: getattr(wanted, name) for name in taken})
-    if "log" in taken:
-        configure_standard_logging(wanted.log)
-        replica.log = make_logger(wanted.log, cluster=before.cluster, replica=before.replica)
-    if "compaction" in taken and replica.begun:
-        replica.follow_compaction()
-    if "members" in taken and replica.begun:
-        replica.connect()
-    later = [name for name in changed if name not in RELOADED and name not in STARTS]
-    replica.log.info("configuration read again", changed=taken, at_the_next_start=later)
-    warn_of_readable_secrets(replica.config.security, replica.log)
-
-
-def _differs(before: NodeConfig, wanted: NodeConfig, name: str) -> bool:
-    return bool(getattr(before, name) != getattr(wanted, name))
+    old = engine.config
+    changed = [name for name in NodeConfig.__struct_fields__ if getattr(old, name) != getattr(new, name)]
+    applied = [name for name in changed if name in RELOADED]
+    engine.config = msgspec.structs.replace(old, **{name: getattr(new, name) for name in applied})
+    if "log" in applied:
+        configure_standard_logging(new.log)
+        engine.log = make_logger(new.log, cluster=old.cluster, replica=old.replica)
+    if "compaction" in applied and engine.started:
+        engine.duties.set_compaction_policy(new.compaction)
+    if "members" in applied and engine.started:
+        replica.links.connect()
+    later = [name for name in changed if name not in RELOADED and name not in STARTUP_ONLY]
+    engine.log.info("configuration reloaded", changed=applied, at_the_next_start=later)
+    warn_of_readable_secrets(engine.config.security, engine.log)
 
 
 def warn_of_readable_secrets(security: SecurityConfig, log: Logger) -> None:
-    """Say which files with keys or tokens others on this machine may read."""
+    """Log a warning for each key or token file that other users can access."""
     for path in _secrets(security):
         try:
             mode = path.stat().st_mode
         except OSError:
-            continue  # whoever needs it complains
+            continue  # reported when the file is loaded
         if mode & OTHERS_MAY_READ:
             log.warning(
-                "others on this machine may read a secret",
+                "a secret file is readable by other users",
                 file=str(path),
                 mode=f"{mode & 0o777:04o}",
                 remedy="chmod 600",

@@ -1,1 +1,1 @@
-"""What can be seen of a replica from outside: its log, its metrics, its health, where its time goes."""
+"""Observability of a replica: logging, Prometheus metrics, health checks and latency tracing."""

@@ -1,4 +1,4 @@
-"""Health for supervisors, reflection for tools, and the exposition of the metrics."""
+"""gRPC health and reflection services, and the HTTP server for Prometheus metrics and probes."""
 
 from __future__ import annotations
 
@@ -25,8 +25,9 @@ __all__ = ["MetricsServer", "HealthService"]
 SERVICES: Final = (wire.SESSION, wire.ADMIN)
 
 ALIVE: Final = "alive"
-"""What supervisors ask for who want to know whether to restart the process: an open port says little, for the kernel
-accepts connections to a process that has stopped."""
+"""Service name for liveness checks. An open port proves little: the kernel accepts connections for a stopped
+process.
+"""
 
 
 PROBE_TIMEOUT_S: Final = 10.0
@@ -34,7 +35,7 @@ PROBE_TIMEOUT_S: Final = 10.0
 
 
 class HttpProbes(Protocol):
-    """Health probes that are asked for by an HTTP path and query."""
+    """Health probes that are selected by an HTTP path and query."""
 
     def serves(self, target: str, /) -> bool:
         """Return True if the target names a probe. Called from any thread."""
@@ -44,24 +45,25 @@ class HttpProbes(Protocol):
 
 
 class HealthService:
-    """`grpc.health.v1` on the clients' listener.
+    """`grpc.health.v1` on the client listener.
 
-    Serving means ready: this replica would take linearizable commands itself, or knows a leader that it can
-    reach, to whom it sends clients on. Everything else is not serving: waiting to join or to be admitted,
-    no leader, stopping. The service `ALIVE` serves for as long as the process can answer at all.
+    SERVING means ready: the replica accepts linearizable commands, or can reach a leader to redirect clients to. It is
+    NOT_SERVING while it waits to join or to be admitted, has no leader, or is stopping. The service `ALIVE` is SERVING
+    as long as the process responds.
     """
 
-    def __init__(self, server: Server) -> None:
-        """Adds the services to ``server``, which must not have been started."""
+    def __init__(self) -> None:
         self._servicer = health.aio.HealthServicer()
-        stock: Any = server  # both libraries are told of grpcio's servers alone
+
+    def add_to(self, server: Server) -> None:
+        """Register health and reflection with ``server``, before it is started."""
+        stock: Any = server  # both libraries are typed for grpcio's server only
         health_pb2_grpc.add_HealthServicer_to_server(self._servicer, stock)
         names = (*SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME)
         reflection.enable_server_reflection(names, stock)
-        self._pending: Any = None
 
     async def set(self, ready: bool) -> None:
-        """Tell whoever asks or watches."""
+        """Publish the replica's readiness."""
         status = health_pb2.HealthCheckResponse.SERVING if ready else health_pb2.HealthCheckResponse.NOT_SERVING
         for name in ("", *SERVICES):
             await self._servicer.set(name, status)
@@ -69,7 +71,7 @@ class HealthService:
 
 
 class MetricsServer:
-    """Metrics over HTTP, in Prometheus' format, from a thread of its own."""
+    """Serves Prometheus metrics over HTTP, on its own thread."""
 
     def __init__(self, address: str, metrics: NodeMetrics, probes: HttpProbes | None = None) -> None:
         """``probes`` are served too, for supervisors that have no client certificate. Raises `CannotListen`."""
@@ -83,11 +85,11 @@ class MetricsServer:
 
     @property
     def port(self) -> int:
-        """The port that is listened on."""
+        """The bound port."""
         return int(self._server.server_port)
 
     def close(self) -> None:
-        """Stop answering."""
+        """Stop the server."""
         self._server.shutdown()
         self._server.server_close()
         self._thread.join()

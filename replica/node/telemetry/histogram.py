@@ -1,4 +1,4 @@
-"""Histograms with fixed bounds, as cheap as counting."""
+"""A fixed-bucket Prometheus histogram whose ``observe`` is only a list append."""
 
 from __future__ import annotations
 
@@ -13,45 +13,44 @@ __all__ = ["Histogram"]
 
 
 class Histogram:
-    """A histogram: how many observations fell below each bound, and their sum. For any thread.
+    """A thread-safe histogram with fixed bucket bounds.
 
-    Observations are only noted. They are counted in by whoever reads, and by `fold`, which keeps them few.
+    Observations are buffered, and added to the buckets on every read and by `fold`, which bounds the buffer.
     """
 
-    __slots__ = ("_bounds", "_counts", "_folding", "_noted", "_total", "observe")
+    __slots__ = ("_bounds", "_counts", "_lock", "_buffer", "_total", "observe")
 
     def __init__(self, bounds: tuple[float, ...]) -> None:
         self._bounds = bounds
         self._counts = [0] * (len(bounds) + 1)
-        """Observations up to each bound, then all."""
+        """Cumulative count for each bound, then the total count."""
         self._total = 0.0
-        self._noted: list[float] = []
-        self._folding = threading.Lock()
-        self.observe: Callable[[float], None] = self._noted.append
+        self._buffer: list[float] = []
+        self._lock = threading.Lock()
+        self.observe: Callable[[float], None] = self._buffer.append
 
     def fold(self) -> tuple[list[int], float]:
-        """Count in what was noted. Returns how many observations there were up to each bound and in all, and their
-        sum."""
-        with self._folding:
-            noted = sorted(self._noted)
-            del self._noted[: len(noted)]
-            below = [*map(partial(bisect_right, noted), self._bounds), len(noted)]
+        """Add the buffered observations to the buckets. Return the cumulative counts and the sum."""
+        with self._lock:
+            buffered = sorted(self._buffer)
+            del self._buffer[: len(buffered)]
+            below = [*map(partial(bisect_right, buffered), self._bounds), len(buffered)]
             self._counts = [before + more for before, more in zip(self._counts, below, strict=True)]
-            self._total += sum(noted)
+            self._total += sum(buffered)
             return self._counts, self._total
 
     @property
     def count(self) -> int:
-        """How many observations there were."""
+        """The number of observations."""
         return self.fold()[0][-1]
 
     @property
     def total(self) -> float:
-        """Their sum."""
+        """The sum of the observations."""
         return self.fold()[1]
 
     def family(self, name: str, text: str) -> HistogramMetricFamily:
-        """As Prometheus wants it: cumulative."""
+        """Return the histogram as a Prometheus metric family."""
         counts, total = self.fold()
         names = [*(repr(float(bound)) for bound in self._bounds), "+Inf"]
         buckets = [(bound, float(count)) for bound, count in zip(names, counts, strict=True)]

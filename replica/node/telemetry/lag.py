@@ -1,4 +1,4 @@
-"""Event-loop lag: how late timers fire, and which request was to blame."""
+"""Event loop lag monitor: measures how late timers fire, and logs the requests that block the loop."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LOG_INTERVAL_S: Final = 5.0
 """At most one overrun is logged in this time; the next line says how many were left out."""
 
 OBSERVED_COST_MIN: Final = 32
-"""Smaller slices are nearly all of them, and are not counted."""
+"""Cheaper slices, which are the vast majority, are not recorded."""
 
 _KEY_BYTES_SHOWN: Final = 80
 
@@ -34,14 +34,14 @@ class LagMonitor:
         self._omitted = 0
 
     def timer_fired(self, late_s: float) -> None:
-        """A periodic timer has fired this late."""
+        """Record that a periodic timer fired ``late_s`` late."""
         self._metrics.loop_lag_seconds.observe(max(0.0, late_s))
         self._metrics.loop_lag_seconds.fold()
         if late_s > OVERRUN_S:
             self._overrun("the event loop was blocked", late_s, {})
 
     def slice_ended(self, cost: int, seconds: float, describe: Callable[[], str]) -> None:
-        """A slice of the request that ``describe`` names has ended."""
+        """Record a slice of the request that ``describe`` names."""
         if cost >= OBSERVED_COST_MIN:
             self._metrics.slice_records.observe(cost)
             self._metrics.slice_records.fold()

@@ -1,4 +1,4 @@
-"""What a node says on standard error: one line an event, for people or as JSON."""
+"""Structured logging to standard error, one line per event, as text or JSON."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ from replica.output import printable, printable_lines
 __all__ = ["Logger", "configure_standard_logging", "make_logger"]
 
 _QUOTED: Final = frozenset(" \t\r\n=\"'")
-"""A value with one of these is written in quotes, with all else that needs it."""
+"""The renderer quotes and escapes a value that contains one of these characters."""
 
 Logger: TypeAlias = Any
 """A structlog logger: ``info("event", key=value)``. It is typed by what it wraps, hence Any."""
 
 
 def make_logger(config: LogConfig, *, cluster: str, replica: int) -> Logger:
-    """A logger of its own for one node; the global configuration of structlog and logging is left alone."""
+    """Create a replica's logger, without changing the global structlog or logging configuration."""
     return structlog.wrap_logger(
         structlog.PrintLogger(sys.stderr),
-        processors=[*_common(), structlog.processors.format_exc_info, *_renderers(config)],
+        processors=[*_common_steps(), structlog.processors.format_exc_info, *_renderers(config)],
         wrapper_class=structlog.make_filtering_bound_logger(_level(config)),
         cache_logger_on_first_use=True,
     ).bind(cluster=cluster, replica=replica)
 
 
 def configure_standard_logging(config: LogConfig) -> None:
-    """Have what libraries (and the transport) log look the same. For a process that is a node and nothing else."""
+    """Give the standard library's logging the same format. Only for a dedicated replica process."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=[structlog.stdlib.add_logger_name, *_common()],
+            foreign_pre_chain=[structlog.stdlib.add_logger_name, *_common_steps()],
             processors=[
                 structlog.stdlib.ProcessorFormatter.remove_processors_meta,
                 structlog.processors.format_exc_info,
@@ -49,7 +49,7 @@ def configure_standard_logging(config: LogConfig) -> None:
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(_level(config))
-    # grpc reports at this level what its peers do, and nothing that an operator could act on.
+    # Their debug output has nothing that an operator could act on.
     logging.getLogger("grpc").setLevel(max(_level(config), logging.INFO))
     logging.getLogger("asyncio").setLevel(max(_level(config), logging.INFO))
     logging.captureWarnings(capture=True)
@@ -67,18 +67,18 @@ def _log_thread(arguments: threading.ExceptHookArgs) -> None:
         _log_uncaught(arguments.exc_type, arguments.exc_value, arguments.exc_traceback)
 
 
-def _common() -> list[Any]:
+def _common_steps() -> list[Any]:
     return [structlog.processors.add_log_level, structlog.processors.TimeStamper(fmt="iso", utc=True)]
 
 
 def _renderers(config: LogConfig) -> list[Any]:
     if config.format == "json":
         return [structlog.processors.JSONRenderer()]
-    return [_as_text, structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty(), pad_event_to=0, sort_keys=False)]
+    return [_escape, structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty(), pad_event_to=0, sort_keys=False)]
 
 
-def _as_text(_logger: object, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """Names of clients and messages of others are in the log, and it is read in terminals."""
+def _escape(_logger: object, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    """Escape control characters: the log contains text from clients and peers, and is read in terminals."""
     for name, value in event.items():
         if name == "exception":
             event[name] = printable_lines(value)

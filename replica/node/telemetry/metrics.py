@@ -1,12 +1,12 @@
-"""What a node counts, and its exposition for Prometheus.
+"""A replica's Prometheus metrics: counters, histograms and gauges, with their help texts.
 
-The loop adds to plain numbers, once a turn and never once a command; the families that Prometheus reads are
-made when somebody scrapes. Every node has a registry of its own, so that several can live in one process.
+The main loop increments plain integers, once per iteration and never per command. Metric families are built at scrape
+time. Each replica has its own registry, so that several can run in one process.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -15,16 +15,68 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from .histogram import Histogram
-from .stages import StageTracer
+from .stages import STAGES, StageTracer
 
-__all__ = ["Histogram", "NodeMetrics"]
+__all__ = ["GAUGES", "NodeMetrics"]
 
 PREFIX: Final = "synod_"
-"""What all names begin with where they are exposed."""
 
 SECONDS: Final = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 SIZES: Final = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 8192)
 
+
+GAUGES: Final = {
+    "ready": "1 if linearizable commands can be served, here or through the leader.",
+    "leading": "1 if this replica is the leader.",
+    "has_leader": "1 if this replica knows a leader and is not cut off from it.",
+    "damaged": "1 if this replica has stopped serving because its state is corrupt or has diverged.",
+    "replicas_differing": "Members whose state differed from others' in the last consistency check.",
+    "resting": "1 while this replica is paused for low disk space.",
+    "epoch": "Current configuration epoch.",
+    "feature_level": "Feature level of the cluster, as this replica knows it.",
+    "feature_level_supported": "Highest feature level that this release supports.",
+    "applied": "Last applied log position.",
+    "revision": "Current revision of the store.",
+    "compacted": "Oldest revision that can be read.",
+    "decided": "Last log position known to be decided.",
+    "log_first": "First position that the log still holds.",
+    "snapshot_frontier": "Last log position covered by the snapshot.",
+    "log_bytes": "Bytes in use in the log's LMDB environment.",
+    "log_tail_bytes": "Bytes of log records in the write-ahead log that are not checkpointed yet.",
+    "log_take_overs": "Checkpoints of the write-ahead log into LMDB.",
+    "log_take_over_seconds": "Time spent checkpointing the write-ahead log, apart from commits.",
+    "state_bytes": "Bytes in use by the state.",
+    "peers_connected": "Peers that this replica can send to.",
+    "members_to_replace": "Members whose data directory is known to have been rolled back to an older copy.",
+    "peer_messages_dropped": "Messages to peers that were dropped because the link was down or full.",
+    "sessions": "Client sessions in the replicated state.",
+    "sessions_attached": "Open client streams.",
+    "operations_in_flight": "Unanswered write operations of this replica's clients.",
+    "bytes_in_flight": "Payload bytes of unanswered write operations.",
+    "reads_waiting": "Reads that wait for a grant, for the state to catch up, or for their next slice.",
+    "response_bytes": "Memory reserved for responses to large reads.",
+    "sliced_jobs": "Large reads and background jobs that wait for their next slice.",
+    "received_waiting": "Peer messages queued for the main loop.",
+    "protocol_queued": "Commands queued inside the protocol.",
+    "protocol_in_flight": "Log positions that are proposed but not decided.",
+    "groups_in_flight": "Write groups that are being committed to disk.",
+    "cpu_seconds": "CPU time used by this process.",
+    "resident_bytes": "Resident memory of this process.",
+    "log_bytes_written": "Bytes of records committed to the log.",
+    "log_syncs": "Group commits of the log.",
+    "peer_bytes_sent": "Bytes sent to peers.",
+    "peer_frames_sent": "Frames sent to peers.",
+    "peer_messages_sent": "Messages sent to peers.",
+    "peer_bytes_received": "Bytes received from peers.",
+    "peer_frames_received": "Frames received from peers.",
+    "peer_messages_received": "Messages received from peers.",
+    "leases": "Leases in the replicated state.",
+    "watches": "Open watches on this replica.",
+    "watches_behind": "Watches that are catching up from history.",
+    "watch_bytes_untaken": "Bytes of watch events queued for clients.",
+    "sync_inline": "1 if log syncs run on the event loop, 0 if on the writer thread.",
+}
+"""Help text of each gauge."""
 
 RUNNING_TOTALS: Final = {
     "log_take_overs": "log_taken_over",
@@ -40,119 +92,119 @@ RUNNING_TOTALS: Final = {
     "peer_frames_received": "peer_received_frames",
     "peer_messages_received": "peer_received_messages",
 }
-"""Gauges that only grow, and their names as the counters that they are. They were gauges first, and whoever reads them
-as such still finds them."""
+"""Cumulative gauges of earlier releases, and the names under which they are also exported as counters."""
 
 
 class NodeMetrics(Collector):
-    """The numbers of one node. Counters only grow; gauges are asked for when they are scraped."""
+    """The metrics of one replica. Scrapes run on another thread, so mappings are replaced and never mutated."""
 
-    def __init__(self, gauges: Callable[[], Mapping[str, tuple[str, float]]]) -> None:
-        """``gauges`` yields name to (help, value)."""
-        self.gauges = gauges
-        self.turns = 0
+    def __init__(self) -> None:
+        self.gauges: Mapping[str, float] = {}
+        """The latest sample of `GAUGES`; empty before the first."""
+        self.iterations = 0
         self.events = 0
         self.operations_proposed = 0
         self.operations_applied = 0
         self.operations_refused = 0
         self.reads_served = 0
-        self.state_commits = 0
+        self.checkpoints = 0
         self.snapshots_taken = 0
         self.snapshots_installed = 0
         self.scrubs = 0
         self.leader_changes = 0
         self.leaders_seen = 0
-        """As `leader_changes`, without the changes to no leader."""
+        """Like `leader_changes`, without the changes to no leader."""
         self.sessions_opened = 0
         self.sessions_closed_slow = 0
         self.watches_opened = 0
         self.watches_ended_slow = 0
-        self.turn_seconds = Histogram(SECONDS)
+        self.iteration_seconds = Histogram(SECONDS)
         self.sync_seconds = Histogram(SECONDS)
-        self.proposed_per_turn = Histogram(SIZES)
-        self.applied_per_turn = Histogram(SIZES)
+        self.proposed_per_iteration = Histogram(SIZES)
+        self.applied_per_iteration = Histogram(SIZES)
         self.loop_lag_seconds = Histogram(SECONDS)
         self.slice_records = Histogram(SIZES[5:])
         self.stages = StageTracer()
         self.counted: Mapping[str, int] = {}
-        """What the protocol has counted since it was started. Replaced as a whole, as what follows."""
+        """The protocol's own counters."""
         self.round_trips: Mapping[int, float] = {}
-        """Smoothed, to each peer that was measured, in seconds. Replaced as a whole: scrapes come on another thread."""
+        """Smoothed round-trip time by peer, in seconds."""
         self.registry = CollectorRegistry(auto_describe=False)
         self.registry.register(self)
         ProcessCollector(registry=self.registry)
 
     def fold(self) -> None:
-        """Have the histograms count in what they have noted: nobody may ever read them."""
-        of_turns = (self.turn_seconds, self.sync_seconds, self.proposed_per_turn, self.applied_per_turn)
-        for distribution in (*of_turns, *self.stages.distributions.values()):
-            distribution.fold()
+        """Fold the histograms' buffers, which would grow without bound if there were no scrapes."""
+        per_iteration = (
+            self.iteration_seconds,
+            self.sync_seconds,
+            self.proposed_per_iteration,
+            self.applied_per_iteration,
+        )
+        for histogram in (*per_iteration, *self.stages.histograms.values()):
+            histogram.fold()
 
     def values(self) -> dict[str, float]:
-        """Every counter and gauge without labels by its name, and of every distribution its sum and count; for logs.
-
-        Of what has two names, the first.
-        """
+        """Return all unlabelled samples, for the log. Of a running total, only the gauge is included."""
         return {
             sample.name.removeprefix(PREFIX): round(sample.value, 6)
             for family in self.collect()
             for sample in family.samples
-            if not (sample.labels or sample.name in _SECOND_NAMES)
+            if not (sample.labels or sample.name in _COUNTER_ALIASES)
         }
 
     def collect(self) -> Iterator[Metric]:
-        """The families, made now."""
+        """Build the metric families."""
         for name, text, value in (
-            ("turns", "Turns of the loop.", self.turns),
-            ("events", "Events that the protocol digested.", self.events),
-            ("operations_proposed", "Operations handed to the protocol.", self.operations_proposed),
+            ("turns", "Iterations of the main loop.", self.iterations),
+            ("events", "Events processed by the protocol.", self.events),
+            ("operations_proposed", "Operations proposed to the protocol.", self.operations_proposed),
             ("operations_applied", "Operations applied to the state.", self.operations_applied),
-            ("operations_refused", "Operations refused before or after proposing.", self.operations_refused),
+            ("operations_refused", "Operations rejected before or after being proposed.", self.operations_refused),
             ("reads_served", "Reads answered.", self.reads_served),
-            ("log_commits", "Commits of the log.", self.sync_seconds.count),
-            ("state_commits", "Transactions of the state environment.", self.state_commits),
-            ("snapshots_taken", "Snapshots of the own state.", self.snapshots_taken),
-            ("snapshots_installed", "Snapshots fetched from a peer.", self.snapshots_installed),
-            ("scrubs", "Times that the whole state was compared with its checksums.", self.scrubs),
-            ("leader_changes", "Times that another leader became known.", self.leader_changes),
-            ("sessions_attached_ever", "Streams of clients that were welcomed.", self.sessions_opened),
-            (
-                "sessions_closed_slow",
-                "Streams closed because their client did not take its answers.",
-                self.sessions_closed_slow,
-            ),
-            ("watches_opened", "Watches that were begun.", self.watches_opened),
-            ("watches_ended_slow", "Watches ended because their client did not keep up.", self.watches_ended_slow),
+            ("log_commits", "Group commits of the log.", self.sync_seconds.count),
+            ("state_commits", "Checkpoints of the state.", self.checkpoints),
+            ("snapshots_taken", "Snapshots taken of the local state.", self.snapshots_taken),
+            ("snapshots_installed", "Snapshots fetched from a peer and installed.", self.snapshots_installed),
+            ("scrubs", "Completed checksum verifications of the whole state.", self.scrubs),
+            ("leader_changes", "Leader changes observed, including to no leader.", self.leader_changes),
+            ("sessions_attached_ever", "Client streams that completed the handshake.", self.sessions_opened),
+            ("sessions_closed_slow", "Streams closed because the client read too slowly.", self.sessions_closed_slow),
+            ("watches_opened", "Watches opened.", self.watches_opened),
+            ("watches_ended_slow", "Watches ended because the client read too slowly.", self.watches_ended_slow),
         ):
-            yield CounterMetricFamily(f"synod_{name}", text, value=float(value))
-        yield self.turn_seconds.family("synod_turn_seconds", "Duration of a turn, inline sync included.")
-        yield self.sync_seconds.family("synod_sync_seconds", "Duration of a commit of the log.")
-        yield self.proposed_per_turn.family("synod_proposed_per_turn", "Operations proposed in one turn.")
-        yield self.applied_per_turn.family("synod_applied_per_turn", "Operations applied in one turn.")
-        yield self.loop_lag_seconds.family(
-            "synod_event_loop_lag_seconds", "How late a timer of the event loop fired, sampled ten times a second."
-        )
-        yield self.slice_records.family(
-            "synod_slice_records", "Records, or 4 KiB of data, that one slice of a large request read or wrote."
-        )
-        for name, stage in self.stages.distributions.items():
-            yield stage.family(f"synod_stage_{name}_seconds", f"Stage {name!r} of the commands that were followed.")
+            yield CounterMetricFamily(PREFIX + name, text, value=float(value))
+        for name, text, histogram in (
+            ("turn_seconds", "Duration of a main loop iteration.", self.iteration_seconds),
+            ("sync_seconds", "Duration of a group commit of the log.", self.sync_seconds),
+            ("proposed_per_turn", "Operations proposed per main loop iteration.", self.proposed_per_iteration),
+            ("applied_per_turn", "Operations applied per main loop iteration.", self.applied_per_iteration),
+            ("event_loop_lag_seconds", "Delay of an event loop timer, sampled at 10 Hz.", self.loop_lag_seconds),
+            ("slice_records", "Records (or 4 KiB of data) read or written per slice.", self.slice_records),
+        ):
+            yield histogram.family(PREFIX + name, text)
+        for name, stage in self.stages.histograms.items():
+            yield stage.family(f"synod_stage_{name}_seconds", f"Latency of sampled commands: {STAGES[name]}.")
         links = GaugeMetricFamily(
-            "synod_peer_round_trip_seconds",
-            "Smoothed round trip to a peer, through the links as they are.",
-            labels=["peer"],
+            "synod_peer_round_trip_seconds", "Smoothed round-trip time to a peer, with injected delay.", labels=["peer"]
         )
         for peer, seconds in sorted(self.round_trips.items()):
             links.add_metric([str(peer)], seconds)
         yield links
-        counted = CounterMetricFamily("synod_protocol_counted", "Counted by the protocol.", labels=["what"])
-        for what, number in sorted(self.counted.items()):
+        counters = sorted(self.counted.items())
+        counted = CounterMetricFamily("synod_protocol_counted", "Protocol-specific counters.", labels=["what"])
+        for what, number in counters:
             counted.add_metric([what], float(number))
         yield counted
-        for name, (text, gauge) in self.gauges().items():
-            yield GaugeMetricFamily(f"synod_{name}", text, value=gauge)
+        for name, gauge in self.gauges.items():
+            text = GAUGES[name]
             if total := RUNNING_TOTALS.get(name):
-                yield CounterMetricFamily(f"synod_{total}", text, value=gauge)
+                yield CounterMetricFamily(PREFIX + total, text, value=float(gauge))
+                text += f" Prefer the counter {PREFIX}{total}_total."
+            yield GaugeMetricFamily(PREFIX + name, text, value=float(gauge))
+        for what, number in counters:
+            text = f"The protocol-specific counter {what}, as a gauge."
+            yield GaugeMetricFamily(f"synod_protocol_{what}", text, value=float(number))
 
 
-_SECOND_NAMES: Final = frozenset(f"{PREFIX}{name}_total" for name in RUNNING_TOTALS.values())
+_COUNTER_ALIASES: Final = frozenset(f"{PREFIX}{name}_total" for name in RUNNING_TOTALS.values())

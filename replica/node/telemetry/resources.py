@@ -1,4 +1,4 @@
-"""What this process uses of its machine."""
+"""Process resources: resident memory and the limit on open files."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ __all__ = ["raise_open_file_limit", "resident_bytes"]
 
 
 def resident_bytes() -> int:
-    """Memory that is resident now; on systems without ``/proc`` the most there ever was."""
+    """Return the resident set size, or its peak on systems without ``/proc``."""
     try:
         pages = int(Path("/proc/self/statm").read_text().split()[1])
     except (OSError, IndexError, ValueError):
@@ -21,7 +21,7 @@ def resident_bytes() -> int:
 
 
 def raise_open_file_limit() -> None:
-    """Let this process open as many files as it may: each client takes one, and so does each file of the data."""
+    """Raise the soft limit on open files to the hard limit. Each client and each data file needs one."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError, OSError):  # not every system takes what it says itself (macOS: no limit)
+    with contextlib.suppress(ValueError, OSError):  # macOS rejects its own unlimited hard limit
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))

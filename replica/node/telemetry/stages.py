@@ -1,21 +1,12 @@
-"""Where a command's time goes at the replica that serves it, by following one command at a time.
+"""Latency breakdown of commands by stage, measured by tracing one sampled command at a time.
 
-A command that is followed is stamped where it passes anyway: when it comes in, when a turn takes it up, when that turn
-has stepped the protocol, when the turn's group is durable here, when the command is delivered, when its answer is with
-its client's stream. The stages are
+`STAGES` lists the stages, as seen by the replica that serves the client. *sync* is not recorded if the iteration
+defers its writes.
 
-- *queue*: in the inbox, until a turn takes it up;
-- *batch*: with the rest of its turn, until the protocol has been stepped;
-- *sync*: from there until the own disk holds it (beside the rest of *decide*, not before it; not told of a
-  turn that puts its writes off);
-- *decide*: from there until it is delivered: frames, the others' disks, their answers, and the own sync beside them;
-- *apply*: until the turn's answers are with their streams;
-- *total*: all of it.
+The links' round-trip times tell how much of *decide* is network.
 
-What of *decide* is network and what is waiting for others is told apart by whoever knows the round trips of the links.
-
-While nobody is followed every `SKIPPED_MAX`-th or earlier command is picked up, by a fixed sequence, lest the first of
-every batch be the only one ever seen. Following costs a comparison a run and a few clock readings a turn.
+Between traces, a varying number of commands below `SKIPPED_MAX` is skipped, so that the sample is not always the first
+of a batch. Tracing costs one comparison per batch and a few clock readings per iteration.
 """
 
 from __future__ import annotations
@@ -28,22 +19,30 @@ from .histogram import Histogram
 
 __all__ = ["STAGES", "StageTracer"]
 
-STAGES: Final = ("queue", "batch", "sync", "decide", "apply", "total")
+STAGES: Final = {
+    "queue": "waiting in the inbox for a main loop iteration",
+    "batch": "from the start of the iteration to the end of the protocol step",
+    "sync": "from the step to local durability; overlaps decide",
+    "decide": "from the step to the decision, including network and quorum",
+    "apply": "from the decision to the queued response",
+    "total": "from arrival to the queued response",
+}
+"""The stages in order, with their descriptions."""
 
 SKIPPED_MAX: Final = 13
-"""At most so many commands pass before the next one is followed."""
+"""Bound on the commands skipped between two traces."""
 
 _STRIDE: Final = 5
-"""Coprime to `SKIPPED_MAX`, so that every number of skipped commands has its turn."""
+"""Coprime to `SKIPPED_MAX`, so that every skip count occurs."""
 
-GIVEN_UP_S: Final = 10.0
-"""A command that was not delivered after so long was lost with its leader; the next one is followed."""
+TRACE_TIMEOUT_S: Final = 10.0
+"""A traced command that is not delivered in this time is presumed lost."""
 
 _SECONDS: Final = tuple(round(base * 10.0**power, 9) for power in range(-5, 1) for base in (1.0, 1.8, 3.2, 5.6))
 
 
 class StageTracer:
-    """Follows commands of sessions. Told by the loop; every time is one of `time.perf_counter`."""
+    """Traces session commands for the main loop. All times are from `time.perf_counter`."""
 
     __slots__ = (
         "_arrived",
@@ -52,33 +51,33 @@ class StageTracer:
         "_stepped",
         "_taken",
         "command",
-        "distributions",
+        "histograms",
         "group",
         "sequence",
         "session",
-        "to_pass",
+        "to_skip",
         "waiting",
     )
 
     def __init__(self) -> None:
-        self.distributions = {name: Histogram(_SECONDS) for name in STAGES}
+        self.histograms = {name: Histogram(_SECONDS) for name in STAGES}
         self.command: Command | None = None
-        """Who is followed."""
+        """The traced command."""
         self.session = 0
         self.sequence = -1
-        """Of the command that is followed; -1, which no command has, while none is."""
+        """The traced command's sequence, or -1 if none is traced."""
         self.waiting = False
-        """It is in the inbox still."""
+        """The traced command is still in the inbox."""
         self.group = 0
-        """The group whose durability is awaited; 0: none."""
-        self.to_pass = 0
-        """Commands that are let go before the next is followed; whoever takes them in counts down."""
+        """The write group whose durability is awaited, or 0."""
+        self.to_skip = 0
+        """Commands to skip before the next trace. The main loop counts it down."""
         self._skip = 0
         self._arrived = self._taken = self._stepped = self._durable = 0.0
 
-    def follow(self, command: Command, now: float) -> None:
-        """Follow this one."""
-        self.to_pass = self._skip = (self._skip + _STRIDE) % SKIPPED_MAX
+    def trace(self, command: Command, now: float) -> None:
+        """Start tracing ``command``."""
+        self.to_skip = self._skip = (self._skip + _STRIDE) % SKIPPED_MAX
         self.command = command
         self.session = command.session
         self.sequence = command.sequence
@@ -87,21 +86,21 @@ class StageTracer:
         self._taken = self._stepped = self._durable = 0.0
 
     def stepped(self, taken: float, now: float, group: int) -> None:
-        """The turn that began at ``taken`` took it up and has stepped the protocol; its writes are ``group``."""
+        """Record that the iteration that began at ``taken`` has stepped the protocol and written ``group``."""
         self.waiting = False
         self.group = group
         self._taken = taken
         self._stepped = now
 
     def durable(self, now: float) -> None:
-        """The own disk holds its turn's writes."""
+        """Record that the iteration's writes are durable locally."""
         self.group = 0
         self._durable = now
 
     def answered(self, delivered: float, now: float) -> None:
-        """It was delivered in a pass that began at ``delivered``, and is answered."""
+        """Finish the trace: the command was applied in a slice that began at ``delivered``."""
         if self._stepped:
-            observe = self.distributions
+            observe = self.histograms
             observe["queue"].observe(self._taken - self._arrived)
             observe["batch"].observe(self._stepped - self._taken)
             if self._durable:
@@ -109,15 +108,15 @@ class StageTracer:
             observe["decide"].observe(max(0.0, delivered - self._stepped))
             observe["apply"].observe(now - delivered)
             observe["total"].observe(now - self._arrived)
-        self.lose()
+        self.abandon()
 
     def expire(self, now: float) -> None:
-        """Give up one that was followed for too long."""
-        if now - self._arrived > GIVEN_UP_S:
-            self.lose()
+        """Abandon a trace that has timed out."""
+        if now - self._arrived > TRACE_TIMEOUT_S:
+            self.abandon()
 
-    def lose(self) -> None:
-        """Follow nobody: it was refused, or will not be answered here."""
+    def abandon(self) -> None:
+        """Stop tracing the current command."""
         self.command = None
         self.sequence = -1
         self.waiting = False

@@ -61,6 +61,6 @@ async def test_alarms_that_mean_nothing_here_and_strangers_among_the_peers_are_r
         await alarm(client, "ACTIVATE", 99)
     with pytest.raises(RpcError, match="only NOSPACE"):
         await alarm(client, "ACTIVATE", kind="CORRUPT")
-    with pytest.raises(RpcError, match="only the members"):
+    with pytest.raises(RpcError, match="only members"):
         await alarm(peer, "ACTIVATE")
     assert await alarm(client, "GET") == []

@@ -41,7 +41,7 @@ async def test_writes_reach_the_leader_by_tls_and_nobody_else_may_attach_there(t
             assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
             writer.close()
             async with connect_async(peer, **shown_by(mine)) as store:
-                with pytest.raises(PermissionDenied, match="only the members"):
+                with pytest.raises(PermissionDenied, match="only members"):
                     await store.put("k", "w")
 
 
@@ -51,7 +51,7 @@ async def test_without_tls_a_replica_is_known_by_its_disk(tmp_path):
         await cluster.ready()
         for peer, _ in cluster.members.values():
             async with connect_async(peer) as store:
-                with pytest.raises(PermissionDenied, match="only the members"):
+                with pytest.raises(PermissionDenied, match="only members"):
                     await store.put("k", "w")
 
 
@@ -94,7 +94,7 @@ async def test_a_replica_that_is_cut_off_says_that_there_is_no_leader(tmp_path):
         address = cluster.members[alone.config.replica][1]
         async with Channel(address) as channel:
             await call(channel, "KV/Put", pb.PutRequest(key=b"k", value=b"v"), pb.PutResponse)
-            alone.transport.set_faults({peer: LinkFault(blocked=True) for peer in cluster.members})
+            alone.links.transport.set_faults({peer: LinkFault(blocked=True) for peer in cluster.members})
             with pytest.raises(RpcError, match=r"no leader|timed out"):
                 await call(channel, "KV/Put", pb.PutRequest(key=b"k", value=b"w"), pb.PutResponse)
             request = pb.RangeRequest(key=b"k", serializable=True)

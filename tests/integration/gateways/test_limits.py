@@ -65,7 +65,7 @@ def delete(key, range_end=b""):
 
 
 async def test_long_bounds_work_below_the_feature_level(tmp_path, monkeypatch):
-    monkeypatch.setattr("replica.node.cluster.host.SUPPORTED_LEVEL", 1)  # what the replicas advertise
+    monkeypatch.setattr("replica.node.cluster.links.SUPPORTED_LEVEL", 1)  # what the replicas advertise
     async with nodes(tmp_path, 3, etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -91,7 +91,7 @@ async def test_long_bounds_work_below_the_feature_level(tmp_path, monkeypatch):
             response = await call(channel, "KV/Txn", request, pb.TxnResponse)
             assert [item.key for item in response.responses[0].response_delete_range.prev_kvs] == [STEM]
             assert await deleted(delete(b"\x00", b"\x00")) == [b"a", b"z"]
-        assert follower.features.level == 1
+        assert follower.engine.features.level == 1
 
 
 async def test_a_replica_that_has_not_learned_the_level_deletes_no_long_key_outside_the_bounds(tmp_path):
@@ -102,8 +102,8 @@ async def test_a_replica_that_has_not_learned_the_level_deletes_no_long_key_outs
         async with Channel(cluster.members[follower.config.replica][1]) as channel:
             for key in (STEM + b"a", STEM + b"c"):
                 await call(channel, "KV/Put", pb.PutRequest(key=key), pb.PutResponse)
-            follower.features.raise_to = lambda _level: False
-            follower.features.level = 1
+            follower.engine.features.raise_to = lambda _level: False
+            follower.engine.features.level = 1
             response = await call(channel, "KV/DeleteRange", delete(b"a", STEM + b"b"), pb.DeleteRangeResponse)
             assert [item.key for item in response.prev_kvs] == [STEM + b"a"]
             assert (await call(channel, "KV/Range", pb.RangeRequest(key=STEM + b"c"), pb.RangeResponse)).count == 1

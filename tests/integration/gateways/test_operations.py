@@ -15,12 +15,14 @@ from deploy.member_cli import member
 from deploy.security_cli import token
 from replica import __version__
 from replica.client.errors import Unavailable
+from replica.gateways.etcd.metrics import EtcdMetrics
+from replica.node.availability import Condition
 from replica.node.clients.access import Role, Tokens
+from replica.node.telemetry.catalog import metric_catalog
 from replica.rpc import Channel, RpcError, Status
 from replica.wire import typed as wire
 from replica.wire.etcd import auth_pb2
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.docs import DOCS
 from tests.support.etcd import Watching, call, until
 from tests.support.nodes import admin, eventually, free_addresses, nodes
 
@@ -107,7 +109,7 @@ async def test_a_replica_without_a_quorum_is_live_but_not_ready_and_has_no_leade
 
         await until(lambda: shows(1, 200, 200, 200, 200, 200))
         await cluster.stop(2, 3)
-        await eventually(lambda: cluster.running[1].isolated, "isolation")
+        await eventually(lambda: Condition.ISOLATED in cluster.running[1].engine.availability, "isolation")
         await until(lambda: shows(0, 200, 200, 200, 503, 503))
         assert "[-]linearizable_read failed: " in (await client.get(f"http://{metrics}/readyz")).text
         async with Channel(cluster.members[1][1]) as channel:
@@ -119,11 +121,10 @@ async def test_a_replica_without_a_quorum_is_live_but_not_ready_and_has_no_leade
 
 async def test_etcds_series_and_the_process_metrics_are_exposed_as_documented(node, client):
     await client.post("/v3/kv/put", json={"key": "aw=="})
-    node.housekeeping.refresh_gauges()
+    node.housekeeper.refresh_gauges()
     families = list(text_string_to_metric_families((await client.get("/metrics")).text))
     exposed = {(each.name + "_total" * (each.type == "counter"), each.type) for each in families}
-    page = (DOCS / "how-to/monitoring.md").read_text()
-    documented = set(re.findall(r"^\| `(etcd_\w+)` \| (\w+)", page, re.MULTILINE))
+    documented = {(each.name, each.type) for each in metric_catalog(EtcdMetrics) if each.name.startswith("etcd_")}
     assert {each for each in exposed if each[0].startswith("etcd_")} == documented
     values = {sample.name: sample.value for each in families for sample in each.samples}
     assert values["etcd_server_is_leader"] == 1
@@ -195,7 +196,9 @@ async def test_the_commands_that_refusals_name_do_the_job_for_members(tmp_path):
         await cluster.join(4, peer, client)
         await follow("MemberAdd", pb.MemberAddRequest(peerURLs=[f"https://{peer}"]))
         await follow("MemberRemove", pb.MemberRemoveRequest(ID=3))
-        await eventually(lambda: set(cluster.running[1].coordinator.configuration.replicas) == {1, 2, 4}, "the change")
+        await eventually(
+            lambda: set(cluster.running[1].engine.driver.configuration.replicas) == {1, 2, 4}, "the change"
+        )
         with pytest.raises(AssertionError, match="member not found"):
             await follow("MemberRemove", pb.MemberRemoveRequest(ID=9))
 

@@ -146,8 +146,8 @@ async def test_a_json_watch_over_http2_ends_with_its_client(tmp_path, node, addr
         "nghttp", "-nd", tmp_path / "watch.json", f"http://{address}/v3/watch"
     )
     try:
-        await eventually(lambda: len(node.watches) == 1, "the watch")
+        await eventually(lambda: len(node.engine.watches) == 1, "the watch")
     finally:
         process.kill()
         await process.wait()
-    await eventually(lambda: not len(node.watches), "the end of the watch")
+    await eventually(lambda: not len(node.engine.watches), "the end of the watch")

@@ -30,7 +30,7 @@ async def put(replica, **fields):
 
 def before_proposing(replica, monkeypatch, action):
     """Have something happen just before a put without a session is proposed; returns a list of those."""
-    propose, seen = replica.loop.propose_detached, []
+    propose, seen = replica.engine.loop.propose_detached, []
 
     def proposing(operations, count, done, *, system=False):
         if b"lone" in operations:
@@ -53,7 +53,7 @@ async def test_it_is_answered_and_refused_as_any_other(cluster, monkeypatch):
 
 async def test_what_a_leader_refuses_as_it_hands_over_goes_to_the_next_one(cluster, monkeypatch):
     leader = await cluster.leader()
-    seen = before_proposing(leader, monkeypatch, lambda: leader.loop.post(Yield()))
+    seen = before_proposing(leader, monkeypatch, lambda: leader.engine.loop.post(Yield()))
     await put(leader, value=b"lone")
     before = (await put(leader, prev_kv=True)).prev_kv
     assert (before.value, before.version, len(seen)) == (b"lone", 1, 1)
@@ -62,11 +62,11 @@ async def test_what_a_leader_refuses_as_it_hands_over_goes_to_the_next_one(clust
 async def test_what_may_have_been_decided_is_not_sent_again(cluster, monkeypatch):
     leader, followers = await cluster.leader(), await cluster.followers()
     unheard = {leader.config.replica: LinkFault(blocked=True)}
-    before_proposing(leader, monkeypatch, lambda: [each.transport.set_faults(unheard) for each in followers])
+    before_proposing(leader, monkeypatch, lambda: [each.links.transport.set_faults(unheard) for each in followers])
     with pytest.raises(RpcError, match="request timed out"):
         await put(leader, value=b"lone")
     for each in followers:
-        each.transport.set_faults({}, heal=True)
+        each.links.transport.set_faults({}, heal=True)
     before = (await put(await cluster.leader(), prev_kv=True)).prev_kv
     assert (before.value, before.version) == (b"lone", 1)
 
@@ -74,7 +74,7 @@ async def test_what_may_have_been_decided_is_not_sent_again(cluster, monkeypatch
 async def test_a_leader_that_stands_still_says_so_in_time(cluster, monkeypatch):
     leader = await cluster.leader()
     monkeypatch.setattr(leader._gateway.store._shortcut, "_timeout_s", 0.01)
-    async with leader.loop.at_rest():
+    async with leader.engine.loop.quiesced():
         with pytest.raises(RpcError, match="request timed out"):
             await put(leader, value=b"lone")
 
@@ -82,11 +82,11 @@ async def test_a_leader_that_stands_still_says_so_in_time(cluster, monkeypatch):
 async def test_what_comes_between_two_epochs_is_answered_in_the_second(cluster, monkeypatch):
     leader, followers = await cluster.leader(), await cluster.followers()
     store, between, arrived = leader._gateway.store, asyncio.Event(), asyncio.Event()
-    quiesce, put_for = leader.loop.quiesce, store.put_for
+    quiesce, put_for = leader.engine.loop.quiesce, store.put_for
 
     async def lingering(**options):
         await quiesce(**options)
-        if leader.loop.sealed:
+        if leader.engine.loop.sealed:
             between.set()
             await arrived.wait()
 

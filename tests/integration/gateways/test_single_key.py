@@ -106,7 +106,7 @@ async def test_a_swap_whose_response_is_lost_with_the_leader_succeeds_once(clust
         connection = follower._gateway.store._connection
         connection._stream._listener.received = lambda frame: None  # the leader's responses are lost from here on
         swaps = [asyncio.ensure_future(swap(channel, key, 0, b"v")) for key in keys]
-        await eventually(lambda: all(map(leader.machine.history.latest, keys)), "the swaps being applied")
+        await eventually(lambda: all(map(leader.engine.state.machine.history.latest, keys)), "the swaps being applied")
         assert not any(each.done() for each in swaps)
         await cluster.stop(leader.config.replica)
         # Executed a second time, each would fail its comparison.
@@ -118,13 +118,13 @@ async def test_a_deposed_leader_serves_no_stale_get(cluster):
     old, followers = await cluster.leader(), await cluster.followers()
     async with channel_to(old) as stale, channel_to(followers[0]) as current:
         await put(stale, b"k", b"old")
-        old.transport.set_faults({peer: LinkFault(blocked=True) for peer in cluster.members})
+        old.links.transport.set_faults({peer: LinkFault(blocked=True) for peer in cluster.members})
         for each in followers:
-            each.transport.set_faults({old.config.replica: LinkFault(blocked=True)})
-        await eventually(lambda: any(each.coordinator.status().accepting for each in followers), "a new leader")
+            each.links.transport.set_faults({old.config.replica: LinkFault(blocked=True)})
+        await eventually(lambda: any(each.engine.driver.status().accepting for each in followers), "a new leader")
         await put(current, b"k", b"new")
         read = asyncio.ensure_future(get(stale, b"k"))
         await eventually(lambda: read.done() or not old._gateway.store._barrier.done(), "the read arriving")
         for each in (old, *followers):
-            each.transport.set_faults({}, heal=True)
+            each.links.transport.set_faults({}, heal=True)
         assert (await read).kvs[0].value == b"new"

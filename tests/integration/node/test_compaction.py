@@ -23,7 +23,8 @@ async def test_old_revisions_are_given_up_on_all_replicas_and_a_watch_is_told_wh
                 await store.put("key", str(number))
             replicas = list(cluster.running.values())
             await eventually(
-                lambda: all(node.machine.compacted == 30 - KEPT for node in replicas), "the compaction on all of them"
+                lambda: all(node.engine.state.machine.compacted == 30 - KEPT for node in replicas),
+                "the compaction on all of them",
             )
             await cluster.agree()
             with pytest.raises(Compacted) as compacted:
@@ -43,10 +44,10 @@ async def test_what_a_compaction_frees_is_given_back_though_nothing_more_comes(t
         leader = await cluster.leader()
         async with connect_async(f"127.0.0.1:{leader.client_port}") as store:
             await asyncio.gather(*(store.put(f"key/{number:04}", bytes(500)) for number in range(2000)))
-            await leader.transitions.snapshots.take()
-            before = leader.storage.state.used_bytes
+            await leader.snapshots.take()
+            before = leader.disk.storage.state.used_bytes
             assert before > 1_000_000
             deleted = await store.delete_range("key/")
             await store.compact(deleted.revision)
-            await eventually(lambda: leader.storage.state.used_bytes < before / 10, "the room of what was deleted")
+            await eventually(lambda: leader.disk.storage.state.used_bytes < before / 10, "the room of what was deleted")
             assert await store.count("key/") == 0

@@ -10,6 +10,7 @@ from replica.consensus.interface import Put
 from replica.kv import operations as kv
 from replica.kv.fingerprints import Fingerprint
 from replica.kv.layout import HISTORY, prefix_of
+from replica.node.availability import Condition
 from replica.node.errors import DataDamaged
 from replica.node.replica import Replica
 from replica.wire import typed as wire
@@ -66,20 +67,22 @@ async def test_who_contradicts_the_majority_is_named_and_serves_no_more(tmp_path
         assert reply.differ
         assert reply.finding == "from revision 1235 on"
         said = {each.replica: each.problem for each in reply.replicas}
-        assert said.pop(name).startswith(f"replica {name} holds something else than ")
+        assert said.pop(name).startswith(f"replica {name} differs from ")
         assert set(said.values()) == {""}
-        await eventually(lambda: odd.damaged and not odd.ready, "it serves still")
-        assert f"synod member replace {name}" in odd.problem()
+        await eventually(
+            lambda: (Condition.DAMAGED in odd.engine.availability) and not odd.housekeeper.ready, "it serves still"
+        )
+        assert f"synod member replace {name}" in odd.links.readiness_problem()
         async with admin(other) as stub:
             status = await stub.Status(wire.StatusRequest())
         assert {each.replica for each in status.members if each.alarm} == {name}
-        other.housekeeping.refresh_gauges()
-        assert other.metrics.values()["replicas_differing"] == 1
+        other.housekeeper.refresh_gauges()
+        assert other.engine.metrics.values()["replicas_differing"] == 1
         async with await cluster.session() as session:
             assert await session.get(b"key1234") == b"value-1234"
 
         await cluster.stop(name)
-        with pytest.raises(DataDamaged, match=r"holds something else than .* from revision 1235 on"):
+        with pytest.raises(DataDamaged, match=r"differs from .* from revision 1235 on"):
             await cluster.start(name)
 
 
@@ -93,7 +96,7 @@ async def test_of_two_replicas_both_raise_an_alarm_and_go_on(tmp_path):
         reply = await verify(cluster)
         assert reply.differ
         assert all(each.problem for each in reply.replicas)
-        assert not any(node.damaged for node in cluster.running.values())
+        assert not any((Condition.DAMAGED in node.engine.availability) for node in cluster.running.values())
         async with await cluster.session() as session:
             await session.put(b"more", b"is taken")
 
@@ -107,7 +110,7 @@ async def test_replicas_compare_by_themselves(tmp_path, protocol):
         await fill(cluster, 10)
         [odd, _] = await cluster.followers()
         forge(odd, b"key7", b"value-7")
-        await eventually(lambda: odd.damaged, "nobody compared")
+        await eventually(lambda: Condition.DAMAGED in odd.engine.availability, "nobody compared")
 
 
 async def test_a_replica_that_is_down_takes_no_part_and_is_named(tmp_path):
@@ -132,21 +135,24 @@ async def test_orders_by_object_are_compared_key_by_key(tmp_path, protocol):
                 await session.put(b"key%d" % number, b"value-%d" % number)
         odd = cluster.running[3]
         await eventually(
-            lambda: all(each.machine.progress == node.machine.progress for each in cluster.running.values()),
+            lambda: all(
+                each.engine.state.machine.progress == node.engine.state.machine.progress
+                for each in cluster.running.values()
+            ),
             "all has been applied everywhere",
         )
 
-        finding, answers = await node.comparison.ask()
+        finding, answers = await node.checker.check()
         assert not finding.apart
         assert finding.compared == finding.parts
         assert {each.keys for each in answers.values()} == {50}
 
-        odd.machine.commit()
-        record = odd.machine.change(b"key7")
+        odd.engine.state.machine.commit()
+        record = odd.engine.state.machine.change(b"key7")
         record.item = replace(record.item, value=b"value-!")
-        finding, _ = await node.comparison.ask()
+        finding, _ = await node.checker.check()
         assert finding.outvoted == (3,)
-        assert odd.damaged
+        assert Condition.DAMAGED in odd.engine.availability
 
 
 async def test_registers_are_compared_where_they_have_the_same_stamp(tmp_path):
@@ -159,18 +165,18 @@ async def test_registers_are_compared_where_they_have_the_same_stamp(tmp_path):
                 await session.put(b"key%d" % number, b"value-%d" % number)
 
         async def found():
-            finding, answers = await node.comparison.ask()
+            finding, answers = await node.checker.check()
             return finding if {each.keys for each in answers.values()} == {30} else None
 
         while not (finding := await found()):
             pass  # the last writes are on their way to one of them
         assert not finding.apart
 
-        reader = odd.storage.log.reader(odd.coordinator.spec)
+        reader = odd.disk.storage.log.reader(odd.engine.driver.spec)
         register = reader.get(TABLE, b"key7")
-        await odd.loop.commit([Put(TABLE, b"key7", replace(register, record=register.record[:-1] + b"!"))])
+        await odd.engine.loop.commit([Put(TABLE, b"key7", replace(register, record=register.record[:-1] + b"!"))])
         assert (await found()).outvoted == (3,)
-        assert odd.damaged
+        assert Condition.DAMAGED in odd.engine.availability
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "epaxos", "wpaxos", "abd"])
@@ -179,7 +185,7 @@ async def test_replicas_that_are_being_written_to_are_never_said_to_differ(tmp_p
         await cluster.start()
         await cluster.ready()
         asked = await cluster.leader()
-        writing = [asked] if asked.coordinator.capabilities.routing == "leader" else list(cluster.running.values())
+        writing = [asked] if asked.engine.driver.capabilities.routing == "leader" else list(cluster.running.values())
         enough = asyncio.Event()
 
         async def write(node: Replica, number: int) -> None:
@@ -193,7 +199,7 @@ async def test_replicas_that_are_being_written_to_are_never_said_to_differ(tmp_p
         writers = [asyncio.ensure_future(write(node, number)) for number, node in enumerate(writing * 2)]
         try:
             for _ in range(5):
-                finding, answers = await asked.comparison.ask()
+                finding, answers = await asked.checker.check()
                 assert not finding.apart, finding
                 assert all(isinstance(each, Fingerprint) for each in answers.values()), answers
         finally:

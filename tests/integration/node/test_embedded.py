@@ -98,7 +98,7 @@ def slow_disk(monkeypatch):
         assert free.wait(60)
         return open_data(config)
 
-    monkeypatch.setattr("replica.node.persistence.data_directory.open_data", open_slowly)
+    monkeypatch.setattr("replica.node.persistence.replica_storage.open_data", open_slowly)
     yield free
     free.set()
 
@@ -158,7 +158,7 @@ async def test_the_log_of_a_store_in_memory_does_not_grow_without_end():
     assert port._starting is not None
     replica = port._starting.result()
     assert isinstance(replica, MemoryReplica)
-    frontier = replica.coordinator.manifest.frontier
+    frontier = replica.engine.driver.manifest.frontier
     assert isinstance(frontier, int)
     assert frontier >= MEMORY_LOG_POSITIONS_MAX
     assert await get(attachment, b"key") == b"%d" % (2 * MEMORY_LOG_POSITIONS_MAX + 9)

@@ -16,7 +16,7 @@ WRITES = 20
 
 def counted(cluster: Nodes, name: str) -> int:
     """What the protocol counted under that name, on all replicas."""
-    return sum(node.coordinator.status().counters.get(name, 0) for node in cluster.running.values())
+    return sum(node.engine.driver.status().counters.get(name, 0) for node in cluster.running.values())
 
 
 async def test_many_writers_of_one_key_on_all_replicas_get_one_order(tmp_path):
@@ -64,7 +64,7 @@ async def test_commands_of_clients_that_keep_to_keys_of_their_own_take_the_fast_
 
 def has_discarded(cluster: Nodes, replica: int) -> bool:
     """Is anything gone from the records of a replica?"""
-    protocol: Any = cluster.running[replica].coordinator.protocol
+    protocol: Any = cluster.running[replica].engine.driver.protocol
     return any(protocol._instances.floor)
 
 
@@ -83,7 +83,8 @@ async def test_a_replica_that_missed_everything_catches_up(tmp_path):
                 write += 1
         await cluster.start(3)
         await eventually(
-            lambda: cluster.running[3].begun and state(cluster, 3).applied == state(cluster, 1).applied, "catch-up"
+            lambda: cluster.running[3].engine.started and state(cluster, 3).applied == state(cluster, 1).applied,
+            "catch-up",
         )
         await settled(cluster)
-        assert cluster.running[3].metrics.snapshots_installed > 0
+        assert cluster.running[3].engine.metrics.snapshots_installed > 0

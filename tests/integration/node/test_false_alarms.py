@@ -9,6 +9,7 @@ import lmdb
 import pytest
 
 from replica.node import startup as folder_module
+from replica.node.availability import Condition
 from replica.node.errors import EXIT_FAILED, NodeFailure
 from replica.storage.recovery import Storage
 from replica.storage.state import scrub
@@ -30,7 +31,7 @@ async def test_an_address_that_another_cluster_has_taken_over_stops_nobody_who_l
             await other.ready()
             for node in cluster.running.values():
                 await eventually(
-                    lambda node=node: "WRONG_CLUSTER" in node.transport.peers()[3].problem, "nobody answers there"
+                    lambda node=node: "WRONG_CLUSTER" in node.links.transport.peers()[3].problem, "nobody answers there"
                 )
             # Also not those who are started while the stranger is the only one to answer.
             await cluster.stop(1)
@@ -48,10 +49,10 @@ async def test_a_replica_that_may_open_no_more_files_does_not_take_its_state_for
         [node] = cluster.running.values()
         async with await cluster.session() as session:
             await session.put(b"key", b"value")
-            await node.transitions.snapshots.take()
+            await node.snapshots.take()
             monkeypatch.setattr(scrub, "open", out_of_files, raising=False)
             await node.integrity.scrub()
-            assert not node.damaged
+            assert Condition.DAMAGED not in node.engine.availability
             assert await session.get(b"key") == b"value"
 
 
@@ -64,9 +65,9 @@ async def test_a_snapshot_is_taken_though_its_layers_cannot_be_opened_for_now(tm
             await session.put(b"key", b"value")
             with monkeypatch.context() as patched:
                 patched.setattr("replica.storage.state.layers.lmdb.open", only_new_files())
-                await node.transitions.snapshots.take()
+                await node.snapshots.take()
             await session.put(b"more", b"value")
-            await node.transitions.snapshots.take()
+            await node.snapshots.take()
             assert await session.get(b"key") == b"value"
         await cluster.stop()
         await cluster.start()
@@ -97,7 +98,7 @@ async def test_a_look_at_the_state_that_fails_by_itself_does_not_end_the_replica
         [node] = cluster.running.values()
         monkeypatch.setattr(Storage, "scrub", fail)
         await node.integrity.scrub()
-        assert not node.damaged
+        assert Condition.DAMAGED not in node.engine.availability
         assert not node.failed.done()
 
 
@@ -115,8 +116,8 @@ async def test_files_are_measured_while_the_state_is_read(tmp_path, monkeypatch)
         await cluster.ready()
         [node] = cluster.running.values()
         await asyncio.wait_for(reading.wait(), 30)
-        monkeypatch.setattr(node.storage, "layer_files", lambda: [Path(tmp_path / "gone")])
-        await eventually(lambda: node.damaged, "nobody measures")
+        monkeypatch.setattr(node.disk.storage, "layer_files", lambda: [Path(tmp_path / "gone")])
+        await eventually(lambda: Condition.DAMAGED in node.engine.availability, "nobody measures")
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EMFILE, errno.ENOMEM])

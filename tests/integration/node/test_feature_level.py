@@ -4,22 +4,22 @@ import asyncio
 
 import pytest
 
-import replica.node.cluster.host
+import replica.node.cluster.links
 from replica.client import connect, connect_async
 from tests.support.nodes import eventually, nodes, state_of
 
 
 async def start_as_old(cluster, number):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(replica.node.cluster.host, "SUPPORTED_LEVEL", 1)
+        patch.setattr(replica.node.cluster.links, "SUPPORTED_LEVEL", 1)
         await cluster.start(number)
     node = cluster.running[number]
-    node.features.raise_to = lambda _level: False
+    node.engine.features.raise_to = lambda _level: False
     return node
 
 
 def levels(cluster):
-    return {node.features.level for node in cluster.running.values()}
+    return {node.engine.features.level for node in cluster.running.values()}
 
 
 @pytest.mark.parametrize("url", ["memory:", "file:{}/data"])
@@ -36,12 +36,12 @@ def test_the_level_waits_for_the_last_member_is_kept_and_then_shuts_out_earlier_
             await start_as_old(cluster, 3)
             await cluster.ready()
             assert levels(cluster) == {1}
-            assert cluster.running[1].features.advertised == {2: 2, 3: 1}
+            assert cluster.running[1].engine.features.advertised == {2: 2, 3: 1}
 
             # Replica 1 remembers what replica 2 has advertised.
             await cluster.stop()
             await cluster.start(1, 3)
-            await eventually(lambda: cluster.running[1].features.level == 2, "level 2")
+            await eventually(lambda: cluster.running[1].engine.features.level == 2, "level 2")
             await cluster.start(2)
             await eventually(lambda: levels(cluster) == {2}, "level 2 everywhere")
             if protocol == "multipaxos":
@@ -54,7 +54,9 @@ def test_the_level_waits_for_the_last_member_is_kept_and_then_shuts_out_earlier_
             old = await start_as_old(cluster, 3)
             for node, peer in ((old, 1), (cluster.running[1], 3)):
                 await eventually(
-                    lambda node=node, peer=peer: "runs an earlier release" in node.transport.peers()[peer].problem,
+                    lambda node=node, peer=peer: (
+                        "runs an earlier release" in node.links.transport.peers()[peer].problem
+                    ),
                     "the refusal",
                 )
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from replica.node.availability import Condition
 from replica.node.replica import Replica
 from replica.storage.state.generations import StateDirectory
 from tests.support.nodes import Nodes, eventually, nodes, state_of
@@ -33,7 +34,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 def pretend(node: Replica, problem: str | None) -> None:
     """Have the replica find that there is no room."""
-    node.storage.space.exhausted = lambda: problem  # type: ignore[method-assign]
+    node.disk.storage.space.exhausted = lambda: problem  # type: ignore[method-assign]
 
 
 async def write(cluster: Nodes, count: int) -> None:
@@ -51,21 +52,21 @@ async def test_a_follower_without_room_rests_and_then_makes_up_for_it(tmp_path: 
         await cluster.agree()
         follower = (await cluster.followers())[0]
         pretend(follower, "the disk is full")
-        await eventually(lambda: follower.resting, "the lack of room noticed")
+        await eventually(lambda: Condition.LOW_DISK in follower.engine.availability, "the lack of room noticed")
         standing = state_of(follower).applied
         await write(cluster, 20)
         assert state_of(follower).applied == standing
-        assert follower.problem() == "the disk is full"
+        assert follower.links.readiness_problem() == "the disk is full"
         await eventually(lambda: not follower.ready, "its health tells")
-        follower.housekeeping.refresh_gauges()
-        assert follower.metrics.values()["resting"] == 1
+        follower.housekeeper.refresh_gauges()
+        assert follower.engine.metrics.values()["resting"] == 1
         assert not follower.failed.done()
         pretend(follower, None)
         await cluster.ready()
         await cluster.agree()
         assert state_of(follower).applied > standing
-        follower.housekeeping.refresh_gauges()
-        assert follower.metrics.values()["resting"] == 0
+        follower.housekeeper.refresh_gauges()
+        assert follower.engine.metrics.values()["resting"] == 0
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
@@ -81,7 +82,7 @@ async def test_a_leader_without_room_is_relieved_by_others(tmp_path: Path, proto
             assert closing is not None
             assert "the disk is full" in closing.message
         others = [node for node in cluster.running.values() if node is not leader]
-        await eventually(lambda: any(node.coordinator.status().accepting for node in others), "another leader")
+        await eventually(lambda: any(node.engine.driver.status().accepting for node in others), "another leader")
         del cluster.running[leader.config.replica]
         await write(cluster, 5)
         cluster.running[leader.config.replica] = leader
@@ -98,7 +99,10 @@ async def test_two_replicas_without_room_stop_the_cluster_and_nothing_is_lost(tm
         followers = await cluster.followers()
         for node in followers:
             pretend(node, "the disk is full")
-        await eventually(lambda: all(node.resting for node in followers), "the lack of room noticed")
+        await eventually(
+            lambda: all((Condition.LOW_DISK in node.engine.availability) for node in followers),
+            "the lack of room noticed",
+        )
         await asyncio.sleep(0)
         for node in followers:
             pretend(node, None)
@@ -117,15 +121,15 @@ async def test_a_disk_that_is_filled_by_somebody_else_is_survived(tmp_path: Path
         small = cluster.running[3]
         ballast = small_disk / "ballast"
         with ballast.open("wb") as file:
-            while not small.resting:
+            while Condition.LOW_DISK not in small.engine.availability:
                 # In steps smaller than what is left when it rests, so that no commit can meet a disk without any room.
-                if small.storage.space.exhausted() is None:
+                if small.disk.storage.space.exhausted() is None:
                     file.write(bytes(MIB // 2))
                     file.flush()
                 await asyncio.sleep(0.01)
-        assert "the file system has" in small.problem()
+        assert "the file system has" in small.links.readiness_problem()
         others = [node for node in cluster.running.values() if node is not small]
-        await eventually(lambda: any(node.coordinator.status().accepting for node in others), "a leader with room")
+        await eventually(lambda: any(node.engine.driver.status().accepting for node in others), "a leader with room")
         del cluster.running[3]
         await write(cluster, 20)
         cluster.running[3] = small
@@ -155,12 +159,12 @@ async def test_a_follower_without_room_for_a_snapshot_goes_on_and_fetches_it_aga
         leader = await cluster.leader()
         await write(cluster, 20)
         for node in list(cluster.running.values()):
-            await node.loop.until(lambda node=node: state_of(node).applied >= state_of(leader).applied)
-            await node.transitions.snapshots.take()
+            await node.engine.loop.until(lambda node=node: state_of(node).applied >= state_of(leader).applied)
+            await node.snapshots.take()
         monkeypatch.setattr(StateDirectory, "set_pending", full_once)
         await cluster.start(away)
         back = cluster.running[away]
         await cluster.agree()
         assert refused
-        assert back.metrics.snapshots_installed == 1
+        assert back.engine.metrics.snapshots_installed == 1
         assert not back.failed.done()

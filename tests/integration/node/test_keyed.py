@@ -32,7 +32,7 @@ def urls(cluster: Nodes, *replicas: int) -> str:
 
 
 def state(cluster: Nodes, replica: int) -> ObjectMachine:
-    machine = cluster.running[replica].machine
+    machine = cluster.running[replica].engine.state.machine
     assert isinstance(machine, ObjectMachine)
     return machine
 
@@ -44,7 +44,7 @@ async def ready(cluster: Nodes) -> None:
 
 def _is_ready(node: Any) -> Callable[[], bool]:
     # Not admitted, a replica names no session; and that takes both others, one of which may be stopped next.
-    return lambda: node.begun and node.coordinator.voting and node.coordinator.status().accepting
+    return lambda: node.engine.started and node.engine.driver.voting and node.engine.driver.status().accepting
 
 
 async def value(store: AsyncStore, key: str) -> bytes | None:

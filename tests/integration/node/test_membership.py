@@ -25,12 +25,12 @@ async def change(node: Replica, **request: Any) -> wire.ReplaceMemberReply:
 
 async def refused(node: Replica, code: grpc.StatusCode, what: str, **request: Any) -> None:
     """The change is refused for certain, and the members are what they were."""
-    before = node.coordinator.configuration
+    before = node.engine.driver.configuration
     with pytest.raises(grpc.aio.AioRpcError, match=what) as refusal:
         await change(node, **request)
     assert refusal.value.code() is code
     assert "nothing was changed" in (refusal.value.details() or "")
-    assert node.coordinator.configuration == before
+    assert node.engine.driver.configuration == before
 
 
 async def test_the_last_member_cannot_be_removed(tmp_path: Path) -> None:
@@ -51,11 +51,11 @@ async def test_a_member_is_not_removed_when_the_others_that_are_up_would_be_no_m
         leader = await cluster.leader()
         up, down = (node.config.replica for node in await cluster.followers())
         await cluster.stop(down)
-        await eventually(lambda: not leader.transport.peers()[down].connected, "the loss of a replica noticed")
+        await eventually(lambda: not leader.links.transport.peers()[down].connected, "the loss of a replica noticed")
         await refused(leader, grpc.StatusCode.FAILED_PRECONDITION, "2 are a majority", remove=up)
         reply = await change(leader, remove=down)
         assert reply.epoch == 2
-        assert set(leader.coordinator.configuration.replicas) == {leader.config.replica, up}
+        assert set(leader.engine.driver.configuration.replicas) == {leader.config.replica, up}
 
 
 async def test_a_member_that_leads_is_removed_and_another_goes_on(tmp_path: Path) -> None:
@@ -111,7 +111,7 @@ async def test_who_comes_has_everything_before_it_votes(tmp_path: Path, protocol
             await session.put(b"before %d" % number, b"value")
         peer, client = free_addresses(2)
         held, release = asyncio.Event(), asyncio.Event()
-        near = leader.teaching.near
+        near = leader.engine.learners.wait_until_caught_up
 
         async def held_near(learner: int) -> None:
             await near(learner)
@@ -119,14 +119,14 @@ async def test_who_comes_has_everything_before_it_votes(tmp_path: Path, protocol
             await release.wait()
             await near(learner)
 
-        monkeypatch.setattr(leader.teaching, "near", held_near)
+        monkeypatch.setattr(leader.engine.learners, "wait_until_caught_up", held_near)
         new = await cluster.join(4, peer, client)
 
         async def fetched(*_: Any) -> bool:
             return False
 
         # Nothing is fetched at the seal: what it knows by then it was taught.
-        monkeypatch.setattr(new.transitions.catching_up, "fetch", fetched)
+        monkeypatch.setattr(new.fetcher, "fetch", fetched)
         gone = (await cluster.followers())[0]
         changing = asyncio.create_task(
             change(leader, remove=gone.config.replica, add=4, peer_address=peer, client_address=client)
@@ -134,20 +134,22 @@ async def test_who_comes_has_everything_before_it_votes(tmp_path: Path, protocol
         await held.wait()
         for number in range(20):
             await session.put(b"during %d" % number, b"value")
-        reached = leader.machine.applied
-        await eventually(lambda: new.machine.applied == reached, "the learner is told of what is written meanwhile")
-        assert leader.coordinator.epoch == 1
-        assert 4 not in leader.coordinator.configuration.replicas
-        assert not new.begun
-        assert "learns from replica" in new.problem()
-        assert new.storage.manifest is None, "a learner has no place in the epoch that could be recovered"
+        reached = leader.engine.state.machine.applied
+        await eventually(
+            lambda: new.engine.state.machine.applied == reached, "the learner is told of what is written meanwhile"
+        )
+        assert leader.engine.driver.epoch == 1
+        assert 4 not in leader.engine.driver.configuration.replicas
+        assert not new.engine.started
+        assert "learns from replica" in new.links.readiness_problem()
+        assert new.disk.storage.manifest is None, "a learner has no place in the epoch that could be recovered"
         release.set()
         assert (await changing).epoch == 2
         await gone.failed
         await cluster.stop(gone.config.replica)
         await cluster.ready()
         await session.close()
-        assert new.metrics.snapshots_installed == 0
+        assert new.engine.metrics.snapshots_installed == 0
         # It is needed for a majority now.
         other = next(node for node in await cluster.followers() if node is not new)
         await cluster.stop(other.config.replica)
@@ -164,7 +166,7 @@ async def test_a_lesson_that_breaks_changes_nothing_and_is_begun_again(tmp_path:
         leader = await cluster.leader()
         async with await attach(leader) as session:
             await session.put(b"key", b"value")
-        teaching = leader.teaching
+        teaching = leader.engine.learners
         begun = []
         begin = teaching.begin
 
@@ -197,15 +199,15 @@ async def test_a_leader_that_is_deposed_while_it_teaches_has_changed_nothing(tmp
         async def not_yet(_learner: int) -> None:
             await never.wait()
 
-        monkeypatch.setattr(leader.teaching, "near", not_yet)
+        monkeypatch.setattr(leader.engine.learners, "wait_until_caught_up", not_yet)
         await cluster.join(4, peer, client)
         changing = asyncio.create_task(change(leader, add=4, peer_address=peer, client_address=client))
-        await eventually(lambda: leader.teaching.given, "a lesson")
+        await eventually(lambda: leader.engine.learners.feeds, "a lesson")
         async with grpc.aio.insecure_channel(f"127.0.0.1:{leader.client_port}") as channel:
             await wire.admin_stub(channel).Yield(wire.YieldRequest())
         with pytest.raises(grpc.aio.AioRpcError, match="the members were not changed: not leader"):
             await changing
-        await eventually(lambda: not leader.teaching.given, "the end of the lesson")
+        await eventually(lambda: not leader.engine.learners.feeds, "the end of the lesson")
         assert await change(await cluster.leader(), add=4, peer_address=peer, client_address=client)
         await cluster.ready()
         await cluster.agree()

@@ -1,4 +1,4 @@
-"""What a replica counts: the table that documents it, the exposition and the log say the same names."""
+"""Tests that the metric catalog, the Prometheus endpoint and the log agree on a replica's metrics."""
 
 import asyncio
 import urllib.request
@@ -9,28 +9,26 @@ import structlog
 from structlog.testing import CapturingLogger
 
 from replica.node.replica import Replica
-from tests.support.docs import DOCS
+from replica.node.telemetry.catalog import metric_catalog
 from tests.support.nodes import eventually, free_addresses, nodes
-
-PAGE = DOCS / "how-to/monitoring.md"
 
 
 def documented() -> dict[str, tuple[str, str]]:
-    """Name to kind and meaning, from the table."""
-    rows = (line.strip("| ").split(" | ") for line in PAGE.read_text().splitlines() if line.startswith("| `synod_"))
-    return {name.strip("`"): (kind, text) for name, kind, text in rows}
+    """Return the type and help text of each fixed ``synod_`` metric in the catalog."""
+    own = (each for each in metric_catalog() if each.name.startswith("synod_") and each.name != "synod_protocol_NAME")
+    return {each.name: (each.type, each.help) for each in own}
 
 
-async def test_the_table_says_what_is_exposed_no_less_and_no_more(tmp_path: Path) -> None:
+async def test_the_catalog_lists_exactly_the_exposed_metrics(tmp_path: Path) -> None:
     address = free_addresses(1)[0]
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start(listen__metrics=address)
         await cluster.ready()
         node = cluster.running[1]
-        node.housekeeping.refresh_gauges()
+        node.housekeeper.refresh_gauges()
         exposed = {
             f"{family.name}_total" if family.type == "counter" else family.name: (family.type, family.documentation)
-            for family in node.metrics.collect()
+            for family in node.engine.metrics.collect()
         }
         assert exposed == documented()
 
@@ -43,7 +41,7 @@ async def test_the_table_says_what_is_exposed_no_less_and_no_more(tmp_path: Path
         assert not missing
 
 
-async def test_the_log_says_the_same_names(tmp_path: Path) -> None:
+async def test_the_log_uses_the_same_names(tmp_path: Path) -> None:
     async with nodes(tmp_path, count=1) as cluster:
         config = cluster.config(1, bootstrap=True, log__metrics_every_s=0.1)
         logger = CapturingLogger()

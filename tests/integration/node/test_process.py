@@ -246,7 +246,7 @@ def test_a_replica_told_to_read_its_configuration_again_goes_on_and_says_what_ch
         lines = map(json.loads, process.stderr)
         configuration.write_text("this is not TOML")
         process.send_signal(signal.SIGHUP)
-        assert "is not TOML" in next(line for line in lines if "not read again" in line["event"])["problem"]
+        assert "is not TOML" in next(line for line in lines if "not reloaded" in line["event"])["problem"]
         configuration.write_text(
             text.replace(
                 '[log]\nformat = "json"',
@@ -254,7 +254,7 @@ def test_a_replica_told_to_read_its_configuration_again_goes_on_and_says_what_ch
             ).replace("[listen]", f'[security]\ntokens = "{key}"\n[limits]\nwatches_max = 7\n[listen]')
         )
         process.send_signal(signal.SIGHUP)
-        read = next(line for line in lines if line["event"] == "configuration read again")
+        read = next(line for line in lines if line["event"] == "configuration reloaded")
         assert read["changed"] == ["compaction", "log"]
         assert read["at_the_next_start"] == ["security", "limits"]
         asyncio.run(put_and_get(said["client"], b"key", b"again"))
@@ -271,7 +271,7 @@ def test_with_json_logs_the_last_word_of_a_replica_is_json_too(configuration):
     assert other.returncode != 0
     assert other.stdout == ""
     last = [json.loads(line) for line in other.stderr.splitlines()][-1]
-    assert last["event"] == "stopped by itself"
+    assert last["event"] == "fatal error"
     assert last["exit_status"] == other.returncode
 
 

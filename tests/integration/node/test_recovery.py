@@ -81,8 +81,8 @@ async def test_a_cluster_that_was_stopped_goes_on_from_its_disks(tmp_path):
         await cluster.start()
         await cluster.leader()
         assert await cluster.agree() == digest
-        assert all(node.storage.incarnation == 4 for node in cluster.running.values())
-        assert not any(node.storage.state_rebuilt for node in cluster.running.values())
+        assert all(node.disk.storage.incarnation == 4 for node in cluster.running.values())
+        assert not any(node.disk.storage.state_rebuilt for node in cluster.running.values())
 
 
 async def test_yielding_hands_leadership_over(tmp_path):
@@ -92,7 +92,7 @@ async def test_yielding_hands_leadership_over(tmp_path):
         first = await cluster.leader()
         async with admin(first) as operator:
             await operator.Yield(wire.YieldRequest())
-        assert first.coordinator.status().leader != first.config.replica
+        assert first.engine.driver.status().leader != first.config.replica
         await cluster.leader()
 
 
@@ -109,7 +109,7 @@ async def test_a_snapshot_truncates_the_log_and_a_replica_that_was_away_catches_
             for number in range(200):
                 await session.put(b"key%d" % (number % 20), b"value%d" % number)
         for node in list(cluster.running.values()):
-            await node.loop.until(partial(_caught_up, node, leader))
+            await node.engine.loop.until(partial(_caught_up, node, leader))
             async with admin(node) as operator:
                 reply = await operator.TakeSnapshot(wire.TakeSnapshotRequest())
                 assert reply.frontier == state_of(node).applied
@@ -118,7 +118,7 @@ async def test_a_snapshot_truncates_the_log_and_a_replica_that_was_away_catches_
         await cluster.start(away.config.replica)
         back = cluster.running[away.config.replica]
         await cluster.agree()
-        assert back.metrics.snapshots_installed == 1
+        assert back.engine.metrics.snapshots_installed == 1
         await cluster.stop()
         await cluster.start()
         async with await cluster.session() as session:
@@ -145,7 +145,7 @@ async def test_what_follows_a_snapshot_is_still_there_when_it_has_been_sent(tmp_
         async with await attach(leader) as session:
             for number in range(100):
                 await session.put(b"key%d" % number, b"value")
-            await eventually(lambda: leader.metrics.snapshots_taken >= 2, "a truncated log")
+            await eventually(lambda: leader.engine.metrics.snapshots_taken >= 2, "a truncated log")
             await cluster.start(away.config.replica)
             await eventually(begun.is_set, "a snapshot on its way")
             for number in range(100):
@@ -162,7 +162,7 @@ async def test_snapshots_are_taken_by_themselves(tmp_path):
         async with await attach(leader) as session:
             for number in range(100):
                 await session.put(b"key%d" % number, b"value")
-        await eventually(lambda: leader.metrics.snapshots_taken >= 2, "two snapshots")
+        await eventually(lambda: leader.engine.metrics.snapshots_taken >= 2, "two snapshots")
         snapshots = Path(leader.config.data) / "snapshots"
         await eventually(lambda: len(list(snapshots.glob("*.snapshot"))) == 1, "only the newest snapshot kept")
 
@@ -173,15 +173,15 @@ async def test_a_snapshot_asked_of_a_replica_that_has_failed_does_not_keep_half_
         node = await cluster.leader()
         async with await attach(node) as session:
             await session.put(b"key", b"value")
-        node.storage.state.put("left over", b"by", b"a turn that failed")
-        node.fail(NodeFailure("in the middle of a turn"))
+        node.disk.storage.state.put("left over", b"by", b"a turn that failed")
+        node.engine.fail(NodeFailure("in the middle of a turn"))
         with pytest.raises(NodeFailure, match="has stopped"):
             async with asyncio.timeout(PATIENCE_S):
-                await node.transitions.snapshots.take()
+                await node.snapshots.take()
         await cluster.stop()
         await cluster.start()
         node = await cluster.leader()
-        assert node.storage.state.get("left over", b"by") is None
+        assert node.disk.storage.state.get("left over", b"by") is None
         async with await attach(node) as session:
             assert await session.get(b"key") == b"value"
 
@@ -198,7 +198,7 @@ async def test_a_snapshot_that_cannot_be_written_is_not_tried_again_at_each_turn
         async with await attach(node) as session:
             for number in range(100):
                 await session.put(b"key%d" % number, b"value")
-        assert len(node.storage.state.frozen) == 1
+        assert len(node.disk.storage.state.frozen) == 1
 
 
 async def test_a_replica_that_stops_gives_up_the_snapshot_that_it_is_writing(tmp_path, monkeypatch):
@@ -208,7 +208,7 @@ async def test_a_replica_that_stops_gives_up_the_snapshot_that_it_is_writing(tmp
         leader = await cluster.leader()
         async with await attach(leader) as session:
             await session.put(b"key", b"value")
-        leader.spawn(leader.transitions.snapshots.take())
+        leader.engine.spawn(leader.snapshots.take())
         snapshots = Path(leader.config.data) / "snapshots"
         await eventually(lambda: list((snapshots / "staging").iterdir()), "a snapshot being written")
         await cluster.stop()
@@ -231,7 +231,7 @@ async def test_a_state_that_is_not_trusted_is_rebuilt_from_snapshot_and_log(tmp_
         (Path(leader.config.data) / "state").mkdir()
         await cluster.start()
         leader = await cluster.leader()
-        assert leader.storage.state_rebuilt
+        assert leader.disk.storage.state_rebuilt
         await eventually(lambda: state_of(leader).applied >= digest.applied, "what the log holds applied again")
         assert state_of(leader).digest().digest == digest.digest
         async with await attach(leader) as session:
@@ -271,7 +271,7 @@ async def test_a_member_is_replaced_and_the_old_one_retires(tmp_path):
         old = (await cluster.followers())[0]
         peer, client = free_addresses(2)
         new = await cluster.join(4, peer, client)
-        assert new.problem().endswith("to be made a member of the cluster")
+        assert new.links.readiness_problem().endswith("to be made a member of the cluster")
         with pytest.raises(Refused) as refused:
             await attach(new, session=1)
         assert (refused.value.code, refused.value.definite) == (wire.Code.UNAVAILABLE, True)
@@ -291,8 +291,8 @@ async def test_a_member_is_replaced_and_the_old_one_retires(tmp_path):
             assert 4 in {endpoint.replica for endpoint in session.welcome.endpoints}
             await session.put(b"in epoch two", b"yes")
         await cluster.agree()
-        assert new.storage.log.admitted
-        assert new.coordinator.configuration.retired == (old.config.replica,), "though it never met that one"
+        assert new.disk.storage.log.admitted
+        assert new.engine.driver.configuration.retired == (old.config.replica,), "though it never met that one"
         # One of the old members goes: the new one is needed for a majority.
         other = next(node for node in cluster.running.values() if node not in {leader, new})
         await cluster.stop(other.config.replica)
@@ -337,7 +337,7 @@ async def test_a_leader_that_is_replaced_says_so_though_the_others_have_gone_on_
         await cluster.ready()
         leader = await cluster.leader()
         refused = asyncio.Event()
-        refuse, write = leader._refused, leader.transitions.snapshots.write
+        refuse, write = leader.host._refused, leader.snapshots.write
 
         def once_refused(*refusal: Any) -> None:
             refuse(*refusal)
@@ -349,8 +349,8 @@ async def test_a_leader_that_is_replaced_says_so_though_the_others_have_gone_on_
             await asyncio.wait_for(refused.wait(), PATIENCE_S)
             return await write(task)
 
-        monkeypatch.setattr(leader, "_refused", once_refused)
-        monkeypatch.setattr(leader.transitions.snapshots, "write", write_slowly)
+        monkeypatch.setattr(leader.host, "_refused", once_refused)
+        monkeypatch.setattr(leader.snapshots, "write", write_slowly)
         peer, client = free_addresses(2)
         await cluster.join(4, peer, client)
         async with admin(leader) as operator:
@@ -378,8 +378,8 @@ async def test_a_replica_that_missed_a_change_of_members_follows_by_snapshot(tmp
         await cluster.start(away)
         cluster.members = members
         back = cluster.running[away]
-        await eventually(lambda: back.begun and back.coordinator.epoch == 2, "the later epoch")
-        assert back.metrics.snapshots_installed == 1
+        await eventually(lambda: back.engine.started and back.engine.driver.epoch == 2, "the later epoch")
+        assert back.engine.metrics.snapshots_installed == 1
         await cluster.ready()
         async with await cluster.session() as session:
             await session.put(b"key", b"value")
@@ -412,7 +412,7 @@ async def test_a_change_of_members_that_makes_no_sense_is_refused(tmp_path, requ
                 await operator.ReplaceMember(wire.ReplaceMemberRequest(**fields))
         assert refused.value.code() == grpc.StatusCode.FAILED_PRECONDITION
         assert f"ask the leader, replica {leader.config.replica}" in str(refused.value.details())
-        assert leader.coordinator.epoch == 1
+        assert leader.engine.driver.epoch == 1
 
 
 # ------------------------------------------------------------------------------------------- what ends in one line
@@ -518,12 +518,12 @@ async def test_a_failed_sync_stops_the_replica_at_once_and_loses_nothing_acknowl
             def fails(_groups):
                 raise OSError(5, "Input/output error")
 
-            monkeypatch.setattr(leader.storage.log, "commit", fails)
+            monkeypatch.setattr(leader.disk.storage.log, "commit", fails)
             run = wire.Run(first_sequence=2, count=1, operations=b"\x91\x93\x01\xc4\x01k\xc4\x01v")
             await session.send(wire.ClientFrame(runs=[run]))
             failure = await failure_of(leader)
             assert "Input/output error" in str(failure)
-            assert leader.loop.halted
+            assert leader.engine.loop.halted
         await cluster.stop()
         await cluster.start()
         async with await cluster.session() as session:
@@ -541,11 +541,11 @@ async def test_what_a_failure_leaves_half_done_is_not_kept(tmp_path):
             digest = state_of(leader).digest().digest
             # Records reach the store's open transaction before the position that they belong to does.
             state_of(leader).history.flush()
-            leader.fail(OSError("something broke"))
+            leader.engine.fail(OSError("something broke"))
         await cluster.stop()
         await cluster.start()
         leader = await cluster.leader()
-        await leader.loop.until(lambda: state_of(leader).revision == 5)
+        await leader.engine.loop.until(lambda: state_of(leader).revision == 5)
         assert state_of(leader).digest().digest == digest
         async with await attach(leader) as session:
             (got,) = await session.read(kv.Get(b"key"))
@@ -559,17 +559,17 @@ async def test_the_state_is_committed_early_when_much_has_been_written(tmp_path)
         leader = await cluster.leader()
         async with await attach(leader) as session:
             await session.put(b"key", bytes(10_000))
-            assert leader.metrics.state_commits == 0
+            assert leader.engine.metrics.checkpoints == 0
             for _ in range(10):
                 await session.put(b"key", bytes(10_000))
-            assert leader.metrics.state_commits == 1
+            assert leader.engine.metrics.checkpoints == 1
 
 
 async def fill(session: RawSession, node: Replica) -> None:
     """Put large values until one is refused."""
     for _ in range(100):
         await session.put(b"key", bytes(100_000))
-        node.storage.space._fresh_until = 0.0  # judge the next one anew
+        node.disk.storage.space._fresh_until = 0.0  # judge the next one anew
 
 
 async def test_a_log_that_is_nearly_full_refuses_and_a_snapshot_makes_room(tmp_path):
@@ -584,7 +584,7 @@ async def test_a_log_that_is_nearly_full_refuses_and_a_snapshot_makes_room(tmp_p
             assert "the log uses" in str(refused.value)
             async with admin(leader) as operator:
                 await operator.TakeSnapshot(wire.TakeSnapshotRequest())
-            await leader.loop.until(lambda: leader.refusal() is None)
+            await leader.engine.loop.until(lambda: leader.engine.availability.refusal() is None)
             await session.run(kv.Put(b"key", b"again"), first=session.sequence)
             assert await session.get(b"key") == b"again"
 
@@ -593,8 +593,8 @@ async def fill_state(session: RawSession, node: Replica) -> None:
     """Put large values under ever new keys until one is refused."""
     for number in range(1000):
         await session.run(*(kv.Put(b"key%06d/%d" % (number, index), bytes(30_000)) for index in range(10)))
-        node.transitions.commits.commit()
-        node.storage.space._fresh_until = 0.0  # judge the next one anew
+        node.snapshots.checkpointer.commit()
+        node.disk.storage.space._fresh_until = 0.0  # judge the next one anew
 
 
 async def test_a_state_that_is_nearly_full_can_still_be_emptied(tmp_path):
@@ -614,10 +614,10 @@ async def test_a_state_that_is_nearly_full_can_still_be_emptied(tmp_path):
         async with await attach(leader) as session:
             (deleted,) = await session.run(kv.DeleteRange(b"key", b"kez"))
             assert deleted.count > 300
-            assert leader.refusal() is not None, "the history still holds what was deleted"
+            assert leader.engine.availability.refusal() is not None, "the history still holds what was deleted"
             await session.run(kv.Get(b"k"), kv.Compact(deleted.revision))
-            await eventually(lambda: leader.refusal() is None, "room again")
-            assert leader.storage.state.usage().used_bytes < 1 << 20
+            await eventually(lambda: leader.engine.availability.refusal() is None, "room again")
+            assert leader.disk.storage.state.usage().used_bytes < 1 << 20
             await session.put(b"key", b"again")
             assert await session.get(b"key") == b"again"
 

@@ -35,9 +35,9 @@ async def test_what_a_peer_was_told_outlives_that_peer_and_gives_an_older_copy_a
         failure = await failure_of(back)
         assert isinstance(failure, WrongIdentity)
         assert failure.exit_status == EXIT_IDENTITY
-        assert "went back" in str(failure)
-        assert cluster.running[witness].recognition.alarm(victim)
-        assert remembered.starts == cluster.running[witness].storage.log.peers[victim].starts
+        assert "rolled back" in str(failure)
+        assert cluster.running[witness].links.disks.alarm(victim)
+        assert remembered.starts == cluster.running[witness].disk.storage.log.peers[victim].starts
         assert not back.ready
 
 
@@ -57,13 +57,13 @@ async def test_the_folder_itself_is_welcome_again_after_a_copy_was_refused(tmp_p
         await cluster.start(victim)
         await failure_of(cluster.running[victim])
         others = [node for replica, node in cluster.running.items() if replica != victim]
-        assert any(node.recognition.alarm(victim) for node in others)
+        assert any(node.links.disks.alarm(victim) for node in others)
         await cluster.stop(victim)
         shutil.rmtree(folder)
         kept.rename(folder)
         await cluster.start(victim)
         await cluster.ready()
-        await eventually(lambda: not any(node.recognition.alarm(victim) for node in others), "no alarm any more")
+        await eventually(lambda: not any(node.links.disks.alarm(victim) for node in others), "no alarm any more")
 
 
 async def test_if_nobody_who_is_up_has_heard_of_it_the_first_who_has_raises_the_alarm(tmp_path):
@@ -83,8 +83,8 @@ async def test_if_nobody_who_is_up_has_heard_of_it_the_first_who_has_raises_the_
         await cluster.ready()  # nobody here can know
         back = cluster.running[3]
         await cluster.start(2)
-        assert "went back" in str(await failure_of(back))
-        assert cluster.running[2].recognition.alarm(3)
+        assert "rolled back" in str(await failure_of(back))
+        assert cluster.running[2].links.disks.alarm(3)
         await cluster.stop(1, 2, 3)
         with pytest.raises(WrongIdentity, match="is an older copy"):
             await cluster.start(3)

@@ -198,7 +198,7 @@ async def test_a_token_that_is_withdrawn_ends_streams_and_watches(tmp_path: Path
             async with store.watch(prefix="runs/", revision=1) as watch:
                 await watch.__anext__()
                 write_tokens(path, boss=TOKENS["boss"])
-                with pytest.raises(Unauthenticated, match=r"withdrawn|not known"):
+                with pytest.raises(Unauthenticated, match=r"revoked|not known"):
                     await watch.__anext__()
             with contextlib.suppress(MaybeCommitted, Unauthenticated):
                 await store.put("runs/1", "w")  # it may be under way when the stream is ended
@@ -236,4 +236,4 @@ async def test_the_streams_and_the_writes_of_one_client_are_bounded(tmp_path: Pa
             # What goes beyond the rate is refused before it is proposed, and sent again until there is room.
             for _ in range(2):
                 await asyncio.gather(*(first.put(f"k{n}", "v") for n in range(60)))
-            assert cluster.running[1].metrics.operations_refused > 0
+            assert cluster.running[1].engine.metrics.operations_refused > 0

@@ -14,7 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from replica.kv import batches
 from replica.kv import operations as kv
 from replica.kv.machine import digest_of
-from replica.node.persistence.digest import DigestCancelled
+from replica.node.persistence.scans import ScanCancelled
 from replica.node.replica import Replica
 from replica.node.telemetry.stages import STAGES
 from replica.wire import typed as wire
@@ -35,7 +35,7 @@ async def test_what_is_put_can_be_read_on_every_replica(tmp_path, sync_mode):
     async with nodes(tmp_path, sync_mode=sync_mode) as cluster:
         await cluster.start()
         leader = await cluster.leader()
-        assert leader.writer.mode == sync_mode
+        assert leader.disk.writer.mode == sync_mode
         async with await attach(leader) as session:
             revisions = [await session.put(b"key%d" % number, b"value") for number in range(5)]
             assert revisions == sorted(set(revisions))
@@ -79,7 +79,7 @@ async def test_a_sequence_that_comes_twice_takes_effect_once(cluster):
 
 
 def _knows_a_leader(node: Replica) -> bool:
-    return node.leader() != (0, "")
+    return node.engine.leader() != (0, "")
 
 
 async def test_a_follower_names_the_leader_and_says_that_nothing_was_proposed(cluster):
@@ -88,7 +88,7 @@ async def test_a_follower_names_the_leader_and_says_that_nothing_was_proposed(cl
     async with await attach(leader) as session:
         name = session.session
     for follower in await cluster.followers():
-        await follower.loop.until(partial(_knows_a_leader, follower))
+        await follower.engine.loop.until(partial(_knows_a_leader, follower))
         with pytest.raises(Refused) as refused:
             await attach(follower)
         assert (refused.value.code, refused.value.definite) == (wire.Code.NOT_LEADER, True)
@@ -199,17 +199,17 @@ async def test_an_unknown_session_is_answered_so_and_never_created(cluster):
 
 async def test_a_session_that_was_asked_for_on_a_stream_before_is_not_opened_twice(cluster):
     leader = await cluster.leader()
-    before = len(leader.machine.sessions)
+    before = len(leader.engine.state.machine.sessions)
     nonce = b"the same client"
     async with await attach(leader, nonce=nonce) as first, await attach(leader, nonce=nonce) as second:
         assert first.session == second.session
         assert await second.put(b"key", b"value")
-    assert len(leader.machine.sessions) == before + 1
+    assert len(leader.engine.state.machine.sessions) == before + 1
 
 
 async def test_a_client_that_comes_again_while_its_session_is_being_opened_gets_that_one(cluster, monkeypatch):
     leader = await cluster.leader()
-    before = len(leader.machine.sessions)
+    before = len(leader.engine.state.machine.sessions)
     held = []
     propose = leader.propose_detached
 
@@ -226,7 +226,7 @@ async def test_a_client_that_comes_again_while_its_session_is_being_opened_gets_
     async with await again as session:
         assert await session.put(b"key", b"value")
     assert len(held) == 1
-    assert len(leader.machine.sessions) == before + 1
+    assert len(leader.engine.state.machine.sessions) == before + 1
     if not asking.cancelled() and asking.exception() is None:
         await asking.result().close()
 
@@ -292,14 +292,16 @@ async def test_a_client_that_does_not_take_its_answers_is_closed(tmp_path):
             # Sending on a stream that has ended is an error, and hides what the stream said last.
             with contextlib.suppress(grpc.RpcError):
                 for number in range(100):
-                    if leader.metrics.sessions_closed_slow:
+                    if leader.engine.metrics.sessions_closed_slow:
                         break
                     read = wire.Read(id=number + 1, count=2, operations=encoded)
                     await session.send(wire.ClientFrame(reads=[read]))
-                await eventually(lambda: leader.metrics.sessions_closed_slow, "the stream is closed")
+                await eventually(lambda: leader.engine.metrics.sessions_closed_slow, "the stream is closed")
                 closing = await session.ended()
-            assert leader.metrics.sessions_closed_slow == 1
-            await eventually(lambda: not leader.responses.used and not leader.sessions.reads.waiting, "memory is free")
+            assert leader.engine.metrics.sessions_closed_slow == 1
+            await eventually(
+                lambda: not leader.engine.responses.used and not leader.engine.sessions.reads.waiting, "memory is free"
+            )
             assert closing is None or closing.code == wire.Code.OVERLOADED
 
 
@@ -359,7 +361,7 @@ async def test_a_digest_is_worked_out_while_the_replica_goes_on(tmp_path, monkey
         go_on.wait(60)
         return digest_of(reader, between=between)
 
-    monkeypatch.setattr("replica.node.persistence.digest.digest_of", slow_digest)
+    monkeypatch.setattr("replica.node.state.digest_of", slow_digest)
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -387,17 +389,17 @@ async def test_a_replica_that_stops_gives_up_the_digest_that_it_is_working_out(t
         try:
             while True:
                 between()
-        except DigestCancelled:
+        except ScanCancelled:
             given_up.set()
             raise
 
-    monkeypatch.setattr("replica.node.persistence.digest.digest_of", endless_digest)
+    monkeypatch.setattr("replica.node.state.digest_of", endless_digest)
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         leader = await cluster.leader()
         async with admin(leader) as operator:
             asked = asyncio.ensure_future(operator.Digest(wire.DigestRequest()))
-            await eventually(lambda: leader.transitions.readings.present is not None, "the digest being worked out")
+            await eventually(lambda: leader.snapshots.scans.exclusive is not None, "the digest being worked out")
             await cluster.stop()
             assert given_up.is_set()
             with pytest.raises(grpc.RpcError):

@@ -35,7 +35,7 @@ def address(node):
 
 def largest_slice(node):
     """The upper bound of the bucket that holds the largest slice so far."""
-    family = node.metrics.slice_records.family("slices", "")
+    family = node.engine.metrics.slice_records.family("slices", "")
     buckets = [(float(each.labels["le"]), each.value) for each in family.samples if each.labels]
     return min(bound for bound, count in buckets if count == buckets[-1][1])
 
@@ -56,19 +56,21 @@ async def test_what_follows_a_large_delete_waits_for_all_of_it_while_the_protoco
         async with connect_async(address(leader), timeout_s=60) as store:
             await fill(store, 6000)
             watch = store.watch("k/", revision=6001)
-            history, carry_out = state_of(leader).history, leader.loop.outcomes.carry_out
+            history, apply_slice = state_of(leader).history, leader.engine.loop.applier.apply_slice
             stalled = True
 
             def stall():  # no progress in the middle of the delete, as on a very slow machine
-                return 0 if stalled and history.writing else carry_out()
+                return 0 if stalled and history.writing else apply_slice()
 
-            monkeypatch.setattr(leader.loop.outcomes, "carry_out", stall)
+            monkeypatch.setattr(leader.engine.loop.applier, "apply_slice", stall)
             delete = store.delete_range("k/")
             await eventually(lambda: history.writing, "the middle of the delete")
             put, count = store.put("k/later", "x"), asyncio.ensure_future(store.count("k/"))
-            snapshot = asyncio.ensure_future(leader.transitions.snapshots.take())
+            snapshot = asyncio.ensure_future(leader.snapshots.take())
             followers = await cluster.followers()
-            await eventually(lambda: all(each.machine.revision == 6002 for each in followers), "the put is decided")
+            await eventually(
+                lambda: all(each.engine.state.machine.revision == 6002 for each in followers), "the put is decided"
+            )
             assert await store.count("k/", consistency="stale") in {6000, 1}
             assert not any(each.done() for each in (delete, put, count, snapshot))
             stalled = False
@@ -86,11 +88,11 @@ async def test_a_replica_that_stops_in_the_middle_of_a_delete_applies_all_of_it_
         leader = await cluster.leader()
         async with connect_async(address(leader)) as store:
             await fill(store, 3000)
-        history, carry_out = state_of(leader).history, leader.loop.outcomes.carry_out
-        monkeypatch.setattr(leader.loop.outcomes, "carry_out", lambda: 0 if history.writing else carry_out())
+        history, apply_slice = state_of(leader).history, leader.engine.loop.applier.apply_slice
+        monkeypatch.setattr(leader.engine.loop.applier, "apply_slice", lambda: 0 if history.writing else apply_slice())
         leader.propose_detached(batches.encode_operations([DeleteRange(b"", b"")]), 1, lambda _: None)
         await eventually(lambda: history.writing, "the middle of the delete")
-        leader.loop.halt()
+        leader.engine.loop.halt()
         await cluster.stop()
         await cluster.start()
         async with connect_async(address(await cluster.leader())) as store:
@@ -100,16 +102,16 @@ async def test_a_replica_that_stops_in_the_middle_of_a_delete_applies_all_of_it_
 async def test_a_scrub_in_the_middle_of_a_delete_waits_for_its_end(alone, monkeypatch):
     async with connect_async(address(alone)) as store:
         await fill(store, 3000)
-        history, carry_out = state_of(alone).history, alone.loop.outcomes.carry_out
+        history, apply_slice = state_of(alone).history, alone.engine.loop.applier.apply_slice
         with monkeypatch.context() as stalled:
-            stalled.setattr(alone.loop.outcomes, "carry_out", lambda: 0 if history.writing else carry_out())
+            stalled.setattr(alone.engine.loop.applier, "apply_slice", lambda: 0 if history.writing else apply_slice())
             delete = store.delete_range("k/")
             await eventually(lambda: history.writing, "the middle of the delete")
             scrub = asyncio.create_task(alone.integrity.scrub())
             await asyncio.sleep(0)
         await scrub
         assert not alone.failed.done()
-        assert ((await delete).count, alone.metrics.scrubs) == (3000, 1)
+        assert ((await delete).count, alone.engine.metrics.scrubs) == (3000, 1)
 
 
 async def test_garbage_is_collected_after_the_caller_of_a_physical_compaction_has_gone(alone):
@@ -118,9 +120,9 @@ async def test_garbage_is_collected_after_the_caller_of_a_physical_compaction_ha
         revision = (await store.delete_range("k/")).revision
         with state_of(alone).history.pinned(1):
             await store.compact(revision)
-            waiting = asyncio.create_task(alone.transitions.snapshots.collect_garbage())
+            waiting = asyncio.create_task(alone.snapshots.collect_garbage())
             await asyncio.sleep(0)
-            await alone.transitions.commits.checkpoint()
+            await alone.snapshots.checkpointer.checkpoint()
             waiting.cancel()
         await eventually(lambda: not state_of(alone).gc_pending, "garbage collection")
 
@@ -128,7 +130,7 @@ async def test_garbage_is_collected_after_the_caller_of_a_physical_compaction_ha
 async def test_a_client_that_waits_for_a_sliced_read_gets_signs_of_life_and_then_its_answer(alone):
     async with connect_async(address(alone)) as store:
         await fill(store, 2000)
-    held = [await alone.responses.reserve() for _ in range(4)]
+    held = [await alone.engine.responses.reserve() for _ in range(4)]
     async with await attach(alone) as session:
         read = wire.Read(id=1, count=1, operations=batches.encode_operations([Range(b"", b"")]))
         await session.send(wire.ClientFrame(reads=[read]))
@@ -137,7 +139,7 @@ async def test_a_client_that_waits_for_a_sliced_read_gets_signs_of_life_and_then
         while not (frame := await session.call.read()).read_results:
             pass
         assert batches.decode_results(frame.read_results[0].results, 1)[0].count == 2000
-    assert alone.responses.used == sum(each.size for each in held)
+    assert alone.engine.responses.used == sum(each.size for each in held)
 
 
 async def test_a_read_that_misses_its_deadline_is_refused_and_unpins_its_revision(tmp_path):
@@ -148,7 +150,7 @@ async def test_a_read_that_misses_its_deadline_is_refused_and_unpins_its_revisio
         async with connect_async(address(leader)) as store, Channel(address(leader)) as channel:
             await fill(store, 1000)
             for _ in range(4):
-                await leader.responses.reserve()
+                await leader.engine.responses.reserve()
             with pytest.raises(TooLarge, match=r"limits\.read_timeout_s.*smaller pages"):
                 await store.range("k/").all()
             with pytest.raises(RpcError, match=r"limits\.read_timeout_s"):
@@ -164,7 +166,7 @@ async def test_large_responses_share_the_budget_and_one_over_the_limit_is_refuse
     async def observe():
         nonlocal peak
         while True:
-            peak = max(peak, alone.responses.used)
+            peak = max(peak, alone.engine.responses.used)
             await asyncio.sleep(0)
 
     async with Channel(address(alone), message_bytes_max=64 * MIB) as channel:
@@ -189,14 +191,14 @@ async def test_large_responses_share_the_budget_and_one_over_the_limit_is_refuse
         everything = pb.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True)
         with pytest.raises(RpcError, match="took effect at revision 152"):
             await call(channel, "KV/DeleteRange", everything, pb.DeleteRangeResponse)
-    await eventually(lambda: not alone.responses.used, "all memory is released")
+    await eventually(lambda: not alone.engine.responses.used, "all memory is released")
     assert largest_slice(alone) <= 2 * slices.SLICE_COST
 
 
 async def test_abandoned_attempts_at_a_response_are_freed_without_the_cycle_collector(alone):
     async with connect_async(address(alone)) as store:
         await fill(store, 150, bytes(100_000))
-    await alone.transitions.snapshots.take()
+    await alone.snapshots.take()
     async with Channel(address(alone), message_bytes_max=64 * MIB) as channel:
 
         async def read(**fields):
@@ -207,7 +209,7 @@ async def test_abandoned_attempts_at_a_response_are_freed_without_the_cycle_coll
         tracemalloc.start()
         try:
             await asyncio.gather(*(read(limit=100) for _ in range(4)), read(min_mod_revision=1))
-            await eventually(lambda: not alone.responses.used, "all reservations are released")
+            await eventually(lambda: not alone.engine.responses.used, "all reservations are released")
             held = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/etcd/reading.py")])
         finally:
             tracemalloc.stop()
@@ -230,7 +232,7 @@ async def test_gets_of_large_values_wait_for_memory_instead_of_overflowing_their
 async def test_physical_compaction_returns_when_the_data_are_gone_and_defragmenting_frees_their_space(alone):
     async with connect_async(address(alone)) as store, Channel(address(alone)) as channel:
         await fill(store, 2000, bytes(4000))
-        await alone.transitions.snapshots.take()
+        await alone.snapshots.take()
         revision = (await store.delete_range("k/")).revision
         before = alone.state_bytes()
         request = pb.CompactionRequest(revision=revision + 1, physical=True)
@@ -241,7 +243,7 @@ async def test_physical_compaction_returns_when_the_data_are_gone_and_defragment
 
         await fill(store, 2000, bytes(4000))
         await store.compact((await store.delete_range("k/")).revision)
-        await alone.transitions.snapshots.defragment()  # as `synod defrag`, at once after the compaction
+        await alone.snapshots.defragment()  # as `synod defrag`, at once after the compaction
         assert alone.state_bytes() < before / 10
 
 
@@ -251,11 +253,11 @@ async def test_the_request_that_overran_is_logged_by_its_keys(alone, monkeypatch
         lines = []
         monkeypatch.setattr(lag, "OVERRUN_S", 0.0)
         monkeypatch.setattr(lag, "LOG_INTERVAL_S", 0.0)
-        monkeypatch.setattr(alone.lag._log, "info", lambda _event, **fields: lines.append(fields.get("request")))
+        monkeypatch.setattr(alone.engine.lag._log, "info", lambda _event, **fields: lines.append(fields.get("request")))
         await store.count("secret\n")
         await store.delete_range("secret\n")
     assert {r"Range 'secret\n' 'secret\x0b'", r"DeleteRange 'secret\n' 'secret\x0b'"} <= set(lines)
-    await eventually(lambda: alone.metrics.loop_lag_seconds.count, "a sample of the lag")
+    await eventually(lambda: alone.engine.metrics.loop_lag_seconds.count, "a sample of the lag")
 
 
 async def test_a_protocol_by_key_limits_what_a_request_examines(tmp_path, monkeypatch):

@@ -68,7 +68,7 @@ async def test_a_lost_disk_is_replaced_and_the_newcomer_stands_in_for_it(tmp_pat
         reply = await change(cluster.running[1], remove=3, add=4, peer_address=peer, client_address=client)
         assert reply.epoch == 2
         await cluster.ready()
-        assert new.coordinator.configuration.replicas == (1, 2, 4)
+        assert new.engine.driver.configuration.replicas == (1, 2, 4)
         # One of those that were there before goes: what is left holds everything.
         await cluster.stop(1)
         assert await holds(cluster, b"by two", 2, 4)
@@ -117,7 +117,7 @@ async def test_a_member_that_slept_through_a_change_follows(tmp_path: Path, prot
         await write(cluster, b"meanwhile", 1, 3)
         await cluster.start(2)
         await cluster.ready()
-        await eventually(lambda: cluster.running[2].coordinator.epoch == 2, "who slept follows")
+        await eventually(lambda: cluster.running[2].engine.driver.epoch == 2, "who slept follows")
         await cluster.ready()
         assert await holds(cluster, b"meanwhile", 2)
 
@@ -130,5 +130,5 @@ async def test_nobody_is_made_a_member_who_is_not_there(tmp_path: Path, protocol
         peer, client = free_addresses(2)
         with pytest.raises(grpc.aio.AioRpcError, match="it never asked for the state"):
             await change(cluster.running[1], remove=3, add=4, peer_address=peer, client_address=client, catch_up_s=0.2)
-        assert cluster.running[1].coordinator.epoch == 1
+        assert cluster.running[1].engine.driver.epoch == 1
         await write(cluster, b"as before")

@@ -19,12 +19,12 @@ async def test_a_change_of_the_members_that_was_under_way_does_not_bring_the_los
         survivor, other = await cluster.followers()
         async with await cluster.session() as session:
             await session.put(b"key", b"value")
-        survivor.on_sealed = lambda _sealed: None
-        survivor.loop.outcomes.on_sealed = survivor.on_sealed
+        applier = survivor.engine.loop.applier
+        applier._hooks = applier._hooks._replace(on_sealed=lambda _sealed: None)
         await change(leader, remove=other.config.replica)
-        await eventually(lambda: survivor.loop.sealed, "the seal")
-        assert survivor.storage.manifest is not None
-        assert survivor.storage.manifest.configuration.epoch == 1
+        await eventually(lambda: survivor.engine.loop.sealed, "the seal")
+        assert survivor.disk.storage.manifest is not None
+        assert survivor.disk.storage.manifest.configuration.epoch == 1
         left = survivor.config.replica
         await cluster.stop()
 
@@ -32,7 +32,7 @@ async def test_a_change_of_the_members_that_was_under_way_does_not_bring_the_los
         await cluster.start(left, cluster="new")
         await cluster.ready()
         alone = await cluster.leader()
-        configuration = alone.coordinator.configuration
+        configuration = alone.engine.driver.configuration
         assert (configuration.epoch, configuration.replicas) == (2, (left,))
         assert set(configuration.retired) == {1, 2, 3} - {left}
         async with await cluster.session() as session:

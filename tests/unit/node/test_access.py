@@ -1,4 +1,4 @@
-"""Tokens: what a file of them may say, and what each of them allows."""
+"""Tests of the token file, of what each token permits, and of the rate limit."""
 
 import os
 import time
@@ -13,13 +13,13 @@ from replica.wire import typed as wire
 
 
 def entry(token: str, **fields: str) -> str:
-    """An entry of the file, as TOML."""
+    """Return a token file entry, as TOML."""
     settings = {"name": '"app"', "sha256": f'"{hash_token(token)}"', "role": '"write"', **fields}
     return "[[tokens]]\n" + "".join(f"{name} = {value}\n" for name, value in settings.items())
 
 
 def bearer(token: str) -> tuple[tuple[str, str], ...]:
-    """The metadata of a call."""
+    """Return call metadata that carries ``token``."""
     return (("authorization", f"Bearer {token}"),)
 
 
@@ -28,7 +28,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "tokens.toml"
 
 
-def test_a_token_is_known_by_its_hash_alone(path: Path) -> None:
+def test_only_the_hash_of_a_token_is_stored(path: Path) -> None:
     path.write_text(entry("secret", prefixes='["runs/"]'))
     grant = Tokens(str(path)).grant_of(bearer("secret"))
     assert (grant.name, grant.role, grant.prefixes) == ("app", Role.WRITE, (b"runs/",))
@@ -36,14 +36,14 @@ def test_a_token_is_known_by_its_hash_alone(path: Path) -> None:
 
 
 @pytest.mark.parametrize("metadata", [(), bearer("other"), bearer(""), (("user-agent", "x"),)])
-def test_whoever_shows_no_known_token_is_not_known(path: Path, metadata: tuple[tuple[str, str], ...]) -> None:
+def test_a_call_without_a_known_token_is_unauthenticated(path: Path, metadata: tuple[tuple[str, str], ...]) -> None:
     path.write_text(entry("secret"))
     with pytest.raises(AccessDenied) as refused:
         Tokens(str(path)).grant_of(metadata)
     assert refused.value.code == wire.Code.UNAUTHENTICATED
 
 
-def test_a_token_ends_when_it_expires(path: Path) -> None:
+def test_an_expired_token_is_rejected(path: Path) -> None:
     path.write_text(entry("secret", expires="2027-01-01T00:00:00Z"))
     now = 1_798_761_599.0  # a second before
     tokens = Tokens(str(path), wall=lambda: now)
@@ -56,7 +56,7 @@ def test_a_token_ends_when_it_expires(path: Path) -> None:
         tokens.grant_of(bearer("secret"))
 
 
-def test_a_token_that_is_removed_from_the_file_ends_and_a_broken_file_changes_nothing(path: Path) -> None:
+def test_a_removed_token_is_revoked_and_a_broken_file_changes_nothing(path: Path) -> None:
     path.write_text(entry("secret"))
     now = 0.0
     tokens = Tokens(str(path), clock=lambda: now)
@@ -67,7 +67,7 @@ def test_a_token_that_is_removed_from_the_file_ends_and_a_broken_file_changes_no
     path.write_text(entry("another"))
     os.utime(path, (time.time() + 10, time.time() + 10))
     now += 5
-    with pytest.raises(AccessDenied, match="withdrawn"):
+    with pytest.raises(AccessDenied, match="revoked"):
         tokens.check(grant)
     assert tokens.grant_of(bearer("another")).name == "app"
 
@@ -75,15 +75,15 @@ def test_a_token_that_is_removed_from_the_file_ends_and_a_broken_file_changes_no
 @pytest.mark.parametrize(
     ("text", "what"),
     [
-        ("tokens = 3", "no file of tokens"),
-        ("[[tokens]", "no file of tokens"),
+        ("tokens = 3", "not a valid token file"),
+        ("[[tokens]", "not a valid token file"),
         (entry("a", role='"root"'), "not one of read, write, admin"),
         (entry("a", sha256='"abc"'), "not a SHA-256"),
         (entry("a", colour='"red"'), "colour"),
         (entry("a") + entry("a"), "are the same"),
     ],
 )
-def test_a_file_that_makes_no_sense_is_refused_in_a_line(path: Path, text: str, what: str) -> None:
+def test_an_invalid_file_is_rejected_with_a_one_line_error(path: Path, text: str, what: str) -> None:
     path.write_text(text)
     with pytest.raises(TokenFileError, match=what) as refused:
         Tokens(str(path))
@@ -110,7 +110,7 @@ BOUND = Grant(name="b", role=Role.WRITE, prefixes=(b"runs/", b"m\xff"))
         (BOUND, kv.KeepAlive(3)),
     ],
 )
-def test_what_a_token_allows_passes(grant: Grant, operation: kv.ClientOperation) -> None:
+def test_permitted_operations_pass(grant: Grant, operation: kv.ClientOperation) -> None:
     grant.check([operation])
 
 
@@ -135,13 +135,13 @@ def test_what_a_token_allows_passes(grant: Grant, operation: kv.ClientOperation)
         (BOUND, kv.DescribeLease(3, True)),
     ],
 )
-def test_what_a_token_does_not_allow_is_refused(grant: Grant, operation: kv.ClientOperation) -> None:
+def test_forbidden_operations_are_denied(grant: Grant, operation: kv.ClientOperation) -> None:
     with pytest.raises(AccessDenied) as refused:
         grant.check([kv.Get(b"runs/1"), operation])
     assert refused.value.code == wire.Code.PERMISSION_DENIED
 
 
-def test_a_client_writes_no_more_than_its_share_and_a_large_run_leaves_a_debt() -> None:
+def test_a_client_is_rate_limited_and_a_large_batch_leaves_a_debt() -> None:
     caller = Caller("app", None, 0.0, 100.0)
     assert caller.take(60, 0.0, 100.0)
     assert not caller.take(60, 0.0, 100.0)

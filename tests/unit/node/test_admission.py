@@ -1,4 +1,4 @@
-"""How many peers must have a disk on record before its replica votes."""
+"""Tests of how many peers must record a disk before its replica votes."""
 
 import pytest
 
@@ -9,11 +9,11 @@ from replica.consensus.membership import admissions_needed
 def test_two_disks_cannot_both_be_admitted_under_one_id(members):
     needed, others = admissions_needed(members), members - 1
     assert needed <= others
-    assert members == 1 or 2 * needed > others, "any two sets of admitters meet"
+    assert members == 1 or 2 * needed > others, "any two sets of admitting peers intersect"
 
 
 @pytest.mark.parametrize("members", [3, 5, 7, 9])
-def test_a_minority_that_is_down_keeps_nobody_from_being_admitted_after_a_replacement(members):
+def test_a_minority_that_is_down_does_not_block_admission_after_a_replacement(members):
     majority = members // 2 + 1
     assert admissions_needed(members) == members - majority + 1
     assert admissions_needed(members) <= majority, "the others that decided the change suffice"

@@ -1,23 +1,23 @@
-"""What the leader gives up when nobody asks, with a clock that is moved by hand."""
+"""Tests of automatic compaction, with a fake clock."""
 
 from replica.node.config import CompactionPolicy
 from replica.node.leader.compaction import Compactor
 
 
-class Looks:
-    """A compactor whose proposals are carried out at once."""
+class CompactorFixture:
+    """A compactor whose proposals are applied at once."""
 
     def __init__(self, **policy: float) -> None:
         self.now = 1000.0
         self.revision = 0
         self.compacted = 0
-        self.leads = True
+        self.is_leader = True
         self.proposed: list[int] = []
         self.compactor = Compactor(
             CompactionPolicy(**policy),  # type: ignore[arg-type]
             clock=lambda: self.now,
-            standing=lambda: (self.revision, self.compacted),
-            leads=lambda: self.leads,
+            revisions=lambda: (self.revision, self.compacted),
+            is_leader=lambda: self.is_leader,
             propose=self.propose,
         )
 
@@ -25,57 +25,57 @@ class Looks:
         self.proposed.append(revision)
         self.compacted = revision
 
-    def look(self, *, after_s: float = 0.0, revision: int | None = None) -> int:
-        """Look again later; returns the oldest revision that can be read then."""
+    def check(self, *, after_s: float = 0.0, revision: int | None = None) -> int:
+        """Advance the clock and run a check. Return the oldest readable revision."""
         self.now += after_s
         self.revision = self.revision if revision is None else revision
-        self.compactor.look()
+        self.compactor.check()
         return self.compacted
 
 
 def test_the_last_revisions_stay_readable() -> None:
-    looks = Looks(keep_revisions=10)
-    assert looks.look(revision=10) == 0
-    assert looks.look(revision=11) == 1
-    assert looks.look(revision=500) == 490
-    assert looks.proposed == [1, 490]
+    fixture = CompactorFixture(keep_revisions=10)
+    assert fixture.check(revision=10) == 0
+    assert fixture.check(revision=11) == 1
+    assert fixture.check(revision=500) == 490
+    assert fixture.proposed == [1, 490]
 
 
-def test_nothing_new_is_nothing_to_give_up() -> None:
-    looks = Looks(keep_revisions=10)
-    looks.look(revision=50)
-    looks.look()
-    assert looks.proposed == [40]
+def test_nothing_is_proposed_without_new_revisions() -> None:
+    fixture = CompactorFixture(keep_revisions=10)
+    fixture.check(revision=50)
+    fixture.check()
+    assert fixture.proposed == [40]
 
 
-def test_what_is_young_stays_readable() -> None:
-    looks = Looks(keep_s=60)
-    assert looks.look(revision=100) == 0
-    assert looks.look(after_s=30, revision=200) == 0
-    assert looks.look(after_s=29, revision=300) == 0
-    assert looks.look(after_s=1, revision=400) == 100
-    assert looks.look(after_s=30, revision=500) == 200
-    assert looks.look(after_s=1000, revision=600) == 500
+def test_recent_revisions_stay_readable() -> None:
+    fixture = CompactorFixture(keep_s=60)
+    assert fixture.check(revision=100) == 0
+    assert fixture.check(after_s=30, revision=200) == 0
+    assert fixture.check(after_s=29, revision=300) == 0
+    assert fixture.check(after_s=1, revision=400) == 100
+    assert fixture.check(after_s=30, revision=500) == 200
+    assert fixture.check(after_s=1000, revision=600) == 500
 
 
-def test_what_either_bound_keeps_is_kept() -> None:
-    looks = Looks(keep_s=60, keep_revisions=50)
-    looks.look(revision=100)
-    assert looks.look(after_s=60, revision=120) == 70
-    assert looks.look(after_s=60, revision=1000) == 120
+def test_a_revision_is_kept_if_either_bound_keeps_it() -> None:
+    fixture = CompactorFixture(keep_s=60, keep_revisions=50)
+    fixture.check(revision=100)
+    assert fixture.check(after_s=60, revision=120) == 70
+    assert fixture.check(after_s=60, revision=1000) == 120
 
 
-def test_a_replica_that_does_not_lead_proposes_nothing_and_knows_how_old_revisions_are_when_it_comes_to() -> None:
-    looks = Looks(keep_s=60)
-    looks.leads = False
-    looks.look(revision=100)
-    assert looks.look(after_s=61, revision=200) == 0
-    looks.leads = True
-    assert looks.look(after_s=1) == 100
+def test_a_follower_proposes_nothing_but_keeps_samples_for_when_it_leads() -> None:
+    fixture = CompactorFixture(keep_s=60)
+    fixture.is_leader = False
+    fixture.check(revision=100)
+    assert fixture.check(after_s=61, revision=200) == 0
+    fixture.is_leader = True
+    assert fixture.check(after_s=1) == 100
 
 
-def test_a_client_that_gave_up_more_is_not_undone() -> None:
-    looks = Looks(keep_revisions=10)
-    looks.compacted = 95
-    assert looks.look(revision=100) == 95
-    assert not looks.proposed
+def test_nothing_is_proposed_after_a_client_compacted_further() -> None:
+    fixture = CompactorFixture(keep_revisions=10)
+    fixture.compacted = 95
+    assert fixture.check(revision=100) == 95
+    assert not fixture.proposed

@@ -1,4 +1,4 @@
-"""The configuration of a node: where values come from, and what is said about those that cannot be."""
+"""Tests of loading and validating a replica's configuration."""
 
 from pathlib import Path
 from typing import Any
@@ -49,7 +49,7 @@ def test_a_minimal_file_is_completed_by_defaults_that_are_safe(write):
     assert not config.bootstrap
 
 
-def test_a_variable_stands_before_the_file_and_a_flag_before_both(write):
+def test_a_variable_overrides_the_file_and_a_flag_overrides_both(write):
     path = write(MINIMAL + '\n[listen]\nclient = "127.0.0.1:1"\npeer = "127.0.0.1:2"\nmetrics = "127.0.0.1:3"\n')
     environment = {"SYNOD_LISTEN_CLIENT": "127.0.0.1:11", "SYNOD_LISTEN_PEER": "127.0.0.1:12"}
     config = load_config(path, environment=environment, flags={"listen.client": "127.0.0.1:21"})
@@ -93,7 +93,7 @@ def test_without_a_file_everything_can_come_from_the_environment():
         (
             ("[protocol]", '[listen]\npeer = "127.0.0.1:5"\nclient = "127.0.0.1:5"\n[protocol]'),
             "listen.client",
-            "already that of listen.peer",
+            "already used by listen.peer",
         ),
         (("[[members]]", 'durability = "maybe"\n[[members]]'), "durability", "maybe"),
         (("[[members]]", "batch_max = 0\n[[members]]"), "batch_max", "less than 1"),
@@ -147,18 +147,18 @@ def test_a_variable_that_cannot_be_read_is_named(write):
     assert "SYNOD_BATCH_MAX" in problem
 
 
-def test_a_way_to_read_that_the_protocol_lacks_is_refused(write):
+def test_a_read_mode_that_the_protocol_lacks_is_refused(write):
     problem = problem_of(write(), flags={"reads": "lease"})
     assert problem.startswith("reads: ")
 
 
-def test_reads_by_lease_are_offered_where_the_options_of_the_protocol_ask_for_leases(write):
+def test_lease_reads_are_available_if_the_protocol_options_enable_leases(write):
     flags = {"protocol.name": "raft", "reads": "lease"}
     assert problem_of(write(), flags=flags).startswith("reads: protocol 'raft' has no reads by 'lease'")
     assert load_config(write(), flags={**flags, "protocol.options": "lease_s=0.3"}).reads == "lease"
 
 
-def test_a_file_that_is_missing_or_is_not_toml_is_one_line(write, tmp_path):
+def test_a_missing_or_malformed_file_is_reported(write, tmp_path):
     assert "cannot be read" in problem_of(tmp_path / "absent.toml")
     assert "is not TOML" in problem_of(write("cluster = "))
 
@@ -169,5 +169,5 @@ def test_an_address_without_host_or_port_is_refused(text):
         split_address(text)
 
 
-def test_an_address_of_the_sixth_version_stands_in_brackets():
+def test_an_ipv6_address_is_written_in_brackets():
     assert split_address("[::1]:80") == ("::1", 80)

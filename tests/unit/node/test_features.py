@@ -81,7 +81,7 @@ def test_a_replica_in_an_earlier_epoch_waits_until_it_knows_all_members(members,
     ],
     ids=lambda operation: type(operation).__name__,
 )
-def test_what_an_earlier_release_cannot_parse_is_refused_below_the_level(operation):
+def test_operations_that_an_earlier_release_cannot_parse_are_refused_below_the_level(operation):
     code, message = gate_of(1, 2).check([kv.Get(b"k"), operation])
     assert code == wire.Code.TOO_LARGE
     assert "finish the upgrade" in message

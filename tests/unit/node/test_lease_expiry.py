@@ -1,4 +1,4 @@
-"""The timers of leases, with a clock that is moved by hand and a state machine that is one."""
+"""Tests of lease expiry, with a fake clock and a real state machine."""
 
 from typing import Any
 
@@ -18,8 +18,8 @@ from replica.node.leader.lease_expiry import LATE_S, PROPOSED_MAX, RETRY_S, SLAC
 from tests.unit.kv.support import Replica
 
 
-class Timers:
-    """An `LeaseExpiry` whose proposals are carried out at once, unless they are held back."""
+class ExpiryFixture:
+    """A `LeaseExpiry` whose proposals are applied at once, while ``decides`` is set."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -58,10 +58,10 @@ class Timers:
 
 @pytest.fixture
 def timers():
-    return Timers()
+    return ExpiryFixture()
 
 
-def test_a_lease_ends_when_its_time_has_run_out_and_not_before(timers):
+def test_a_lease_expires_after_its_ttl_and_not_before(timers):
     timers.do(GrantLease(3000), GrantLease(5000))
     timers.wait(2.9)
     assert timers.leases == [1, 2]
@@ -92,7 +92,7 @@ def test_the_proposal_names_the_renewal_it_saw_so_that_a_later_one_wins(timers):
     assert timers.leases == [1]
 
 
-def test_a_proposal_that_was_lost_is_made_again(timers):
+def test_a_lost_proposal_is_retried(timers):
     timers.do(GrantLease(1000))
     timers.decides = False
     timers.wait(1.0 + RETRY_S / 2)
@@ -102,7 +102,7 @@ def test_a_proposal_that_was_lost_is_made_again(timers):
     assert (len(timers.proposed), timers.leases) == (2, [])
 
 
-def test_whoever_does_not_lead_lets_leases_be(timers):
+def test_a_follower_expires_no_leases(timers):
     timers.term = ""
     timers.do(GrantLease(1000))
     timers.wait(60.0)
@@ -119,7 +119,7 @@ def test_a_new_leader_grants_every_lease_its_full_time(timers):
     assert timers.leases == []
 
 
-def test_a_leader_that_was_not_run_for_a_while_lets_leases_live_as_much_longer(timers):
+def test_a_paused_leader_extends_leases_by_the_pause(timers):
     timers.do(GrantLease(3000))
     timers.wait(1.0)
     timers.now += 100.0
@@ -130,7 +130,7 @@ def test_a_leader_that_was_not_run_for_a_while_lets_leases_live_as_much_longer(t
     assert timers.leases == []
 
 
-def test_a_leader_that_could_propose_nothing_for_a_while_lets_leases_live_as_much_longer(timers):
+def test_a_leader_that_could_not_propose_extends_leases_by_that_time(timers):
     timers.do(GrantLease(3000))
     timers.wait(1.0)
     timers.term = ""
@@ -152,7 +152,7 @@ def test_a_leader_that_is_overloaded_now_and_then_still_ends_leases(timers):
     assert timers.leases == []
 
 
-def test_a_time_without_leases_is_no_absence(timers):
+def test_time_without_leases_does_not_count_as_a_pause(timers):
     timers.now += 10 * LATE_S
     timers.expiry.idle()
     timers.do(GrantLease(1000))
@@ -160,13 +160,13 @@ def test_a_time_without_leases_is_no_absence(timers):
     assert timers.leases == []
 
 
-def test_a_shorter_lease_under_an_old_id_ends_in_its_own_time(timers):
+def test_a_shorter_lease_with_a_reused_id_expires_on_time(timers):
     timers.do(GrantLease(60_000, 7), RevokeLease(7), GrantLease(1000, 7))
     timers.wait(1.1)
     assert timers.leases == []
 
 
-def test_only_so_many_ends_are_proposed_at_once(timers):
+def test_revocations_per_check_are_bounded(timers):
     timers.do(*[GrantLease(1000)] * (PROPOSED_MAX + 1))
     timers.now = 0.95
     timers.expiry.tick()
@@ -177,7 +177,7 @@ def test_only_so_many_ends_are_proposed_at_once(timers):
     assert timers.leases == []
 
 
-def test_timers_of_leases_that_are_gone_do_not_pile_up(timers):
+def test_timers_of_revoked_leases_do_not_accumulate(timers):
     for _ in range(1000):
         (granted,) = timers.do(GrantLease(10_000_000))
         timers.do(RevokeLease(granted.lease))
@@ -185,7 +185,7 @@ def test_timers_of_leases_that_are_gone_do_not_pile_up(timers):
     assert not timers.leases
 
 
-def test_what_is_left_of_the_time_is_told_with_the_lease(timers):
+def test_a_lease_description_includes_the_remaining_ttl(timers):
     timers.do(GrantLease(3000), GrantLease(9000))
     timers.wait(1.0)
     described = timers.expiry.annotate(timers.replica.one(DescribeLease(1)))
@@ -195,7 +195,7 @@ def test_what_is_left_of_the_time_is_told_with_the_lease(timers):
     assert [lease.remaining_ms for lease in listed.leases] == [2000, 8000]
 
 
-def test_leases_that_came_with_a_restart_begin_anew(timers):
+def test_a_restart_resets_the_ttl_of_leases(timers):
     timers.do(GrantLease(3000))
     timers.wait(2.0)
     timers.replica.restart()

@@ -1,8 +1,8 @@
-"""The turn, on a protocol that does what it is told: what comes before what, and what bounds it."""
+"""Tests of the main loop with a scripted protocol: the order of its phases, and its bounds."""
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, cast
 from unittest.mock import Mock
 
 import msgspec
@@ -44,11 +44,15 @@ from replica.kv import operations as kv
 from replica.kv.layout import HISTORY
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
+from replica.node.availability import Availability, Condition
 from replica.node.clients.sessions import Sessions
 from replica.node.config import Limits
+from replica.node.mainloop.interfaces import LoopHooks
 from replica.node.mainloop.loop import MainLoop
 from replica.node.peers.features import FeatureGate
+from replica.node.peers.learners import Learners
 from replica.node.slices import Slicer
+from replica.node.state import make_state
 from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
@@ -67,8 +71,8 @@ class Options(msgspec.Struct, frozen=True):
     pass
 
 
-class Scripted(Protocol):
-    """Decides what is proposed once it is durable; a test replaces what it does with an event."""
+class ScriptedProtocol(Protocol):
+    """Decides proposals once they are durable. Tests replace its event handlers through ``on``."""
 
     def __init__(self, context: Context, _options: Options) -> None:
         self.seen: list[list[str]] = []
@@ -76,7 +80,7 @@ class Scripted(Protocol):
         assert isinstance(context.applied, int)
         self.position = context.applied
         self.waiting: dict[int, tuple[Command, ...]] = {}
-        self.idle_words: set[str] = set()
+        self.deferrable_words: set[str] = set()
         self.on: dict[type, Callable[[Any, Effects], None]] = {
             Proposed: self._proposed,
             Persisted: self._persisted,
@@ -86,7 +90,7 @@ class Scripted(Protocol):
     patient = False
 
     def can_wait(self, message: Message) -> bool:
-        return isinstance(message, Say) and message.word in self.idle_words
+        return isinstance(message, Say) and message.word in self.deferrable_words
 
     def start(self, now: float) -> Effects:
         return Effects()
@@ -136,27 +140,30 @@ SPEC = ProtocolSpec(
     messages=(Say,),
     tables={"notes": Note},
     options=Options,
-    create=Scripted,
+    create=ScriptedProtocol,
     validate=lambda _configuration, _options: None,
 )
 
 
-class Bench:
-    """A loop with everything around it, and an account of what it did in which order."""
+class LoopFixture:
+    """A main loop with a fake network, writer and backend, and a trace of their calls."""
 
     def __init__(self, mode: str = "inline", **limits: int) -> None:
-        self.account: list[str] = []
+        self.trace: list[str] = []
         self.failure: BaseException | None = None
         self.mode = mode
         self.in_flight = 0
         self.now = 0.0
-        self.looked = 0
-        """How often somebody has read."""
+        self.queries = 0
+        """Number of read executions."""
         self.submitted: list[tuple[int, int]] = []
         self.notifications: list[Callable[[], None]] = []
-        self.machine = StateMachine(MemoryStore())
+        self.state = make_state(SPEC.capabilities, MemoryStore())
+        self.machine = cast("StateMachine", self.state.machine)
+        self.availability = Availability()
+        self.availability.clear(Condition.JOINING)
         self.machine.query_steps = self._query
-        self.coordinator = ProtocolDriver(
+        self.driver = ProtocolDriver(
             lambda _name: SPEC,
             replica=1,
             manifest=SnapshotManifest(configuration=Configuration(1, (Member(1), Member(2)), "scripted")),
@@ -165,19 +172,23 @@ class Bench:
             incarnation=1,
             applied=0,
         )
-        assert isinstance(self.coordinator.protocol, Scripted)
-        self.protocol = self.coordinator.protocol
-        metrics = NodeMetrics(dict)
+        assert isinstance(self.driver.protocol, ScriptedProtocol)
+        self.protocol = self.driver.protocol
+        metrics = NodeMetrics()
         bounds = Limits(**limits)
         lag = LagMonitor(metrics, Mock())
         self.slicer = Slicer(lag, begin_slice=self.machine.history.meter.take, fail=self._fail)
-        self.sessions = Sessions(self, cluster="test", limits=bounds, batch_max=512, metrics=metrics)  # type: ignore[arg-type]
-        self.sessions.reads.wanted = "read-index"
+        watches = Mock(count=0)
+        self.sessions = Sessions(self, cluster="test", limits=bounds, batch_max=512, metrics=metrics, watches=watches)  # type: ignore[arg-type]
         self.loop = MainLoop(
-            coordinator=self.coordinator,
+            driver=self.driver,
             writer=self,
             network=self,
-            machine=self.machine,
+            state=self.state,
+            watches=watches,
+            learners=Learners(),
+            hooks=LoopHooks(lambda _operations: self.trace.append("applied"), Mock(), Mock()),
+            on_leases=Mock(),
             sessions=self.sessions,
             clock=lambda: self.now,
             limits=bounds,
@@ -186,7 +197,7 @@ class Bench:
             fail=self._fail,
             detached_base=1000,
         )
-        self.loop.on_applied = lambda _operations: self.account.append("applied")
+
         self.loop.start()
 
     features = FeatureGate(1)
@@ -194,15 +205,15 @@ class Bench:
     def _fail(self, error: BaseException) -> None:
         self.failure = error
 
-    # The network, the writer and what the sessions ask of a replica.
+    # The network, the writer and the sessions' backend.
 
     def send(self, sends: Sequence[Send]) -> None:
         for send in sends:
             assert isinstance(send.message, Say)
-            self.account.append(f"sent {send.message.word}")
+            self.trace.append(f"sent {send.message.word}")
 
     def submit(self, group: int, writes: Sequence[Write], notify: Callable[[], None] | None = None) -> int:
-        self.account.append(f"committed {len(writes)}")
+        self.trace.append(f"committed {len(writes)}")
         if self.mode == "inline":
             if notify is not None:
                 notify()
@@ -214,7 +225,7 @@ class Bench:
         return 0
 
     def complete(self) -> None:
-        """The writer thread reports everything that was submitted."""
+        """Report everything that was submitted as durable, as the writer thread would."""
         self.in_flight = 0
         group = max(group for group, _ in self.submitted)
         self.submitted.clear()
@@ -223,242 +234,230 @@ class Bench:
         for notify in self.notifications:
             notify()
 
-    def foresee(self, payload: bytes, acknowledged: int, operations: list[kv.ClientOperation]) -> None:
-        self.machine.cache_parsed(payload, acknowledged, operations)
-
     def _query(self, operations):
-        self.looked += 1
+        self.queries += 1
         return StateMachine.query_steps(self.machine, operations)
 
-    def unavailable(self) -> str:
-        return ""
-
-    def former(self, session: int) -> str:
-        return ""
-
-    def refusal(self, *, removing: bool = False) -> None:
-        return None
-
-    def describe(self) -> wire.ServerFrame.Welcome:
+    def make_welcome(self) -> wire.ServerFrame.Welcome:
         return wire.ServerFrame.Welcome()
 
     def leader(self, _hint: int | None = None) -> tuple[int, str]:
         return 2, "elsewhere:1"
 
     def put(self, key: bytes) -> list[Any]:
-        """Propose a put outside any session; what came of it turns up in the list."""
-        came: list[Any] = []
-        self.loop.propose_detached(batches.encode_operations([kv.Put(key, b"value")]), 1, came.append)
-        return came
+        """Propose a put outside any session. Its outcome is appended to the returned list."""
+        outcomes: list[Any] = []
+        self.loop.propose_detached(batches.encode_operations([kv.Put(key, b"value")]), 1, outcomes.append)
+        return outcomes
 
 
-async def passes(count: int = 20) -> None:
-    """Let the event loop go round."""
+async def run_callbacks(count: int = 20) -> None:
+    """Run ``count`` iterations of the event loop."""
     for _ in range(count):
         await asyncio.sleep(0)
 
 
-async def test_what_waits_for_nothing_is_sent_before_the_commit_and_the_rest_after_it():
-    bench = Bench()
-    came = bench.put(b"key")
-    assert bench.account == []
-    await passes()
-    assert bench.account == ["sent at once", "committed 1", "sent when durable", "applied"]
-    (results,) = came
+async def test_independent_messages_are_sent_before_the_commit_and_dependent_ones_after_it():
+    fixture = LoopFixture()
+    outcomes = fixture.put(b"key")
+    assert fixture.trace == []
+    await run_callbacks()
+    assert fixture.trace == ["sent at once", "committed 1", "sent when durable", "applied"]
+    (results,) = outcomes
     assert isinstance(batches.decode_results(results, 1)[0], kv.Written)
 
 
-async def test_everything_that_arrives_together_is_one_turn_one_commit_and_one_position():
-    bench = Bench()
+async def test_commands_that_arrive_together_share_one_iteration_commit_and_position():
+    fixture = LoopFixture()
     for number in range(50):
-        bench.put(b"key%d" % number)
-    await passes()
-    assert bench.protocol.seen == [["Proposed"], ["Persisted"]]
-    assert bench.account.count("committed 1") == 1
-    assert (bench.machine.applied, bench.machine.revision) == (1, 50)
+        fixture.put(b"key%d" % number)
+    await run_callbacks()
+    assert fixture.protocol.seen == [["Proposed"], ["Persisted"]]
+    assert fixture.trace.count("committed 1") == 1
+    assert (fixture.machine.applied, fixture.machine.revision) == (1, 50)
 
 
-async def test_histograms_that_nobody_reads_do_not_keep_every_observation(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "FOLD_TURNS", 4)
-    bench = Bench()
+async def test_histogram_buffers_stay_bounded_without_scrapes(monkeypatch):
+    monkeypatch.setattr(replica.node.mainloop.loop, "FOLD_ITERATIONS", 4)
+    fixture = LoopFixture()
     for _ in range(20):
-        bench.put(b"key")
-        await passes()
-    metrics = bench.loop._metrics
-    assert len(metrics.turn_seconds._noted) < 4
-    assert metrics.turn_seconds.count == metrics.turns >= 20
+        fixture.put(b"key")
+        await run_callbacks()
+    metrics = fixture.loop._metrics
+    assert len(metrics.iteration_seconds._buffer) < 4
+    assert metrics.iteration_seconds.count == metrics.iterations >= 20
 
 
-async def test_the_command_that_is_followed_is_counted_out_across_runs():
-    bench = Bench()
-    stages = bench.loop._stages
-    stages.to_pass = 4
+async def test_the_skip_count_for_tracing_spans_batches():
+    fixture = LoopFixture()
+    stages = fixture.loop._stages
+    stages.to_skip = 4
     payload = batches.pack_payload(0, batches.encode_operations([kv.Put(b"key", b"value")]))
     for first in (1, 4):
-        bench.loop.propose(*(Command(payload, 7, sequence) for sequence in range(first, first + 3)))
+        fixture.loop.propose(*(Command(payload, 7, sequence) for sequence in range(first, first + 3)))
     assert (stages.session, stages.sequence) == (7, 5)
-    bench.loop.halt()
+    fixture.loop.halt()
 
 
-async def test_a_patient_protocol_is_spared_a_turn_when_another_follows(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 60.0)
-    bench = Bench()
-    bench.protocol.patient = True
+async def test_a_deferred_persisted_event_joins_the_next_iteration(monkeypatch):
+    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 60.0)
+    fixture = LoopFixture()
+    fixture.protocol.patient = True
     for _ in range(3):
-        bench.loop.propose(
+        fixture.loop.propose(
             Command(batches.pack_payload(0, batches.encode_operations([kv.Put(b"key", b"value")])), count=1)
         )
-        await passes()
-    assert bench.account == ["sent at once", "committed 1", "sent when durable"] * 3
-    assert bench.protocol.seen == [["Proposed"], ["Persisted", "Proposed"], ["Persisted", "Proposed"]]
+        await run_callbacks()
+    assert fixture.trace == ["sent at once", "committed 1", "sent when durable"] * 3
+    assert fixture.protocol.seen == [["Proposed"], ["Persisted", "Proposed"], ["Persisted", "Proposed"]]
 
 
-async def test_a_patient_protocol_hears_of_the_disk_though_nothing_follows(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 0.001)
-    bench = Bench()
-    bench.protocol.patient = True
-    came = bench.put(b"key")
-    await eventually(lambda: came, "the answer")
-    assert bench.protocol.seen == [["Proposed"], ["Persisted"]]
+async def test_a_deferred_persisted_event_is_delivered_without_further_input(monkeypatch):
+    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 0.001)
+    fixture = LoopFixture()
+    fixture.protocol.patient = True
+    outcomes = fixture.put(b"key")
+    await eventually(lambda: outcomes, "the answer")
+    assert fixture.protocol.seen == [["Proposed"], ["Persisted"]]
 
 
-async def test_a_large_command_of_others_is_applied_sooner_than_a_small_one(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 60.0)
-    bench = Bench()
+async def test_a_large_foreign_command_is_applied_sooner_than_a_small_one(monkeypatch):
+    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 60.0)
+    fixture = LoopFixture()
     put = kv.Put(b"key", b"value")
     delivered = [
         Deliver(position, (Command(batches.pack_payload(0, batches.encode_operations([put] * count)), count=count),))
-        for position, count in enumerate((1, replica.node.mainloop.loop.MUCH_OPERATIONS), 1)
+        for position, count in enumerate((1, replica.node.mainloop.loop.EAGER_APPLY_OPERATIONS), 1)
     ]
 
     def vote(_event: Received, effects: Effects) -> None:
         effects.sends.append(Send((2,), Say("vote")))
         effects.deliveries.append(delivered.pop(0))
 
-    bench.protocol.on[Received] = vote
-    bench.loop.received(2, [Say("accept")])
-    await passes()
-    assert bench.machine.applied == 0
-    bench.loop.received(2, [Say("accept")])
-    await eventually(lambda: bench.machine.applied == 2, "both applied")
+    fixture.protocol.on[Received] = vote
+    fixture.loop.received(2, [Say("accept")])
+    await run_callbacks()
+    assert fixture.machine.applied == 0
+    fixture.loop.received(2, [Say("accept")])
+    await eventually(lambda: fixture.machine.applied == 2, "both applied")
 
 
-async def test_messages_on_which_nothing_hangs_share_the_turn_of_the_next(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 60.0)
-    bench = Bench()
-    bench.protocol.idle_words = {"late vote"}
-    bench.loop.received(2, [Say("late vote")])
-    await passes()
-    assert bench.protocol.seen == []
-    bench.loop.received(2, [Say("accept")])
-    await passes()
-    assert bench.protocol.seen == [["Received", "Received"]]
+async def test_deferrable_messages_join_the_next_iteration(monkeypatch):
+    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 60.0)
+    fixture = LoopFixture()
+    fixture.protocol.deferrable_words = {"late vote"}
+    fixture.loop.received(2, [Say("late vote")])
+    await run_callbacks()
+    assert fixture.protocol.seen == []
+    fixture.loop.received(2, [Say("accept")])
+    await run_callbacks()
+    assert fixture.protocol.seen == [["Received", "Received"]]
 
 
-async def test_messages_on_which_nothing_hangs_do_not_wait_for_ever(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 0.001)
-    bench = Bench()
-    bench.protocol.idle_words = {"late vote"}
-    bench.loop.received(2, [Say("late vote")])
-    await eventually(lambda: bench.protocol.seen, "a turn")
+async def test_deferrable_messages_are_processed_after_a_timeout(monkeypatch):
+    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 0.001)
+    fixture = LoopFixture()
+    fixture.protocol.deferrable_words = {"late vote"}
+    fixture.loop.received(2, [Say("late vote")])
+    await eventually(lambda: fixture.protocol.seen, "an iteration")
 
 
-async def test_a_message_that_could_wait_does_not_while_somebody_waits_for_an_answer():
-    bench = Bench("thread")
-    bench.protocol.idle_words = {"late vote"}
-    bench.put(b"key")
-    await passes()
-    bench.loop.received(2, [Say("late vote")])
-    await passes()
-    assert bench.protocol.seen == [["Proposed"], ["Received"]]
+async def test_a_message_is_not_deferred_while_a_client_waits():
+    fixture = LoopFixture("thread")
+    fixture.protocol.deferrable_words = {"late vote"}
+    fixture.put(b"key")
+    await run_callbacks()
+    fixture.loop.received(2, [Say("late vote")])
+    await run_callbacks()
+    assert fixture.protocol.seen == [["Proposed"], ["Received"]]
 
 
-async def test_while_the_thread_commits_turns_go_on_and_the_order_is_kept():
-    bench = Bench("thread")
-    first = bench.put(b"a")
-    await passes()
-    second = bench.put(b"b")
-    await passes()
-    assert bench.account == ["sent at once", "committed 1"] * 2
+async def test_iterations_continue_in_order_while_the_writer_thread_commits():
+    fixture = LoopFixture("thread")
+    first = fixture.put(b"a")
+    await run_callbacks()
+    second = fixture.put(b"b")
+    await run_callbacks()
+    assert fixture.trace == ["sent at once", "committed 1"] * 2
     assert not first
-    bench.complete()
-    await passes()
+    fixture.complete()
+    await run_callbacks()
     assert first
     assert second
-    assert bench.account[4:] == ["sent when durable"] * 2 + ["applied"]
-    assert bench.machine.applied == 2
+    assert fixture.trace[4:] == ["sent when durable"] * 2 + ["applied"]
+    assert fixture.machine.applied == 2
 
 
-async def test_a_turn_proposes_no_more_than_its_budget_and_the_rest_follows():
-    bench = Bench(turn_operations_max=10)
+async def test_an_iteration_proposes_at_most_its_budget_and_the_rest_follows():
+    fixture = LoopFixture(turn_operations_max=10)
     for number in range(25):
-        bench.put(b"key%d" % number)
-    await passes(40)
-    assert bench.protocol.seen.count(["Proposed"]) == 3
-    assert bench.machine.revision == 25
+        fixture.put(b"key%d" % number)
+    await run_callbacks(40)
+    assert fixture.protocol.seen.count(["Proposed"]) == 3
+    assert fixture.machine.revision == 25
 
 
-async def test_a_turn_digests_no_more_messages_than_its_bound():
-    bench = Bench(turn_events_max=10)
+async def test_an_iteration_processes_a_bounded_number_of_messages():
+    fixture = LoopFixture(turn_events_max=10)
     for _ in range(5):
-        bench.loop.received(2, [Say("hello")] * 6)
-    assert bench.loop.inbox.received_count == 30
-    room = asyncio.ensure_future(bench.loop.room())
-    await passes()
-    assert [len(events) for events in bench.protocol.seen] == [12, 12, 6]
-    assert bench.loop.inbox.received_count == 0
-    await asyncio.wait_for(room, 10)
+        fixture.loop.received(2, [Say("hello")] * 6)
+    assert fixture.loop.inbox.received_count == 30
+    drained = asyncio.ensure_future(fixture.loop.drained())
+    await run_callbacks()
+    assert [len(events) for events in fixture.protocol.seen] == [12, 12, 6]
+    assert fixture.loop.inbox.received_count == 0
+    await asyncio.wait_for(drained, 10)
 
 
 async def test_reads_that_arrive_together_share_one_token_and_wait_for_their_frontier():
-    bench = Bench("thread")
-    attachment = bench.sessions.attach()
+    fixture = LoopFixture("thread")
+    stream = fixture.sessions.attach()
     read = wire.Read(count=1, operations=batches.encode_operations([kv.Get(b"key")]))
-    bench.protocol.on[ReadRequested] = lambda event, effects: effects.reads.append(GrantRead(event.token, 1))
-    bench.sessions.receive(attachment, wire.ClientFrame(hello=wire.Hello(wire_version=1), reads=[read] * 3))
-    bench.put(b"key")
-    await passes()
-    assert bench.protocol.seen[0] == ["Proposed", "ReadRequested"]
-    frame = await attachment.next_frame()
+    fixture.protocol.on[ReadRequested] = lambda event, effects: effects.reads.append(GrantRead(event.token, 1))
+    fixture.sessions.receive(stream, wire.ClientFrame(hello=wire.Hello(wire_version=1), reads=[read] * 3))
+    fixture.put(b"key")
+    await run_callbacks()
+    assert fixture.protocol.seen[0] == ["Proposed", "ReadRequested"]
+    frame = await stream.next_frame()
     assert frame is not None
     assert not frame.read_results
-    assert bench.sessions.reads.waiting == 3
-    bench.complete()
-    await passes()
-    frame = await attachment.next_frame()
+    assert fixture.sessions.reads.waiting == 3
+    fixture.complete()
+    await run_callbacks()
+    frame = await stream.next_frame()
     assert frame is not None
     assert len(frame.read_results) == 3
     for result in frame.read_results:
         (got,) = batches.decode_results(result.results, 1)
         assert isinstance(got, kv.Got)
         assert got.item is not None
-    assert bench.sessions.reads.waiting == 0
+    assert fixture.sessions.reads.waiting == 0
 
 
-async def test_answers_are_worked_out_while_the_others_are_asked_and_count_if_nothing_was_missing():
-    bench = Bench()
-    bench.put(b"key")
-    await passes()
+async def test_a_speculative_read_response_is_used_only_if_it_is_current():
+    fixture = LoopFixture()
+    fixture.put(b"key")
+    await run_callbacks()
     asked: list[int] = []
-    bench.protocol.on[ReadRequested] = lambda event, effects: asked.append(event.token)
-    bench.protocol.on[Received] = lambda event, effects: effects.reads.append(
-        GrantRead(asked.pop(0), bench.protocol.position)
+    fixture.protocol.on[ReadRequested] = lambda event, effects: asked.append(event.token)
+    fixture.protocol.on[Received] = lambda event, effects: effects.reads.append(
+        GrantRead(asked.pop(0), fixture.protocol.position)
     )
-    attachment = bench.sessions.attach()
+    stream = fixture.sessions.attach()
     read = wire.Read(count=1, operations=batches.encode_operations([kv.Get(b"key")]))
-    bench.sessions.receive(attachment, wire.ClientFrame(hello=wire.Hello(wire_version=1)))
+    fixture.sessions.receive(stream, wire.ClientFrame(hello=wire.Hello(wire_version=1)))
 
     async def answer(write_between: bool) -> kv.AnyResult:
-        bench.sessions.receive(attachment, wire.ClientFrame(reads=[read]))
-        await passes()
+        fixture.sessions.receive(stream, wire.ClientFrame(reads=[read]))
+        await run_callbacks()
         if write_between:
-            bench.put(b"key")
-            await passes()
-        before = bench.looked
-        bench.loop.received(2, [Say("you lead")])
-        await passes()
-        assert bench.looked - before == write_between
-        while not (frame := await attachment.next_frame()) or not frame.read_results:
+            fixture.put(b"key")
+            await run_callbacks()
+        before = fixture.queries
+        fixture.loop.received(2, [Say("you lead")])
+        await run_callbacks()
+        assert fixture.queries - before == write_between
+        while not (frame := await stream.next_frame()) or not frame.read_results:
             pass
         return batches.decode_results(frame.read_results[0].results, 1)[0]
 
@@ -466,38 +465,38 @@ async def test_answers_are_worked_out_while_the_others_are_asked_and_count_if_no
     assert (await answer(write_between=True)).revision == 2
 
 
-async def test_a_session_gets_the_results_of_a_turn_in_one_frame():
-    bench = Bench("thread")
-    attachment = bench.sessions.attach()
-    bench.sessions.receive(attachment, wire.ClientFrame(hello=wire.Hello(wire_version=1, session=1)))
-    bench.loop.propose_detached(batches.encode_operations([kv.OpenSession(b"n")]), 1, lambda _: None, system=True)
+async def test_a_session_gets_the_results_of_an_iteration_in_one_frame():
+    fixture = LoopFixture("thread")
+    stream = fixture.sessions.attach()
+    fixture.sessions.receive(stream, wire.ClientFrame(hello=wire.Hello(wire_version=1, session=1)))
+    fixture.loop.propose_detached(batches.encode_operations([kv.OpenSession(b"n")]), 1, lambda _: None, system=True)
     encoded = [batches.encode_operations([kv.Put(b"key%d" % number, b"v")]) for number in range(5)]
     incoming = [
         wire.Run(first_sequence=number + 1, count=1, operations=operations) for number, operations in enumerate(encoded)
     ]
-    bench.sessions.receive(attachment, wire.ClientFrame(runs=incoming))
-    assert bench.sessions.writes.in_flight_operations == 5
-    await passes()
-    assert (await attachment.next_frame()) is not None  # the welcome
-    bench.complete()
-    await passes()
-    frame = await attachment.next_frame()
+    fixture.sessions.receive(stream, wire.ClientFrame(runs=incoming))
+    assert fixture.sessions.writes.in_flight_operations == 5
+    await run_callbacks()
+    assert (await stream.next_frame()) is not None  # the welcome
+    fixture.complete()
+    await run_callbacks()
+    frame = await stream.next_frame()
     assert frame is not None
     assert [result.first_sequence for result in frame.results] == [1, 2, 3, 4, 5]
-    assert bench.sessions.writes.in_flight_operations == 0
-    assert bench.sessions.writes.in_flight_bytes == 0
+    assert fixture.sessions.writes.in_flight_operations == 0
+    assert fixture.sessions.writes.in_flight_bytes == 0
 
 
-async def test_a_refusal_of_the_protocol_reaches_whoever_asked():
-    bench = Bench()
-    attachment = bench.sessions.attach()
-    bench.sessions.receive(attachment, wire.ClientFrame(hello=wire.Hello(wire_version=1, session=7)))
+async def test_a_protocol_rejection_reaches_the_submitter():
+    fixture = LoopFixture()
+    stream = fixture.sessions.attach()
+    fixture.sessions.receive(stream, wire.ClientFrame(hello=wire.Hello(wire_version=1, session=7)))
 
     def refuse(event: Proposed, effects: Effects) -> None:
         effects.rejections.extend(Reject(command, Reason.NOT_LEADER, True, 2) for command in event.commands)
 
-    bench.protocol.on[Proposed] = refuse
-    bench.protocol.on[ReadRequested] = lambda event, effects: effects.refused_reads.append(
+    fixture.protocol.on[Proposed] = refuse
+    fixture.protocol.on[ReadRequested] = lambda event, effects: effects.refused_reads.append(
         RejectRead(event.token, Reason.NOT_LEADER, hint=2)
     )
     operations = batches.encode_operations([kv.Put(b"key", b"value")])
@@ -505,251 +504,252 @@ async def test_a_refusal_of_the_protocol_reaches_whoever_asked():
         runs=[wire.Run(first_sequence=3, count=1, operations=operations)],
         reads=[wire.Read(id=9, count=1, operations=batches.encode_operations([kv.Get(b"key")]))],
     )
-    bench.sessions.receive(attachment, frame)
-    came = bench.put(b"key")
-    await passes()
-    answer = await attachment.next_frame()
+    fixture.sessions.receive(stream, frame)
+    outcomes = fixture.put(b"key")
+    await run_callbacks()
+    answer = await stream.next_frame()
     assert answer is not None
     for_run, for_read = answer.rejections
     assert (for_run.first_sequence, for_run.count, for_run.definite) == (3, 1, True)
     assert (for_read.read_id, for_read.code, for_read.leader_address) == (9, wire.Code.NOT_LEADER, "elsewhere:1")
-    assert isinstance(came[0], Reject)
-    assert bench.sessions.writes.in_flight_operations == 0
+    assert isinstance(outcomes[0], Reject)
+    assert fixture.sessions.writes.in_flight_operations == 0
 
 
 async def test_a_timer_fires_once_it_is_due():
-    bench = Bench()
+    fixture = LoopFixture()
 
     def arm(_event: Received, effects: Effects) -> None:
         effects.timers["alarm"] = 0.01
 
-    bench.protocol.on[Received] = arm
-    bench.loop.received(2, [Say("set the alarm")])
-    await passes()
-    assert bench.protocol.seen == [["Received"]]
-    fired = asyncio.ensure_future(bench.loop.until(lambda: ["TimerFired"] in bench.protocol.seen))
-    bench.now = 1.0
+    fixture.protocol.on[Received] = arm
+    fixture.loop.received(2, [Say("set the alarm")])
+    await run_callbacks()
+    assert fixture.protocol.seen == [["Received"]]
+    fired = asyncio.ensure_future(fixture.loop.until(lambda: ["TimerFired"] in fixture.protocol.seen))
+    fixture.now = 1.0
     await asyncio.wait_for(fired, 10)
-    assert bench.coordinator.next_deadline() is None
+    assert fixture.driver.next_deadline() is None
 
 
-async def test_at_rest_nothing_is_in_flight_and_nothing_is_stepped_until_it_goes_on():
-    bench = Bench("thread")
-    bench.put(b"a")
-    await passes()
-    rest = asyncio.ensure_future(bench.loop.quiesce())
-    came = bench.put(b"b")
-    await passes()
-    assert not rest.done()
-    bench.complete()
-    await asyncio.wait_for(rest, 10)
-    assert bench.machine.applied == 1
-    outside = bench.loop.commit([Put("notes", b"x", Note(1))])
-    await passes()
-    bench.complete()
+async def test_a_quiesced_loop_has_nothing_in_flight_and_does_not_step_until_resumed():
+    fixture = LoopFixture("thread")
+    fixture.put(b"a")
+    await run_callbacks()
+    quiesce_task = asyncio.ensure_future(fixture.loop.quiesce())
+    outcomes = fixture.put(b"b")
+    await run_callbacks()
+    assert not quiesce_task.done()
+    fixture.complete()
+    await asyncio.wait_for(quiesce_task, 10)
+    assert fixture.machine.applied == 1
+    outside = fixture.loop.commit([Put("notes", b"x", Note(1))])
+    await run_callbacks()
+    fixture.complete()
     await asyncio.wait_for(outside, 10)
-    assert bench.protocol.seen.count(["Proposed"]) == 1
-    bench.loop.resume()
-    await passes()
-    bench.complete()
-    await passes()
-    assert came
+    assert fixture.protocol.seen.count(["Proposed"]) == 1
+    fixture.loop.resume()
+    await run_callbacks()
+    fixture.complete()
+    await run_callbacks()
+    assert outcomes
 
 
-async def test_rest_comes_also_when_only_writes_outside_the_protocol_were_in_flight():
-    bench = Bench("thread")
-    outside = bench.loop.commit([Put("notes", b"x", Note(1))])
-    rest = asyncio.ensure_future(bench.loop.quiesce())
-    await passes()
-    assert not rest.done()
-    bench.complete()
-    await asyncio.wait_for(asyncio.gather(rest, outside), 10)
+async def test_quiescing_completes_when_only_extra_writes_were_in_flight():
+    fixture = LoopFixture("thread")
+    outside = fixture.loop.commit([Put("notes", b"x", Note(1))])
+    quiesce_task = asyncio.ensure_future(fixture.loop.quiesce())
+    await run_callbacks()
+    assert not quiesce_task.done()
+    fixture.complete()
+    await asyncio.wait_for(asyncio.gather(quiesce_task, outside), 10)
 
 
-async def test_an_admission_that_becomes_durable_at_rest_is_told_when_the_loop_goes_on():
-    bench = Bench()
-    bench.coordinator.voting = False
-    await asyncio.wait_for(bench.loop.quiesce(), 10)
-    bench.loop.admit()
-    await passes()
-    assert bench.protocol.seen == []
-    assert not bench.coordinator.voting
-    bench.loop.resume()
-    await passes()
-    assert bench.protocol.seen == [["Admitted"]]
-    assert bench.coordinator.voting
+async def test_an_admission_during_quiescence_is_delivered_on_resume():
+    fixture = LoopFixture()
+    fixture.driver.voting = False
+    await asyncio.wait_for(fixture.loop.quiesce(), 10)
+    fixture.loop.admit()
+    await run_callbacks()
+    assert fixture.protocol.seen == []
+    assert not fixture.driver.voting
+    fixture.loop.resume()
+    await run_callbacks()
+    assert fixture.protocol.seen == [["Admitted"]]
+    assert fixture.driver.voting
 
 
-async def test_an_admission_that_meets_a_seal_counts_for_the_next_epoch():
-    bench = Bench()
-    bench.coordinator.voting = False
-    bench.coordinator.sealed = Sealed(1, bench.coordinator.configuration)
-    bench.loop.admit()
-    await passes()
-    assert bench.protocol.seen == []
-    assert bench.coordinator.voting
+async def test_an_admission_after_a_seal_counts_for_the_next_epoch():
+    fixture = LoopFixture()
+    fixture.driver.voting = False
+    fixture.driver.sealed = Sealed(1, fixture.driver.configuration)
+    fixture.loop.admit()
+    await run_callbacks()
+    assert fixture.protocol.seen == []
+    assert fixture.driver.voting
 
 
-async def test_whatever_goes_wrong_in_a_turn_halts_the_loop_and_is_reported():
-    bench = Bench()
+async def test_an_exception_in_an_iteration_halts_the_loop_and_is_reported():
+    fixture = LoopFixture()
 
     def fail(_event: Proposed, _effects: Effects) -> None:
         raise AssertionError("an invariant does not hold")
 
-    bench.protocol.on[Proposed] = fail
-    waiting = asyncio.ensure_future(bench.loop.until(lambda: False))
-    bench.put(b"key")
-    await passes()
-    assert str(bench.failure) == "an invariant does not hold"
-    assert bench.loop.halted
+    fixture.protocol.on[Proposed] = fail
+    waiting = asyncio.ensure_future(fixture.loop.until(lambda: False))
+    fixture.put(b"key")
+    await run_callbacks()
+    assert str(fixture.failure) == "an invariant does not hold"
+    assert fixture.loop.halted
     await asyncio.wait_for(waiting, 10)
-    seen = len(bench.protocol.seen)
-    bench.put(b"key")
-    await passes()
-    assert len(bench.protocol.seen) == seen
+    seen = len(fixture.protocol.seen)
+    fixture.put(b"key")
+    await run_callbacks()
+    assert len(fixture.protocol.seen) == seen
 
 
 @pytest.mark.parametrize("mode", ["inline", "thread"])
-async def test_writes_of_the_node_share_the_commit_of_a_group(mode):
-    bench = Bench(mode)
-    bench.put(b"key")
-    await passes(1)
-    future = bench.loop.commit([Put("notes", b"x", Note(1)), Put("notes", b"y", Note(2))])
-    await passes()
+async def test_extra_writes_share_the_commit_of_a_group(mode):
+    fixture = LoopFixture(mode)
+    fixture.put(b"key")
+    await run_callbacks(1)
+    future = fixture.loop.commit([Put("notes", b"x", Note(1)), Put("notes", b"y", Note(2))])
+    await run_callbacks()
     if mode == "thread":
-        assert [writes for _, writes in bench.submitted] == [1, 2]
+        assert [writes for _, writes in fixture.submitted] == [1, 2]
         assert not future.done()
-        bench.complete()
+        fixture.complete()
     else:
-        assert "committed 3" in bench.account
+        assert "committed 3" in fixture.trace
     await asyncio.wait_for(future, 10)
 
 
-async def test_a_vote_leaves_before_the_own_state_is_brought_up_but_a_client_that_waits_comes_first():
-    bench = Bench("thread")
-    bench.put(b"key")
-    await passes()
-    bench.complete()
-    assert bench.account[-1] == "sent when durable"
-    await passes()
-    assert bench.account[-1] == "applied"
-    attachment = bench.sessions.attach()
-    bench.sessions.receive(attachment, wire.ClientFrame(hello=wire.Hello(wire_version=1, session=1)))
+async def test_a_vote_is_sent_before_applying_unless_a_client_waits():
+    fixture = LoopFixture("thread")
+    fixture.put(b"key")
+    await run_callbacks()
+    fixture.complete()
+    assert fixture.trace[-1] == "sent when durable"
+    await run_callbacks()
+    assert fixture.trace[-1] == "applied"
+    stream = fixture.sessions.attach()
+    fixture.sessions.receive(stream, wire.ClientFrame(hello=wire.Hello(wire_version=1, session=1)))
     run = wire.Run(first_sequence=1, count=1, operations=batches.encode_operations([kv.Put(b"key", b"value")]))
-    bench.sessions.receive(attachment, wire.ClientFrame(runs=[run]))
-    await passes()
-    bench.complete()
-    assert bench.account[-1] == "applied"
+    fixture.sessions.receive(stream, wire.ClientFrame(runs=[run]))
+    await run_callbacks()
+    fixture.complete()
+    assert fixture.trace[-1] == "applied"
 
 
-async def test_what_nobody_waits_for_is_applied_at_leisure(monkeypatch):
-    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 0.0)
-    bench = Bench("thread")
-    applied = asyncio.Event()
-    bench.loop.on_applied = lambda _operations: applied.set()
-    bench.loop.propose(somebody_elses_put())
-    await passes()
-    bench.complete()
-    await asyncio.wait_for(applied.wait(), 10)
+async def test_a_command_without_a_local_waiter_is_applied_in_the_background(monkeypatch):
+    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 0.0)
+    fixture = LoopFixture("thread")
+
+    fixture.loop.propose(foreign_put())
+    await run_callbacks()
+    fixture.complete()
+    await eventually(lambda: "applied" in fixture.trace, "the deferred apply")
 
 
-@pytest.mark.parametrize("waits", ["a read", "whoever looks after each turn"])
-async def test_what_is_applied_at_leisure_is_applied_at_once_when_somebody_comes_to_wait(monkeypatch, waits):
-    monkeypatch.setattr(replica.node.mainloop.loop, "LEISURE_S", 3600.0)
-    bench = Bench("thread")
-    bench.loop.propose(somebody_elses_put())
-    await passes()
-    bench.complete()
-    await passes()
-    assert bench.machine.applied == 0
+@pytest.mark.parametrize("waits", ["a read", "a waiter on a condition"])
+async def test_a_deferred_apply_runs_at_once_when_a_waiter_appears(monkeypatch, waits):
+    monkeypatch.setattr(replica.node.mainloop.loop, "DEFERRAL_S", 3600.0)
+    fixture = LoopFixture("thread")
+    fixture.loop.propose(foreign_put())
+    await run_callbacks()
+    fixture.complete()
+    await run_callbacks()
+    assert fixture.machine.applied == 0
     if waits == "a read":
-        bench.loop.ask(ReadRequested, lambda _refused: None)
+        fixture.loop.request(ReadRequested, lambda _refused: None)
     else:
-        task = asyncio.ensure_future(bench.loop.until(lambda: bench.machine.applied == 2))
-        await passes()
-        bench.loop.propose(somebody_elses_put())
-        await passes()
-        bench.complete()
+        task = asyncio.ensure_future(fixture.loop.until(lambda: fixture.machine.applied == 2))
+        await run_callbacks()
+        fixture.loop.propose(foreign_put())
+        await run_callbacks()
+        fixture.complete()
         await asyncio.wait_for(task, 10)
-    await passes()
-    assert bench.machine.applied == (1 if waits == "a read" else 2)
+    await run_callbacks()
+    assert fixture.machine.applied == (1 if waits == "a read" else 2)
 
 
-def somebody_elses_put() -> Command:
-    """A command of which nobody here wants to hear."""
+def foreign_put() -> Command:
+    """Return a command that no local client waits for."""
     return Command(batches.pack_payload(0, batches.encode_operations([kv.Put(b"key", b"value")])), 0, 7, 1)
 
 
-async def test_what_no_answer_needs_is_done_when_the_answers_are_on_their_way():
-    bench = Bench()
-    attachment = bench.sessions.attach()
-    bench.sessions.receive(attachment, wire.ClientFrame(hello=wire.Hello(wire_version=1, session=1)))
-    await attachment.next_frame()
+async def test_deferred_state_machine_work_runs_after_the_responses():
+    fixture = LoopFixture()
+    stream = fixture.sessions.attach()
+    fixture.sessions.receive(stream, wire.ClientFrame(hello=wire.Hello(wire_version=1, session=1)))
+    await stream.next_frame()
 
     async def answered() -> bool:
-        frame = await attachment.next_frame()
+        frame = await stream.next_frame()
         assert frame is not None
         assert len(frame.results) == 1
-        return bench.machine.deferred_done
+        return fixture.machine.deferred_done
 
     opening = batches.encode_operations([kv.OpenSession(b"n")])
-    bench.loop.propose_detached(opening, 1, lambda _outcome: None, system=True)
-    await passes()
+    fixture.loop.propose_detached(opening, 1, lambda _outcome: None, system=True)
+    await run_callbacks()
     answer = asyncio.ensure_future(answered())
     run = wire.Run(first_sequence=1, count=1, operations=batches.encode_operations([kv.Put(b"key", b"value")]))
-    bench.sessions.receive(attachment, wire.ClientFrame(runs=[run]))
+    fixture.sessions.receive(stream, wire.ClientFrame(runs=[run]))
     assert not await asyncio.wait_for(answer, 10)
-    await passes()
-    assert bench.machine.deferred_done
+    await run_callbacks()
+    assert fixture.machine.deferred_done
 
 
-async def test_what_was_put_off_is_done_piece_by_piece_and_a_request_goes_before_the_rest(monkeypatch):
+async def test_deferred_state_machine_work_runs_in_pieces_and_yields_to_requests(monkeypatch):
     monkeypatch.setattr(history, "PENDING_KEYS_MAX", 150)
     monkeypatch.setattr(history, "FLUSH_STEP_KEYS_MAX", 1)
-    bench = Bench()
+    fixture = LoopFixture()
     stored_when_answered = []
 
     def second(_outcome) -> None:
-        stored_when_answered.append(bench.machine.store.count(HISTORY))
+        stored_when_answered.append(fixture.machine.store.count(HISTORY))
 
     def first(_outcome) -> None:
-        bench.loop.propose_detached(batches.encode_operations([kv.Put(b"later", b"")]), 1, second)
+        fixture.loop.propose_detached(batches.encode_operations([kv.Put(b"later", b"")]), 1, second)
 
-    bench.loop.propose_detached(batches.encode_operations([kv.Put(b"%d" % key, b"") for key in range(200)]), 200, first)
+    fixture.loop.propose_detached(
+        batches.encode_operations([kv.Put(b"%d" % key, b"") for key in range(200)]), 200, first
+    )
     async with asyncio.timeout(30):
-        while not (stored_when_answered and bench.machine.deferred_done):  # noqa: ASYNC110 - nothing tells of it
+        while not (stored_when_answered and fixture.machine.deferred_done):  # noqa: ASYNC110 - there is no event for it
             await asyncio.sleep(0)
     assert stored_when_answered[0] < 100
-    assert bench.machine.store.count(HISTORY) >= 200
+    assert fixture.machine.store.count(HISTORY) >= 200
 
 
 @pytest.mark.parametrize("remaining", [0.0001, 0.0004, 0.0016, 0.01])
 async def test_no_timer_is_called_before_it_is_due(remaining):
-    bench = Bench()
+    fixture = LoopFixture()
     asked: list[float] = []
 
     def call_later(delay: float, _callback: Callable[[], None]) -> asyncio.TimerHandle:
-        asked.append(round(delay * 1000) / 1000)  # as uvloop counts
+        asked.append(round(delay * 1000) / 1000)  # as uvloop rounds
         return asyncio.get_running_loop().call_later(3600, lambda: None)
 
     def arm(_event: Received, effects: Effects) -> None:
-        effects.timers["alarm"] = bench.now + remaining
+        effects.timers["alarm"] = fixture.now + remaining
 
-    bench.protocol.on[Received] = arm
-    bench.loop._alarm.events = type("Events", (), {"call_later": staticmethod(call_later)})()
-    bench.loop.inbox.received.append((2, [Say("set the alarm")]))
-    bench.loop._guarded_turn()
+    fixture.protocol.on[Received] = arm
+    fixture.loop._protocol_timer.events = type("Events", (), {"call_later": staticmethod(call_later)})()
+    fixture.loop.inbox.received.append((2, [Say("set the alarm")]))
+    fixture.loop._guarded_iterate()
     assert asked
     assert asked[-1] >= remaining
-    bench.loop.halt()
+    fixture.loop.halt()
 
 
-async def test_leisure_that_is_over_at_once_ends_no_replica(monkeypatch):
-    """uvloop makes a timer with next to no time left a handle that does not say when it is due."""
-    bench = Bench()
+async def test_a_deferral_timer_that_is_due_at_once_does_not_fail_the_replica(monkeypatch):
+    """For a very short delay, uvloop returns a handle without ``when()``."""
+    fixture = LoopFixture()
     events = asyncio.get_running_loop()
     monkeypatch.setattr(events, "call_at", lambda _due, call: events.call_soon(call))
-    bench.loop._do_in_time(0.001)
-    bench.loop._do_in_time(0.0005)
-    await passes()
-    assert bench.loop._leisure.handle is None
+    fixture.loop._defer(0.001)
+    fixture.loop._defer(0.0005)
+    await run_callbacks()
+    assert fixture.loop._deferral_timer.handle is None

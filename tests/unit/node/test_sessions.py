@@ -1,4 +1,4 @@
-"""Streams of clients that end at awkward moments."""
+"""Tests of client streams: ending during a broadcast, and the size of response frames."""
 
 from unittest.mock import Mock
 
@@ -8,33 +8,35 @@ from replica.node.config import Limits
 from replica.wire.typed import Endpoint
 
 
-def test_everybody_is_told_of_new_members_though_some_streams_end_meanwhile():
-    sessions = Sessions(Mock(), cluster="test", limits=Limits(), batch_max=1, metrics=Mock())
-    told = []
+def test_all_clients_get_the_new_members_even_if_streams_end_meanwhile():
+    sessions = Sessions(Mock(), cluster="test", limits=Limits(), batch_max=1, metrics=Mock(), watches=Mock())
+    notified = []
 
     def attach():
-        attachment = sessions.attach()
-        attachment.greeted = True
+        stream = sessions.attach()
+        stream.handshake_done = True
 
         def taken():
-            attachment.on_wake = None
-            told.append(attachment)
-            sessions.detach(attachment)
+            stream.on_wake = None
+            notified.append(stream)
+            sessions.detach(stream)
 
-        attachment.on_wake = taken
+        stream.on_wake = taken
 
     for _ in range(3):
         attach()
-    sessions.tell_endpoints([Endpoint(replica=1)])
-    assert len(told) == 3
+    sessions.send_endpoints([Endpoint(replica=1)])
+    assert len(notified) == 3
     assert not sessions.attached
 
 
-def test_a_frame_is_one_that_clients_take_however_large_a_frame_the_replica_takes():
-    sessions = Sessions(Mock(), cluster="test", limits=Limits(frame_bytes_max=64 << 20), batch_max=1, metrics=Mock())
-    attachment = sessions.attach()
+def test_response_frames_fit_the_clients_limit_whatever_the_replica_accepts():
+    sessions = Sessions(
+        Mock(), cluster="test", limits=Limits(frame_bytes_max=64 << 20), batch_max=1, metrics=Mock(), watches=Mock()
+    )
+    stream = sessions.attach()
     for number in range(40):
-        attachment.put_read_result(number, bytes(1 << 20))
-    sizes = [frame.ByteSize() for frame in iter(attachment.take, None)]
+        stream.put_read_result(number, bytes(1 << 20))
+    sizes = [frame.ByteSize() for frame in iter(stream.take, None)]
     assert sum(sizes) > 40 << 20
     assert max(sizes) <= FRAME_BYTES_MAX

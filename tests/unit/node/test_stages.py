@@ -1,20 +1,20 @@
-"""Following one command at a time."""
+"""Tests of the tracer that breaks a command's latency down into stages."""
 
 from replica.consensus.interface import Command
 from replica.node.telemetry.stages import SKIPPED_MAX, STAGES, StageTracer
 
 
-def follow(stages: StageTracer, sequence: int = 1) -> None:
-    stages.follow(Command(b"", 7, sequence), 10.0)
+def trace(stages: StageTracer, sequence: int = 1) -> None:
+    stages.trace(Command(b"", 7, sequence), 10.0)
 
 
 def totals(stages: StageTracer) -> dict[str, float]:
-    return {name: round(stages.distributions[name].total, 6) for name in STAGES}
+    return {name: round(stages.histograms[name].total, 6) for name in STAGES}
 
 
 def test_the_stages_of_a_command_add_up_to_its_total():
     stages = StageTracer()
-    follow(stages)
+    trace(stages)
     stages.stepped(10.001, 10.003, group=5)
     stages.durable(10.004)
     stages.answered(10.008, 10.0085)
@@ -24,9 +24,9 @@ def test_the_stages_of_a_command_add_up_to_its_total():
     assert stages.sequence == -1
 
 
-def test_a_command_that_was_lost_leaves_no_trace():
+def test_a_lost_command_is_not_recorded():
     stages = StageTracer()
-    follow(stages)
+    trace(stages)
     stages.stepped(10.001, 10.003, group=5)
     stages.expire(10.5)
     assert stages.sequence == 1
@@ -36,11 +36,11 @@ def test_a_command_that_was_lost_leaves_no_trace():
     assert set(totals(stages).values()) == {0.0}
 
 
-def test_not_only_the_first_of_every_batch_is_followed():
+def test_tracing_is_not_limited_to_the_first_command_of_a_batch():
     stages = StageTracer()
     skipped = []
     for sequence in range(SKIPPED_MAX):
-        skipped.append(stages.to_pass)
-        follow(stages, sequence)
-        stages.lose()
+        skipped.append(stages.to_skip)
+        trace(stages, sequence)
+        stages.abandon()
     assert sorted(skipped) == list(range(SKIPPED_MAX))

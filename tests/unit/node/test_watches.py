@@ -1,4 +1,4 @@
-"""Watches on a state machine that is spoken to by hand, with streams that take when they are told to."""
+"""Tests of the watch service, on a directly driven state machine and streams that are read on demand."""
 
 import asyncio
 from typing import Any
@@ -21,60 +21,60 @@ _decode = msgspec.msgpack.Decoder(list[WatchBatch]).decode
 
 
 class Stream:
-    """A stream, and what its watches were told."""
+    """A client stream, and the updates that its watches received."""
 
-    def __init__(self, watching: "Watching") -> None:
-        self._watching = watching
-        self.attachment = ClientStream(watching.limits.frame_bytes_max)
-        self.told: dict[int, list[Any]] = {}
+    def __init__(self, fixture: "WatchFixture") -> None:
+        self._fixture = fixture
+        self.client_stream = ClientStream(fixture.limits.frame_bytes_max, None, fixture.watches.updates_taken)
+        self.updates: dict[int, list[Any]] = {}
         self.frames = 0
 
     def watch(self, id_: int, prefix: bytes = b"", **fields: Any) -> None:
-        asked = wire.Watch(id=id_, first=prefix, last=prefix_end(prefix), **fields)
-        self._watching.watches.open(self.attachment, asked)
+        request = wire.Watch(id=id_, first=prefix, last=prefix_end(prefix), **fields)
+        self._fixture.watches.open(self.client_stream, request)
 
     async def take(self) -> None:
-        """Take what is there."""
-        await settle()
-        while self.attachment.news_bytes:
-            frame = await self.attachment.next_frame()
+        """Read all queued updates."""
+        await run_callbacks()
+        while self.client_stream.watch_bytes:
+            frame = await self.client_stream.next_frame()
             assert frame is not None
             self.frames += 1
-            for news in frame.watch_news:
-                for id_ in news.ids:
-                    self.told.setdefault(id_, []).append(self._read(news))
-            await settle()
+            for update in frame.watch_news:
+                for id_ in update.ids:
+                    self.updates.setdefault(id_, []).append(self._read(update))
+            await run_callbacks()
 
-    def _read(self, news: wire.WatchNews) -> Any:
-        match news.WhichOneof("content"):
+    def _read(self, update: wire.WatchNews) -> Any:
+        match update.WhichOneof("content"):
             case "started":
-                return ("started", news.started)
+                return ("started", update.started)
             case "progress":
-                return ("progress", news.progress)
+                return ("progress", update.progress)
             case "ended":
-                return ("ended", wire.Code.Name(news.ended.code), news.ended.revision)
+                return ("ended", wire.Code.Name(update.ended.code), update.ended.revision)
             case _:
-                return [(batch.revision, [event.key for event in batch.events]) for batch in _decode(news.batches)]
+                return [(batch.revision, [event.key for event in batch.events]) for batch in _decode(update.batches)]
 
-    def heard(self, id_: int) -> list[tuple[int, list[bytes]]]:
-        """The batches that a watch was told of."""
-        return [batch for each in self.told.get(id_, []) if isinstance(each, list) for batch in each]
+    def events(self, id_: int) -> list[tuple[int, list[bytes]]]:
+        """Return the event batches that a watch received."""
+        return [batch for each in self.updates.get(id_, []) if isinstance(each, list) for batch in each]
 
     def ends(self, id_: int) -> list[tuple[str, int]]:
-        return [each[1:] for each in self.told.get(id_, []) if each[0] == "ended"]
+        return [each[1:] for each in self.updates.get(id_, []) if each[0] == "ended"]
 
 
-async def settle() -> None:
-    """Let everything that is due have its turn, and what that makes due."""
+async def run_callbacks() -> None:
+    """Run the pending event loop callbacks, and those that they schedule."""
     for _ in range(20):
         await asyncio.sleep(0)
 
 
-class Watching:
+class WatchFixture:
     def __init__(self, *, progress_s: float = PROGRESS_S, **limits: Any) -> None:
         self.replica = Replica(MemoryStore())
         self.limits = Limits(**limits)
-        self.metrics = NodeMetrics(dict)
+        self.metrics = NodeMetrics()
         self.refusal: tuple[wire.Code, str] | None = None
         self.watches = Watches(
             lambda: self.replica.machine.history,
@@ -95,79 +95,79 @@ class Watching:
 
 
 @pytest.fixture(autouse=True)
-def at_once(monkeypatch):
-    """News are not held back, unless a test is about that."""
-    monkeypatch.setattr(replica.node.clients.watches, "STREAM_S", 0.0)
+def no_broadcast_delay(monkeypatch):
+    """Disable the delay between broadcasts, unless a test sets it."""
+    monkeypatch.setattr(replica.node.clients.watches, "SEND_COST_S", 0.0)
 
 
 @pytest.fixture
-async def watching() -> Watching:
-    return Watching()
+async def fixture() -> WatchFixture:
+    return WatchFixture()
 
 
-async def test_a_watch_is_told_of_what_comes_from_now_on(watching):
-    stream = Stream(watching)
-    watching.puts(b"before")
+async def test_a_watch_receives_changes_from_now_on(fixture):
+    stream = Stream(fixture)
+    fixture.puts(b"before")
     stream.watch(1)
-    watching.puts(b"a")
-    watching.do(Delete(b"a"), Put(b"b", b""))
+    fixture.puts(b"a")
+    fixture.do(Delete(b"a"), Put(b"b", b""))
     await stream.take()
-    assert stream.told[1] == [("started", 2), [(2, [b"a"]), (3, [b"a"]), (4, [b"b"])]]
+    assert stream.updates[1] == [("started", 2), [(2, [b"a"]), (3, [b"a"]), (4, [b"b"])]]
 
 
-async def test_a_watch_from_an_earlier_revision_is_read_the_history_first(watching):
-    stream = Stream(watching)
-    watching.puts(*[b"%03d" % n for n in range(10)])
+async def test_a_watch_from_an_earlier_revision_catches_up_first(fixture):
+    stream = Stream(fixture)
+    fixture.puts(*[b"%03d" % n for n in range(10)])
     stream.watch(1, revision=4)
-    watching.puts(b"later")
+    fixture.puts(b"later")
     await stream.take()
-    assert stream.told[1][0] == ("started", 4)
-    assert [revision for revision, _ in stream.heard(1)] == list(range(4, 12))
-    watching.puts(b"live")
+    assert stream.updates[1][0] == ("started", 4)
+    assert [revision for revision, _ in stream.events(1)] == list(range(4, 12))
+    fixture.puts(b"live")
     await stream.take()
-    assert stream.heard(1)[-1] == (12, [b"live"])
-    assert watching.watches.behind == 0
+    assert stream.events(1)[-1] == (12, [b"live"])
+    assert fixture.watches.behind == 0
 
 
-async def test_a_watch_from_a_revision_that_was_not_reached_waits_for_it(watching):
-    stream = Stream(watching)
+async def test_a_watch_from_a_revision_that_was_not_reached_waits_for_it(fixture):
+    stream = Stream(fixture)
     stream.watch(1, revision=3)
     stream.watch(2)
-    watching.puts(b"1")
+    fixture.puts(b"1")
     await stream.take()
-    watching.puts(b"2", b"3", b"4")
+    fixture.puts(b"2", b"3", b"4")
     await stream.take()
-    watching.puts(b"5")
+    fixture.puts(b"5")
     await stream.take()
-    assert [revision for revision, _ in stream.heard(1)] == [3, 4, 5]
-    assert [revision for revision, _ in stream.heard(2)] == [1, 2, 3, 4, 5]
+    assert [revision for revision, _ in stream.events(1)] == [3, 4, 5]
+    assert [revision for revision, _ in stream.events(2)] == [1, 2, 3, 4, 5]
 
 
-async def test_a_watch_that_waits_for_a_revision_is_told_of_it_though_all_others_have_just_gone(watching):
-    stream = Stream(watching)
+async def test_a_watch_that_is_ahead_is_served_after_the_last_live_one_ends(fixture):
+    stream = Stream(fixture)
     stream.watch(1)
     stream.watch(2, revision=2)
     await stream.take()
-    watching.puts(b"1", b"2")
-    watching.watches.cancel(stream.attachment, 1)  # before it was told
+    fixture.puts(b"1", b"2")
+    fixture.watches.cancel(stream.client_stream, 1)  # before the broadcast
     await stream.take()
-    assert stream.heard(2) == [(2, [b"2"])]
+    assert stream.events(2) == [(2, [b"2"])]
 
 
-async def test_each_watch_hears_of_its_keys_alone(watching):
-    stream = Stream(watching)
+async def test_each_watch_receives_only_its_keys(fixture):
+    stream = Stream(fixture)
     stream.watch(1, b"a/")
     stream.watch(2, b"a/x")
     stream.watch(3)
-    watching.watches.open(stream.attachment, wire.Watch(id=4, first=b"a/x", last=b"a/x\x00"))
-    watching.watches.open(stream.attachment, wire.Watch(id=5, first=b"a/b", last=b"a/y"))
+    fixture.watches.open(stream.client_stream, wire.Watch(id=4, first=b"a/x", last=b"a/x\x00"))
+    fixture.watches.open(stream.client_stream, wire.Watch(id=5, first=b"a/b", last=b"a/y"))
     stream.watch(6, SYSTEM_PREFIX)
-    watching.puts(b"a/x", b"a/xy", b"b", b"a/a")
-    watching.replica.do(Put(SYSTEM_PREFIX + b"k", b""), system=True)
-    watching.watches.applied()
+    fixture.puts(b"a/x", b"a/xy", b"b", b"a/a")
+    fixture.replica.do(Put(SYSTEM_PREFIX + b"k", b""), system=True)
+    fixture.watches.applied()
     await stream.take()
-    heard = {id_: [keys[0] for _, keys in stream.heard(id_)] for id_ in range(1, 7)}
-    assert heard == {
+    events = {id_: [keys[0] for _, keys in stream.events(id_)] for id_ in range(1, 7)}
+    assert events == {
         1: [b"a/x", b"a/xy", b"a/a"],
         2: [b"a/x", b"a/xy"],
         3: [b"a/x", b"a/xy", b"b", b"a/a"],
@@ -177,238 +177,238 @@ async def test_each_watch_hears_of_its_keys_alone(watching):
     }
 
 
-async def test_what_was_not_asked_for_is_left_out(watching):
-    stream = Stream(watching)
+async def test_filtered_event_types_are_omitted(fixture):
+    stream = Stream(fixture)
     stream.watch(1, no_puts=True)
     stream.watch(2, no_deletes=True)
-    watching.do(Put(b"a", b""), Delete(b"a"), Put(b"b", b""), DeleteRange(b"", b""))
+    fixture.do(Put(b"a", b""), Delete(b"a"), Put(b"b", b""), DeleteRange(b"", b""))
     await stream.take()
-    assert stream.heard(1) == [(2, [b"a"]), (4, [b"b"])]
-    assert stream.heard(2) == [(1, [b"a"]), (3, [b"b"])]
+    assert stream.events(1) == [(2, [b"a"]), (4, [b"b"])]
+    assert stream.events(2) == [(1, [b"a"]), (3, [b"b"])]
 
 
-async def test_a_thousand_watches_of_one_prefix_are_told_in_one_message_a_stream(watching):
-    streams = [Stream(watching) for _ in range(4)]
+async def test_a_thousand_watches_of_one_prefix_need_one_message_per_stream(fixture):
+    streams = [Stream(fixture) for _ in range(4)]
     for stream in streams:
         for id_ in range(250):
             stream.watch(id_, b"a/")
         await stream.take()
         stream.frames = 0
-    watching.puts(b"a/1", b"a/2")
-    encoded = {id(news.batches) for stream in streams for news in await untaken(stream)}
+    fixture.puts(b"a/1", b"a/2")
+    encoded = {id(update.batches) for stream in streams for update in await queued_updates(stream)}
     assert len(encoded) == 1
     for stream in streams:
         await stream.take()
         assert stream.frames == 1
-        assert all(stream.heard(id_) == [(1, [b"a/1"]), (2, [b"a/2"])] for id_ in range(250))
+        assert all(stream.events(id_) == [(1, [b"a/1"]), (2, [b"a/2"])] for id_ in range(250))
 
 
-async def untaken(stream: Stream) -> list[Any]:
-    await settle()
-    return list(stream.attachment._news)
+async def queued_updates(stream: Stream) -> list[Any]:
+    await run_callbacks()
+    return list(stream.client_stream._watch_updates)
 
 
-async def test_a_compacted_revision_is_refused_with_the_one_to_resume_from(watching):
-    stream = Stream(watching)
-    watching.puts(*[b"%d" % n for n in range(9)])
-    watching.do(Compact(5))
+async def test_a_compacted_revision_is_refused_with_the_one_to_resume_from(fixture):
+    stream = Stream(fixture)
+    fixture.puts(*[b"%d" % n for n in range(9)])
+    fixture.do(Compact(5))
     stream.watch(1, revision=5)
     stream.watch(2, revision=6)
     await stream.take()
     assert stream.ends(1) == [("COMPACTED", 6)]
-    assert [revision for revision, _ in stream.heard(2)] == [6, 7, 8, 9]
-    assert len(watching.watches) == 1
+    assert [revision for revision, _ in stream.events(2)] == [6, 7, 8, 9]
+    assert len(fixture.watches) == 1
 
 
-async def test_a_watch_that_compaction_overtakes_is_ended_with_the_revision_to_resume_from(watching, monkeypatch):
-    monkeypatch.setattr(replica.node.clients.watches, "ROOM_BYTES", 0)  # nobody is read to
-    stream = Stream(watching)
-    watching.puts(*[b"%d" % n for n in range(9)])
+async def test_a_watch_that_compaction_overtakes_is_ended_with_the_revision_to_resume_from(fixture, monkeypatch):
+    monkeypatch.setattr(replica.node.clients.watches, "LOW_WATERMARK_BYTES", 0)  # blocks catch-up
+    stream = Stream(fixture)
+    fixture.puts(*[b"%d" % n for n in range(9)])
     stream.watch(1, revision=2)
     await stream.take()
-    watching.do(Compact(7))
-    watching.replica.machine.commit()
-    monkeypatch.setattr(replica.node.clients.watches, "ROOM_BYTES", 1 << 20)
-    watching.watches._read_soon()
+    fixture.do(Compact(7))
+    fixture.replica.machine.commit()
+    monkeypatch.setattr(replica.node.clients.watches, "LOW_WATERMARK_BYTES", 1 << 20)
+    fixture.watches._schedule_catch_up()
     await stream.take()
-    assert (stream.heard(1), stream.ends(1)) == ([], [("COMPACTED", 8)])
+    assert (stream.events(1), stream.ends(1)) == ([], [("COMPACTED", 8)])
 
 
-async def test_a_live_watch_has_heard_what_is_compacted_in_the_same_turn(watching):
-    stream = Stream(watching)
+async def test_a_live_watch_receives_changes_that_are_compacted_in_the_same_iteration(fixture):
+    stream = Stream(fixture)
     stream.watch(1)
-    watching.do(Put(b"a", b"1"), Put(b"a", b"2"), Compact(2))
+    fixture.do(Put(b"a", b"1"), Put(b"a", b"2"), Compact(2))
     await stream.take()
-    assert [revision for revision, _ in stream.heard(1)] == [1, 2]
+    assert [revision for revision, _ in stream.events(1)] == [1, 2]
 
 
-async def test_a_slow_client_is_left_with_the_revision_to_resume_from_and_loses_nothing():
-    watching = Watching(watch_stream_bytes_max=2000)
-    slow, quick = Stream(watching), Stream(watching)
+async def test_a_slow_client_gets_a_resume_revision_and_loses_nothing():
+    fixture = WatchFixture(watch_stream_bytes_max=2000)
+    slow, quick = Stream(fixture), Stream(fixture)
     slow.watch(1)
     quick.watch(1)
     for n in range(100):
-        watching.puts(b"%04d" % n)
+        fixture.puts(b"%04d" % n)
         await quick.take()
     await slow.take()
     ((code, resume),) = slow.ends(1)
-    heard = [revision for revision, _ in slow.heard(1)]
-    assert (code, heard) == ("SLOW", list(range(1, resume)))
+    events = [revision for revision, _ in slow.events(1)]
+    assert (code, events) == ("SLOW", list(range(1, resume)))
     assert 1 < resume < 100
-    assert [revision for revision, _ in quick.heard(1)] == list(range(1, 101))
-    assert (len(watching.watches), watching.metrics.watches_ended_slow) == (1, 1)
+    assert [revision for revision, _ in quick.events(1)] == list(range(1, 101))
+    assert (len(fixture.watches), fixture.metrics.watches_ended_slow) == (1, 1)
     slow.watch(2, revision=resume)
     await slow.take()
-    assert [revision for revision, _ in slow.heard(2)] == list(range(resume, 101))
+    assert [revision for revision, _ in slow.events(2)] == list(range(resume, 101))
 
 
-async def test_what_nobody_takes_is_bounded_over_all_streams(monkeypatch):
-    monkeypatch.setattr(replica.node.clients.watches, "ROOM_BYTES", 200)
-    watching = Watching(watch_bytes_max=5000)
-    streams = [Stream(watching) for _ in range(50)]
+async def test_unsent_updates_are_bounded_across_all_streams(monkeypatch):
+    monkeypatch.setattr(replica.node.clients.watches, "LOW_WATERMARK_BYTES", 200)
+    fixture = WatchFixture(watch_bytes_max=5000)
+    streams = [Stream(fixture) for _ in range(50)]
     for stream in streams:
         stream.watch(1)
         await stream.take()
     for n in range(20):
-        watching.puts(b"%04d" % n)
-        await settle()
-    assert watching.watches.untaken_bytes < 50 * 500
+        fixture.puts(b"%04d" % n)
+        await run_callbacks()
+    assert fixture.watches.unsent_bytes < 50 * 500
     for stream in streams:
         await stream.take()
     assert any(stream.ends(1) for stream in streams)
-    assert watching.watches.untaken_bytes == 0
+    assert fixture.watches.unsent_bytes == 0
 
 
-async def test_whoever_does_not_take_is_not_read_to(watching, monkeypatch):
-    monkeypatch.setattr(replica.node.clients.watches, "PIECE_WRITES_MAX", 10)
-    monkeypatch.setattr(replica.node.clients.watches, "ROOM_BYTES", 1000)
-    watching.puts(*[b"%04d" % n for n in range(1000)])
-    stream = Stream(watching)
+async def test_catch_up_is_subject_to_backpressure(fixture, monkeypatch):
+    monkeypatch.setattr(replica.node.clients.watches, "PAGE_WRITES_MAX", 10)
+    monkeypatch.setattr(replica.node.clients.watches, "LOW_WATERMARK_BYTES", 1000)
+    fixture.puts(*[b"%04d" % n for n in range(1000)])
+    stream = Stream(fixture)
     stream.watch(1, revision=1)
-    await settle()
-    assert watching.watches.untaken_bytes < 3000
+    await run_callbacks()
+    assert fixture.watches.unsent_bytes < 3000
     await stream.take()
-    assert [revision for revision, _ in stream.heard(1)] == list(range(1, 1001))
+    assert [revision for revision, _ in stream.events(1)] == list(range(1, 1001))
 
 
-async def test_a_revision_too_large_for_one_message_is_told_in_several():
-    watching = Watching(frame_bytes_max=4096)
-    watching.puts(*[b"%04d" % n for n in range(200)])
-    stream = Stream(watching)
+async def test_a_revision_too_large_for_one_message_is_split():
+    fixture = WatchFixture(frame_bytes_max=4096)
+    fixture.puts(*[b"%04d" % n for n in range(200)])
+    stream = Stream(fixture)
     stream.watch(1)
-    watching.do(DeleteRange(b"", b""))
-    watching.puts(b"after")
+    fixture.do(DeleteRange(b"", b""))
+    fixture.puts(b"after")
     await stream.take()
-    pieces = [each for each in stream.told[1] if isinstance(each, list)]
+    pieces = [each for each in stream.updates[1] if isinstance(each, list)]
     assert len(pieces) > 3
     revisions = [revision for piece in pieces for revision, _ in piece]
     assert set(revisions) == {201, 202}
-    assert [key for revision, keys in stream.heard(1) if revision == 201 for key in keys] == [
+    assert [key for revision, keys in stream.events(1) if revision == 201 for key in keys] == [
         b"%04d" % n for n in range(200)
     ]
-    assert watching.watches.behind == 0
+    assert fixture.watches.behind == 0
 
 
-async def test_watches_go_on_over_an_installed_snapshot(watching):
-    stream = Stream(watching)
+async def test_watches_continue_after_a_snapshot_is_installed(fixture):
+    stream = Stream(fixture)
     stream.watch(1)
-    watching.puts(b"a")
+    fixture.puts(b"a")
     await stream.take()
     other = Replica(MemoryStore())
     other.do(*[Put(b"%d" % n, b"") for n in range(6)], Compact(1))
     other.machine.commit()
-    watching.replica = other
-    watching.watches.applied()
+    fixture.replica = other
+    fixture.watches.applied()
     await stream.take()
-    assert [revision for revision, _ in stream.heard(1)] == [1, 2, 3, 4, 5, 6]
+    assert [revision for revision, _ in stream.events(1)] == [1, 2, 3, 4, 5, 6]
 
 
-async def test_a_snapshot_that_no_longer_knows_what_comes_next_ends_the_watch(watching):
-    stream = Stream(watching)
+async def test_a_snapshot_that_has_compacted_the_next_revision_ends_the_watch(fixture):
+    stream = Stream(fixture)
     stream.watch(1)
-    watching.puts(b"a")
+    fixture.puts(b"a")
     await stream.take()
     other = Replica(MemoryStore())
     other.do(*[Put(b"%d" % n, b"") for n in range(6)], Compact(4))
     other.machine.commit()
-    watching.replica = other
-    watching.watches.applied()
+    fixture.replica = other
+    fixture.watches.applied()
     await stream.take()
     assert stream.ends(1) == [("COMPACTED", 5)]
 
 
-async def test_when_very_much_was_written_at_once_it_is_read_in_pieces(watching, monkeypatch):
+async def test_after_very_many_writes_live_watches_catch_up_in_pages(fixture, monkeypatch):
     monkeypatch.setattr(replica.node.clients.watches, "LIVE_WRITES_MAX", 5)
     assert LIVE_WRITES_MAX > 5
-    stream = Stream(watching)
+    stream = Stream(fixture)
     stream.watch(1)
-    watching.puts(*[b"%d" % n for n in range(9)])
+    fixture.puts(*[b"%d" % n for n in range(9)])
     await stream.take()
-    watching.puts(b"x")
+    fixture.puts(b"x")
     await stream.take()
-    assert [revision for revision, _ in stream.heard(1)] == list(range(1, 11))
+    assert [revision for revision, _ in stream.events(1)] == list(range(1, 11))
 
 
-async def test_a_watch_that_is_cancelled_hears_nothing_more(watching):
-    stream = Stream(watching)
+async def test_a_cancelled_watch_receives_nothing_more(fixture):
+    stream = Stream(fixture)
     for id_ in (1, 2):
         stream.watch(id_)
     await stream.take()
-    watching.watches.cancel(stream.attachment, 1)
-    watching.watches.cancel(stream.attachment, 77)
-    watching.puts(b"a")
+    fixture.watches.cancel(stream.client_stream, 1)
+    fixture.watches.cancel(stream.client_stream, 77)
+    fixture.puts(b"a")
     await stream.take()
-    assert (stream.heard(1), stream.heard(2)) == ([], [(1, [b"a"])])
+    assert (stream.events(1), stream.events(2)) == ([], [(1, [b"a"])])
 
 
-async def test_nothing_is_kept_of_streams_that_are_gone(watching):
-    streams = [Stream(watching) for _ in range(3)]
-    watching.puts(b"a", b"b")
+async def test_detached_streams_leave_no_state(fixture):
+    streams = [Stream(fixture) for _ in range(3)]
+    fixture.puts(b"a", b"b")
     for stream in streams:
         stream.watch(1)
         stream.watch(2, b"a", revision=1)
         stream.watch(3, b"a", revision=100)
-    await settle()
+    await run_callbacks()
     for stream in streams:
-        watching.watches.detach(stream.attachment)
-    watches = watching.watches
-    assert (len(watches), watches.behind, watches.untaken_bytes, watches.count) == (0, 0, 0, 0)
+        fixture.watches.detach(stream.client_stream)
+    watches = fixture.watches
+    assert (len(watches), watches.behind, watches.unsent_bytes, watches.count) == (0, 0, 0, 0)
     assert not watches._groups
     assert not list(watches._index._all())
-    watching.puts(b"c")
-    await settle()
+    fixture.puts(b"c")
+    await run_callbacks()
 
 
-async def test_watches_far_ahead_that_were_given_up_do_not_pile_up(watching):
-    stream = Stream(watching)
+async def test_cancelled_watches_that_were_ahead_do_not_accumulate(fixture):
+    stream = Stream(fixture)
     for id_ in range(1000):
         stream.watch(id_, revision=10_000)
-        watching.watches.cancel(stream.attachment, id_)
-    assert len(watching.watches._ahead) < 100
+        fixture.watches.cancel(stream.client_stream, id_)
+    assert len(fixture.watches._ahead) < 100
 
 
 @pytest.mark.parametrize(
-    ("asked", "code"),
+    ("watch", "code"),
     [
         (wire.Watch(id=1, first=b"b", last=b"a"), "INVALID"),
         (wire.Watch(id=1, first=b"k" * 4098), "INVALID"),
         (wire.Watch(id=1, no_puts=True, no_deletes=True), "INVALID"),
         (wire.Watch(id=1, revision=1 << 63), "INVALID"),
-        (wire.Watch(id=7), "INVALID"),  # taken
+        (wire.Watch(id=7), "INVALID"),  # id in use
     ],
 )
-async def test_a_watch_that_makes_no_sense_is_refused(watching, asked, code):
-    stream = Stream(watching)
+async def test_an_invalid_watch_is_rejected(fixture, watch, code):
+    stream = Stream(fixture)
     stream.watch(7)
-    watching.watches.open(stream.attachment, asked)
+    fixture.watches.open(stream.client_stream, watch)
     await stream.take()
-    assert [end for end, _ in stream.ends(asked.id)] == [code]
-    assert len(watching.watches) == 1
+    assert [end for end, _ in stream.ends(watch.id)] == [code]
+    assert len(fixture.watches) == 1
 
 
-async def test_there_are_only_so_many_watches():
-    watching = Watching(session_watches_max=2, watches_max=3)
-    streams = [Stream(watching) for _ in range(2)]
+async def test_the_number_of_watches_is_limited():
+    fixture = WatchFixture(session_watches_max=2, watches_max=3)
+    streams = [Stream(fixture) for _ in range(2)]
     for stream in streams:
         for id_ in (1, 2, 3):
             stream.watch(id_)
@@ -418,74 +418,74 @@ async def test_there_are_only_so_many_watches():
     ]  # fmt: skip
 
 
-async def test_where_nothing_can_be_watched_it_is_said_why(watching):
-    watching.refusal = wire.Code.UNSUPPORTED, "no order"
-    stream = Stream(watching)
+async def test_an_unsupported_watch_is_rejected_with_the_reason(fixture):
+    fixture.refusal = wire.Code.UNSUPPORTED, "no order"
+    stream = Stream(fixture)
     stream.watch(1, revision=4)
     await stream.take()
     assert stream.ends(1) == [("UNSUPPORTED", 4)]
 
 
-async def test_a_replica_that_can_tell_nothing_sends_its_watches_elsewhere(watching):
-    stream = Stream(watching)
-    watching.puts(b"a", b"b")
+async def test_ending_all_watches_reports_their_resume_revisions(fixture):
+    stream = Stream(fixture)
+    fixture.puts(b"a", b"b")
     stream.watch(1)
     stream.watch(2, revision=9)
     await stream.take()
-    watching.watches.end_all(wire.Code.UNAVAILABLE, "out of touch")
+    fixture.watches.end_all(wire.Code.UNAVAILABLE, "out of touch")
     await stream.take()
     assert (stream.ends(1), stream.ends(2)) == ([("UNAVAILABLE", 3)], [("UNAVAILABLE", 9)])
 
 
-async def test_live_watches_hear_how_far_they_have_come_though_nothing_concerned_them():
-    watching = Watching(progress_s=0.01)
-    stream = Stream(watching)
+async def test_idle_live_watches_receive_progress_notifications():
+    fixture = WatchFixture(progress_s=0.01)
+    stream = Stream(fixture)
     stream.watch(1, b"a/")
-    watching.puts(b"b", b"c")
-    while ("progress", 2) not in stream.told.get(1, ()):
+    fixture.puts(b"b", b"c")
+    while ("progress", 2) not in stream.updates.get(1, ()):
         await stream.take()
         await asyncio.sleep(0.005)
-    before = len(stream.told[1])
+    before = len(stream.updates[1])
     await asyncio.sleep(0.05)
     await stream.take()
-    assert len(stream.told[1]) == before  # nothing has changed, so there is nothing to say
+    assert len(stream.updates[1]) == before  # no progress without new revisions
 
 
-async def test_with_many_streams_news_are_held_back_and_travel_together(monkeypatch):
-    monkeypatch.setattr(replica.node.clients.watches, "STREAM_S", 0.02)
-    watching = Watching()
-    stream = Stream(watching)
+async def test_with_many_streams_updates_are_delayed_and_batched(monkeypatch):
+    monkeypatch.setattr(replica.node.clients.watches, "SEND_COST_S", 0.02)
+    fixture = WatchFixture()
+    stream = Stream(fixture)
     stream.watch(1)
     await stream.take()
-    watching.puts(b"first")
+    fixture.puts(b"first")
     await stream.take()
     for n in range(10):
-        watching.puts(b"%d" % n)
-        await settle()
+        fixture.puts(b"%d" % n)
+        await run_callbacks()
     stream.frames = 0
-    while len(stream.heard(1)) < 11:
+    while len(stream.events(1)) < 11:
         await stream.take()
         await asyncio.sleep(0.001)
     assert stream.frames <= 2
 
 
-async def test_a_watch_that_starts_beyond_the_live_ones_does_not_count_as_told(watching):
-    other, stream = Stream(watching), Stream(watching)
+async def test_a_watch_that_starts_beyond_the_live_ones_does_not_count_as_current(fixture):
+    other, stream = Stream(fixture), Stream(fixture)
     other.watch(1)
-    watching.puts(b"a", b"b", b"c")
+    fixture.puts(b"a", b"b", b"c")
     stream.watch(1, revision=3)
-    assert watching.watches.reached(stream.attachment) < 3
+    assert fixture.watches.reached(stream.client_stream) < 3
     await stream.take()
-    assert (stream.heard(1), watching.watches.reached(stream.attachment)) == ([(3, [b"c"])], 3)
+    assert (stream.events(1), fixture.watches.reached(stream.client_stream)) == ([(3, [b"c"])], 3)
 
 
-async def test_a_watch_that_starts_beyond_the_live_ones_is_served_when_they_all_fall_behind(watching, monkeypatch):
+async def test_a_watch_that_starts_beyond_the_live_ones_is_served_when_they_all_fall_behind(fixture, monkeypatch):
     monkeypatch.setattr(replica.node.clients.watches, "LIVE_PAGE_WRITES", 2)
-    other, stream = Stream(watching), Stream(watching)
-    watching.puts(b"a", b"b", b"c")
+    other, stream = Stream(fixture), Stream(fixture)
+    fixture.puts(b"a", b"b", b"c")
     other.watch(1)
-    watching.do(DeleteRange(b"", b""), Put(b"d", b""), Put(b"e", b""))
+    fixture.do(DeleteRange(b"", b""), Put(b"d", b""), Put(b"e", b""))
     stream.watch(1, revision=6)
     await other.take()
     await stream.take()
-    assert stream.heard(1) == [(6, [b"e"])]
+    assert stream.events(1) == [(6, [b"e"])]

@@ -1,0 +1,68 @@
+"""Tracks the conditions that keep a replica from serving clients, such as shutdown, corruption or low disk space."""
+
+from __future__ import annotations
+
+from enum import Enum
+
+from replica.storage.disk.space import SpaceGuard
+from replica.wire import typed as wire
+
+__all__ = ["Availability", "Condition"]
+
+
+class Condition(Enum):
+    """A reason for not serving, with its default message. The first one that holds is reported."""
+
+    STOPPING = "the replica is shutting down"
+    FAILED = "the replica has failed"
+    DAMAGED = "the replica's state is damaged"
+    JOINING = "the replica waits to be made a member of the cluster"
+    LOW_DISK = "the replica is paused for low disk space"
+    RECOVERING = "the cluster was recovered without its majority, and its new history has not started yet"
+    DRAINED = "the replica is drained: use another"
+    ISOLATED = "the replica is out of contact with the cluster"
+    """Not ready for a while. Unlike the others, this only ends watches and requests that require a leader."""
+
+
+class Availability:
+    """The conditions that currently hold for a replica."""
+
+    def __init__(self) -> None:
+        self._messages: dict[Condition, str] = {}
+        self.reason = ""
+        """The message for clients while the replica is unavailable; empty while it is available."""
+        self.space: SpaceGuard | None = None
+        """Tracks free space, once a data directory is open."""
+        self.set(Condition.JOINING)
+
+    def __contains__(self, condition: Condition) -> bool:
+        return condition in self._messages
+
+    def message(self, condition: Condition) -> str:
+        """Return the message of ``condition``; empty if it does not hold."""
+        return self._messages.get(condition, "")
+
+    def set(self, condition: Condition, message: str = "") -> None:
+        """Record that ``condition`` holds, optionally with a more specific message."""
+        self._messages[condition] = message or condition.value
+        self._update()
+
+    def clear(self, condition: Condition) -> None:
+        """Record that ``condition`` does not hold."""
+        if self._messages.pop(condition, None) is not None:
+            self._update()
+
+    def _update(self) -> None:
+        blocking = (each for each in Condition if each in self._messages and each is not Condition.ISOLATED)
+        self.reason = next(map(self.message, blocking), "")
+
+    def refusal(self, *, removing: bool = False) -> tuple[wire.Code, str] | None:
+        """Return the error for a write, or None if it may be proposed. ``removing``: the write only frees space."""
+        if self.reason:
+            return wire.Code.UNAVAILABLE, self.reason
+        full = self.nearly_full(removing=removing)
+        return None if full is None else (wire.Code.STORAGE_FULL, full)
+
+    def nearly_full(self, *, removing: bool = False) -> str | None:
+        """Return a message if there is too little free space for a write, else None."""
+        return None if self.space is None else self.space.nearly_full(removing=removing)

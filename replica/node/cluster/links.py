@@ -1,0 +1,230 @@
+"""A replica's connections to its peers: owns the transport, sends protocol messages, and tracks admission.
+
+- **Rollback check.** After a start, the replica sends no protocol message until its peers have had time to report that
+  its disk was rolled back.
+- **Admission.** A newly formatted replica does not vote until enough peers have recorded its disk that any two such
+  sets intersect. A wiped disk that returns under the old id is then rejected by a peer that it needs.
+
+`replica.node.cluster.host` handles what arrives from the peers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from replica.consensus.codec import Codec
+from replica.consensus.interface import Configuration, PeerReset, Put, ReplicaId, Send, Write
+from replica.consensus.membership import admissions_needed
+from replica.consensus.registry import find_protocol
+from replica.driver.manifest import META_TABLE
+from replica.kv.features import SUPPORTED_LEVEL
+from replica.node.availability import Condition
+from replica.node.clients.service import SessionService
+from replica.node.engine import Engine
+from replica.node.errors import CannotListen
+from replica.node.peers.disk_registry import DiskRegistry
+from replica.node.persistence.replica_storage import ReplicaStorage
+from replica.rpc import Call, RpcError, Status
+from replica.storage.log.records import FEATURES_KEY, FeatureLevels
+from replica.storage.state.layers import LAYOUT
+from replica.transport import AddressUnavailable, Identity, PeerGreeting, Security, Transport, introduced
+from replica.transport.host import TransportHost
+from replica.transport.security import certified
+
+__all__ = ["PeerLinks"]
+
+ROLLBACK_CHECK_S: Final = 0.5
+"""How long a starting replica waits for peers that neither answer nor refuse the connection."""
+
+
+def _reject_message(_data: bytes) -> Any:
+    raise ValueError("this replica is not a member of the cluster yet")
+
+
+class PeerLinks:
+    """Implements `replica.node.engine.Links`. `transport` and `disks` exist after `listen`."""
+
+    transport: Transport
+    disks: DiskRegistry
+    _encode: Callable[[Any], bytes]
+
+    def __init__(self, engine: Engine, disk: ReplicaStorage) -> None:
+        self._engine = engine
+        self._disk = disk
+        self.peer_sessions = SessionService(engine.sessions, engine.frame_failed, authorize_peer=self._accept_gateway)
+        """Serves the gateways of other replicas."""
+        self.handshakes: dict[ReplicaId, PeerGreeting] = {}
+        """The latest accepted handshake of each member."""
+        self.admitted_by: set[ReplicaId] = set()
+        self.decode: Callable[[bytes], Any] = _reject_message
+        """Decodes a message of the current epoch."""
+        self.may_send = False
+        """The rollback check is over."""
+        config = engine.config
+        self._spare_interval_s = config.spare_interval_ms / 1000 if config.batch_max > 1 else 0.0
+        self._gateways: dict[ReplicaId, Call] = {}
+        """Peers that forward client requests here. They wait for decisions, so messages to them are never delayed."""
+        self._stored_levels: FeatureLevels | None = None
+        self._admitting = False
+
+    async def listen(self, host: TransportHost, security: Security) -> None:
+        """Start the transport, which reports to ``host``. Raises `CannotListen`."""
+        engine, storage = self._engine, self._disk.storage
+        identity = storage.identity
+        self._stored_levels = storage.log.feature_levels
+        self.disks = DiskRegistry(storage.log, self._commit, engine.log)
+        self.transport = Transport(
+            Identity(
+                cluster=identity.cluster,
+                replica=identity.replica,
+                disk=identity.disk,
+                incarnation=storage.incarnation,
+                layers=LAYOUT,
+                starts=storage.log.starts,
+                supported_feature_level=SUPPORTED_LEVEL,
+            ),
+            host,
+            listen=engine.config.listen.peer,
+            security=security,
+            services=self.peer_sessions.add_to,
+            news=self.disks.news,
+            feature_level=lambda: engine.features.level,
+        )
+        try:
+            await self.transport.start()
+        except AddressUnavailable as error:
+            raise CannotListen(f"listen.peer: {error}") from error
+
+    async def run_rollback_check(self) -> None:
+        """Wait until every reachable peer has verified this disk, then allow protocol messages."""
+        await self.transport.asked(ROLLBACK_CHECK_S)
+        self.may_send = True
+        for peer, state in self.transport.peers().items():
+            if state.connected and self._engine.started:
+                self._engine.loop.post(PeerReset(peer))
+
+    def use_protocol(self, configuration: Configuration) -> None:
+        """Encode and decode messages for the protocol of ``configuration`` from now on."""
+        codec = Codec(find_protocol(configuration.protocol))
+        self._encode = codec.encode
+        self.decode = codec.decode_message
+
+    def enter_epoch(self) -> None:
+        """Connect to the members of the driver's new epoch, and announce them to clients."""
+        engine = self._engine
+        configuration = engine.driver.configuration
+        engine.features.enter_epoch(configuration.epoch, configuration.replicas)
+        self.connect()
+        engine.sessions.send_endpoints(engine.endpoints_of(configuration))
+        engine.log.info(
+            "epoch entered",
+            epoch=configuration.epoch,
+            protocol=configuration.protocol,
+            members=list(configuration.replicas),
+            applied=engine.state.progress,
+        )
+
+    def connect(self) -> None:
+        """Keep a connection to each member's current address."""
+        members = self._engine.driver.configuration.members
+        self.transport.set_peers({member.replica: self._engine.address_of(member)[0] for member in members})
+
+    def send(self, sends: Sequence[Send]) -> None:
+        """Encode each message once and send it. Messages to non-quorum followers may be delayed and batched."""
+        if self.may_send:
+            for send in sends:
+                self.transport.queue(send.to, self._encode(send.message))
+        spare = self._engine.driver.protocol.spare if self._spare_interval_s else ()
+        if spare and self._gateways:
+            spare = [peer for peer in spare if peer not in self._gateways or self._gateways[peer].done]
+        self.transport.push(spare, self._spare_interval_s)
+
+    # ------------------------------------------------------------------------------------------ records about peers
+
+    def features_changed(self) -> None:
+        """Log and store the feature levels."""
+        features = self._engine.features
+        self._engine.log.info("feature level", level_in_use=features.level, advertised=str(features.advertised))
+        self._store_feature_levels()
+
+    def persist(self) -> None:
+        """Store the peers' progress and feature levels, unless the replica has halted or is low on disk space."""
+        if self._may_write:
+            self.disks.persist_progress()
+            self._store_feature_levels()
+
+    def _store_feature_levels(self) -> None:
+        """Write changed levels to the log, without waiting: they can be learned again."""
+        features = self._engine.features
+        record = FeatureLevels(features.level, dict(features.advertised))
+        if record != self._stored_levels and self._may_write:
+            self._stored_levels = record
+            self._commit([Put(META_TABLE, FEATURES_KEY, record)])
+
+    @property
+    def _may_write(self) -> bool:
+        return self._engine.running and Condition.LOW_DISK not in self._engine.availability
+
+    def _commit(self, writes: Sequence[Write]) -> asyncio.Future[None]:
+        return self._engine.loop.commit(writes)
+
+    # ---------------------------------------------------------------------------------------- calls from gateways
+
+    def authorize_peer(self, call: Call) -> None:
+        """Raise `RpcError` unless a call on the peer listener comes from a member with its recorded disk."""
+        engine = self._engine
+        peer, disk = introduced(call)
+        member = engine.started and engine.driver.configuration.member(peer) is not None
+        known = member and self._disk.storage.log.peer_disks.get(peer) == disk
+        if not known or (engine.config.security.peer.certificate and not certified(call.auth, peer)):
+            raise RpcError(Status.PERMISSION_DENIED, "only members of the cluster may call this listener")
+
+    def _accept_gateway(self, call: Call) -> None:
+        self.authorize_peer(call)
+        self._gateways[introduced(call)[0]] = call
+
+    # ------------------------------------------------------------------------------------- admission and readiness
+
+    @property
+    def recognized(self) -> bool:
+        """Whether a peer has accepted this disk since startup, or there are no peers."""
+        return bool(self.admitted_by) or len(self._engine.driver.configuration.members) == 1
+
+    def check_admission(self) -> None:
+        """Make this replica a voter if enough peers have recorded its disk."""
+        members = self._engine.driver.configuration.replicas
+        enough = len(self.admitted_by & set(members)) >= admissions_needed(len(members))
+        if enough and not (self._disk.storage.log.admitted or self._admitting):
+            self._admitting = True
+            self._engine.spawn(self._admit())
+
+    async def _admit(self) -> None:
+        await self._commit(self._disk.storage.log.admission_writes())
+        self._engine.log.info("admitted", by=sorted(self.admitted_by))
+        self._engine.loop.admit()
+
+    def readiness_problem(self) -> str:
+        """Return why linearizable commands cannot be served, here or through the leader; empty if they can."""
+        engine = self._engine
+        if engine.availability.reason:
+            return engine.availability.reason
+        if not self._disk.storage.log.admitted:
+            needed = admissions_needed(len(engine.driver.configuration.members))
+            return f"waiting to be admitted by {needed} of the other members ({len(self.admitted_by)} so far)"
+        if not self.recognized:
+            return "no other member has accepted this replica since its start"
+        status = engine.driver.status()
+        if status.accepting:
+            return ""
+        if engine.driver.capabilities.routing != "leader":
+            return "not accepting commands: too few members are reachable, or too many commands are waiting"
+        if status.leader is None:
+            return "no leader is known"
+        if status.leader == engine.config.replica:
+            return "this replica is about to lead"
+        peer = self.transport.peers().get(status.leader)
+        if peer is None or not peer.connected:
+            return f"the leader, replica {status.leader}, cannot be reached"
+        return ""
