@@ -15,6 +15,7 @@ BIN := $(VENV)/bin
 PYTEST_ARGS ?=
 # More than there are cores, up to four: many tests wait for replicas.
 WORKERS ?= $(shell "$(PYTHON)" -c 'import os; print(min(4, (os.cpu_count() or 1) + 1))')
+QUICK_TESTS := tests/unit/test_golden.py
 PROTOCOL ?= multipaxos
 SEEDS ?= 0:1000
 JOBS ?= 2
@@ -41,6 +42,11 @@ test: $(VENV)/.stamp-dev ## the quick and the integration tests
 	@$(BIN)/python -m compileall -q synod replica bench deploy # once, and not in each of a thousand processes
 	@$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m "not slow and not emulator and not docker" $(PYTEST_ARGS)
 
+.PHONY: quick
+quick: $(VENV)/.stamp-dev ## lint and the core tests, in about a minute
+	@$(BIN)/ruff check .
+	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m "not slow" $(QUICK_TESTS) $(PYTEST_ARGS)
+
 .PHONY: test-all
 test-all: $(VENV)/.stamp-dev ## every test, the slow ones and those for Docker or an emulator included
 	@$(BIN)/python -m pytest $(PYTEST_ARGS)
@@ -61,6 +67,15 @@ check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code
 	$(BIN)/mypy -p synod -p replica -p bench -p deploy
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/check_protos.py
+
+.PHONY: docs
+docs: $(VENV)/.stamp-docs ## build the manual into build/site; warnings are errors
+	$(BIN)/mkdocs build
+	@echo "Open build/site/index.html, or serve it with search: $(BIN)/mkdocs serve"
+
+.PHONY: screenshots
+screenshots: $(VENV)/.stamp-dev ## retake the pictures of the console and of a report (needs chromium and chromedriver)
+	$(BIN)/python scripts/screenshots.py
 
 .PHONY: format
 format: $(VENV)/.stamp-dev ## format the code and repair what can be repaired
@@ -123,7 +138,8 @@ $(VENV)/.stamp-%: pyproject.toml
 
 EXTRAS_demo := bench
 EXTRAS_dev := bench,certs,console,data,detection,etcd,examples,inspection,optuna,test,dev
-EXTRAS_mutants := bench,certs,console,data,detection,etcd,examples,inspection,optuna,test,dev,mutation
+EXTRAS_docs := $(EXTRAS_dev),docs
+EXTRAS_mutants := $(EXTRAS_dev),mutation
 
 $(PROTOS_VENV)/.stamp: Makefile
 	$(call environment,$(PROTOS_VENV),$(PROTOS_PYTHON))

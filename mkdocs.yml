@@ -1,0 +1,99 @@
+site_name: Synod
+site_description: A replicated key-value store with pluggable consensus, a benchmark lab, and an ML metadata store
+site_dir: build/site
+use_directory_urls: false # the built site also works from the file system
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false # no requests to other hosts
+  features: [navigation.tabs, navigation.footer, content.code.copy, search.highlight, toc.follow]
+  palette:
+    - { media: "(prefers-color-scheme: light)", scheme: default, primary: indigo }
+    - { media: "(prefers-color-scheme: dark)", scheme: slate, primary: indigo }
+extra_css: [site.css]
+
+hooks: [scripts/docs_reference.py]
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            extensions: [scripts/docs_api.py]
+            filters: ["!^_"]
+            heading_level: 3
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_root_full_path: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            show_symbol_type_heading: true
+
+markdown_extensions:
+  - attr_list
+  - mkdocs-click
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - tables
+  - toc:
+      permalink: true
+      toc_depth: 3
+
+nav:
+  - Home: index.md
+  - Tutorials:
+      - Run a cluster: tutorials/operator.md
+      - Compare protocols: tutorials/researcher.md
+      - Track a training run: tutorials/ml-engineer.md
+  - How-to:
+      - Operate:
+          - how-to/cluster.md
+          - how-to/members.md
+          - how-to/disks.md
+          - how-to/security.md
+          - how-to/monitoring.md
+          - how-to/large-requests.md
+      - Program:
+          - how-to/client.md
+          - how-to/etcd.md
+          - how-to/kubernetes.md
+      - Machine learning:
+          - how-to/tracking.md
+          - how-to/metadata.md
+          - how-to/console.md
+          - how-to/datasets.md
+          - how-to/error-detection.md
+          - how-to/model-inspection.md
+      - Research:
+          - how-to/benchmarks.md
+          - how-to/choose-a-protocol.md
+          - how-to/simulate.md
+          - how-to/check-a-history.md
+          - how-to/write-a-protocol.md
+          - how-to/wrap-a-protocol.md
+  - Reference:
+      - reference/python-api.md
+      - reference/datasets-api.md
+      - reference/protocol-api.md
+      - reference/cli.md
+      - reference/configuration.md
+      - reference/metrics.md
+      - reference/protocols.md
+      - reference/performance.md
+  - Internals:
+      - internals/architecture.md
+      - internals/node.md
+      - internals/state-machine.md
+      - internals/storage.md
+      - internals/transport.md
+      - internals/rpc.md
+  - Glossary: glossary.md

@@ -1,0 +1,152 @@
+"""MkDocs hook that generates the reference pages from the code.
+
+A page asks for a section with a line such as ``<!-- generate: fields replica.node.config:NodeConfig -->``. The first
+word names a function in `GENERATORS`, and the others are its arguments.
+"""
+
+import ast
+import enum
+import inspect
+import json
+import pkgutil
+import re
+import textwrap
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import Any, Literal, get_args, get_origin
+
+import msgspec
+from pymdownx.slugs import slugify
+
+from replica.consensus.registry import available, find_protocol
+
+DIRECTIVE = re.compile(r"^<!-- generate: (\w+) ?(.*?) -->$", re.MULTILINE)
+
+
+def on_config(config: Any) -> None:
+    """Derive heading anchors as GitHub does, so that links work there and on the site."""
+    config.mdx_configs["toc"]["slugify"] = slugify(case="lower")
+
+
+def on_page_markdown(markdown: str, **_: Any) -> str:
+    """Expand the directives of one page."""
+    return DIRECTIVE.sub(lambda found: "\n".join(GENERATORS[found[1]](*found[2].split())), markdown)
+
+
+def api(package: str, *skipped: str) -> Iterator[str]:
+    """List what a package exports for mkdocstrings, leaving out aliases and what the ``skipped`` packages export."""
+    module = pkgutil.resolve_name(package)
+    others = [pkgutil.resolve_name(name) for name in skipped]
+    seen = [getattr(other, name) for other in others for name in other.__all__]
+    for name in module.__all__:
+        value = getattr(module, name)
+        if not name.startswith("_") and not (callable(value) and any(value is other for other in seen)):
+            seen.append(value)
+            yield f"::: {package}.{name}\n"
+
+
+def doc(target: str) -> Iterator[str]:
+    """Insert a docstring as Markdown."""
+    yield _markdown(pkgutil.resolve_name(target))
+
+
+def fields(target: str) -> Iterator[str]:
+    """Tabulate the fields of a file format, one table for each TOML table."""
+    yield from _tables(pkgutil.resolve_name(target), "", {})
+
+
+def protocols() -> Iterator[str]:
+    """Describe each built-in protocol by its package's docstring and its options."""
+    described: dict[str, str] = {}
+    for name in available():
+        spec = find_protocol(name)
+        package = PROTOCOL_PACKAGES.get(name, name)
+        yield f"## {name}\n"
+        if package == name:
+            yield doc_of_package(name)
+        else:
+            yield f"{spec.summary[0].upper()}{spec.summary[1:]}. See [{package}](#{package}).\n"
+        if rows := "\n".join(_rows(spec.options)):
+            same = described.setdefault(rows, name)
+            yield f"Options:\n\n{FIELDS_HEADER}\n{rows}\n" if same == name else f"Options: as for [{same}](#{same}).\n"
+
+
+def doc_of_package(name: str) -> str:
+    """Return the docstring of a protocol's package."""
+    return _markdown(pkgutil.resolve_name(f"replica.consensus.{name}"))
+
+
+def metrics() -> Iterator[str]:
+    """Tabulate every metric that a replica exports."""
+    yield "| Name | Type | Labels | Meaning |\n| --- | --- | --- | --- |"
+    for metric in pkgutil.resolve_name(METRIC_CATALOG)():
+        labels = ", ".join(f"`{label}`" for label in metric.labels)
+        yield f"| `{metric.name}` | {metric.type} | {labels} | {_cell(metric.help)} |"
+
+
+GENERATORS = {function.__name__: function for function in (api, doc, fields, protocols, metrics)}
+PROTOCOL_PACKAGES = {"fpaxos": "multipaxos", "craq": "chain"}
+METRIC_CATALOG = "replica.node.telemetry.catalog:metric_catalog"
+FIELDS_HEADER = "| Field | Type | Default | Meaning |\n| --- | --- | --- | --- |"
+
+
+def _markdown(documented: Any) -> str:
+    return inspect.cleandoc(documented.__doc__ or "").replace("::\n", ":\n") + "\n"
+
+
+def _cell(text: str) -> str:
+    return " ".join(text.split()).replace("|", "&#124;")
+
+
+def _structs_in(annotation: Any) -> list[type[msgspec.Struct]]:
+    if inspect.isclass(annotation) and issubclass(annotation, msgspec.Struct):
+        return [annotation]
+    return [struct for argument in get_args(annotation) for struct in _structs_in(argument)]
+
+
+def _tables(struct: type[msgspec.Struct], path: str, seen: dict[type, str]) -> Iterator[str]:
+    if path:
+        yield f"### `{path}`\n"
+    if struct in seen:
+        yield f"The same fields as `{seen[struct]}`.\n"
+        return
+    seen[struct] = path
+    yield _markdown(struct)
+    yield "\n".join([FIELDS_HEADER, *_rows(struct), ""])
+    for field in msgspec.structs.fields(struct):
+        for inner in _structs_in(field.type):
+            yield from _tables(inner, f"{path}.{field.encode_name}".lstrip("."), seen)
+
+
+def _rows(struct: type[msgspec.Struct]) -> Iterator[str]:
+    meanings = {}
+    for base in reversed(struct.__mro__[: struct.__mro__.index(msgspec.Struct)]):
+        for field, following in pairwise(ast.parse(textwrap.dedent(inspect.getsource(base))).body[0].body):
+            if isinstance(field, ast.AnnAssign) and isinstance(following, ast.Expr):
+                meanings[field.target.id] = following.value.value
+    for field in msgspec.structs.fields(struct):
+        meaning = meanings.get(field.name, "See below." if _structs_in(field.type) else "")
+        yield f"| `{field.encode_name}` | {_type(field.type)} | {_default(field)} | {_cell(meaning)} |"
+
+
+def _type(annotation: Any) -> str:
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin is Literal:
+        return ", ".join(f"`{json.dumps(value)}`" for value in arguments)
+    if origin in {tuple, list, frozenset, set}:
+        return f"array of {_type(arguments[0])}"
+    if origin is dict or annotation is dict:
+        return "table"
+    if arguments:  # a union, or Annotated
+        return " or ".join(dict.fromkeys(filter(None, map(_type, arguments))))
+    if inspect.isclass(annotation) and issubclass(annotation, enum.Enum):
+        return ", ".join(f"`{json.dumps(member.value)}`" for member in annotation)
+    names = {str: "string", int: "integer", float: "number", bool: "boolean"}
+    return "table" if _structs_in(annotation) else names.get(annotation, "")
+
+
+def _default(field: msgspec.structs.FieldInfo) -> str:
+    if field.required:
+        return "required"
+    value = field.default_factory() if field.default is msgspec.NODEFAULT else field.default
+    return "" if value is None or isinstance(value, msgspec.Struct) else f"`{msgspec.json.encode(value).decode()}`"
