@@ -17,13 +17,13 @@ GENERATED = ("replica/wire/*/*_pb2*.py", "replica/wire/*/*_pb2*.pyi")
 
 
 def digests(root: Path) -> dict[str, str]:
-    """The SHA-256 of every contract and generated file under `root`, by path relative to it."""
+    """Return the SHA-256 of every contract and generated file under `root`, by relative path."""
     found = sorted(path for pattern in (CONTRACTS, *GENERATED) for path in root.glob(pattern))
     return {path.relative_to(root).as_posix(): hashlib.sha256(path.read_bytes()).hexdigest() for path in found}
 
 
 def read_manifest(root: Path) -> dict[str, str]:
-    """The list as it was written; empty if there is none."""
+    """Read the manifest; empty if there is none."""
     manifest = root / MANIFEST
     if not manifest.exists():
         return {}
@@ -32,13 +32,13 @@ def read_manifest(root: Path) -> dict[str, str]:
 
 
 def write_manifest(root: Path) -> None:
-    """Write the list for the files as they are."""
+    """Write the manifest for the current files."""
     rows = [f"{digest}  {name}\n" for name, digest in digests(root).items()]
     (root / MANIFEST).write_text("".join(rows), encoding="utf-8")
 
 
 def differences(root: Path) -> list[str]:
-    """What no longer matches the list, one line each; empty when all is current."""
+    """Describe each file that does not match the manifest."""
     now, written = digests(root), read_manifest(root)
     lines = []
     for name in sorted(now.keys() | written.keys()):
@@ -61,7 +61,7 @@ def main() -> int:
         write_manifest(ROOT)
     wrong = differences(ROOT)
     if wrong:
-        print("protos/ and replica/wire have parted; run `make protos` (it needs Python 3.11 or 3.12):")
+        print("protos/ and replica/wire are out of sync; run `make protos` (it needs Python 3.11 or 3.12):")
         print("\n".join(f"  {line}" for line in wrong))
         return 1
     contracts = [name for name in digests(ROOT) if name.startswith("protos/")]

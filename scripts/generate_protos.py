@@ -16,14 +16,14 @@ MESSAGES = ("--python_out=.", "--pyi_out=.")
 SERVICES = ("--grpc_python_out=.", "--mypy_grpc_out=.")
 PACKAGES = {
     Path("protos/synod/v1"): (Path("replica/wire/v1"), (*MESSAGES, *SERVICES)),
-    # Served by hand (`replica.gateways.etcd`), and nobody here calls it by stubs.
+    # `replica.gateways.etcd` dispatches these services itself, so they need no stubs.
     Path("protos/etcd/v3"): (Path("replica/wire/etcd"), MESSAGES),
 }
-"""Where contracts lie, where their code goes, and what is made of them."""
+"""For each directory of contracts: where its code goes, and protoc's output flags."""
 
 
 def main() -> int:
-    """Generate everything anew; the exit status is protoc's."""
+    """Regenerate all packages, and return protoc's exit status."""
     return next(filter(None, (generate(*package) for package in PACKAGES.items())), 0)
 
 

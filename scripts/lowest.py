@@ -1,4 +1,4 @@
-"""Print the lowest releases that the project says it runs with, as constraints for pip: `make lowest` uses them."""
+"""Print the lowest supported version of each dependency, as pip constraints for `make lowest`."""
 
 import re
 import sys
@@ -11,8 +11,7 @@ BOUND = re.compile(r"(?P<name>[A-Za-z0-9_.-]+)(\[[^]]*\])?>=(?P<version>[0-9.]+)
 
 
 def lowest(requirements: list[str]) -> list[str]:
-    """``name==version`` for each ``name>=version``, where that holds. Raises `ValueError` for one without a lower
-    bound."""
+    """Turn each ``name>=version`` into ``name==version``. Raises `ValueError` if a lower bound is missing."""
     found = []
     for requirement in requirements:
         bound = BOUND.match(requirement.replace(" ", ""))
@@ -25,7 +24,7 @@ def lowest(requirements: list[str]) -> list[str]:
 
 if __name__ == "__main__":
     project = tomllib.loads(PROJECT.read_text(encoding="utf-8"))["project"]
-    # Some releases that the product runs with lack what its tests need.
+    # The tests need newer versions of some dependencies than the product does.
     raised = {line.partition("==")[0]: line for line in lowest(project["optional-dependencies"]["test"])}
     lines = [raised.get(line.partition("==")[0], line) for line in lowest(project["dependencies"])]
     sys.stdout.write("\n".join(lines) + "\n")

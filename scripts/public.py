@@ -1,9 +1,8 @@
-"""What programs and people may rely on: names, signatures, commands, flags, and fields of files and on the wire.
+"""List the public surface: names, signatures, commands, flags, routes, metrics, and fields of files and messages.
 
-``python scripts/public.py FILE`` writes the list of this version. ``tests/unit/test_promises.py`` holds each later one
-to that which was released: what was there still is, and takes what it took. Public is what a package's ``__init__``
-offers, a documented ``python -m`` line, a command of the program, an entry point, a field of a contract, and a field of
-a file that people write.
+``python scripts/public.py FILE`` writes the listing of this version. ``tests/unit/test_promises.py`` checks each later
+version against the released listings. Public means: exported by a package's ``__init__``, imported or run in the
+manual, a command, an entry point, a console route, a metric, or a field of a gRPC contract or a configuration file.
 """
 
 import argparse
@@ -35,7 +34,7 @@ FILES = {
     "suite": "bench.suites.config:Suite",
     "workload": "bench.workloads.config:Workload",
 }
-"""What people write, and the struct that it is read into."""
+"""Each kind of configuration file, and the struct that it is parsed into."""
 
 RUN = re.compile(r"python3? -m ((?:synod|replica|bench|deploy)(?:\.[a-z_0-9]+)+)")
 
@@ -47,7 +46,7 @@ Listing = dict[str, Any]
 
 
 def parameters(function: Any) -> list[list[Any]] | None:
-    """Name, kind, and whether it may be left out; None where that cannot be told."""
+    """Return name, kind and optionality of each parameter, or None if there is no signature."""
     try:
         signature = inspect.signature(function)
     except (TypeError, ValueError):
@@ -58,8 +57,8 @@ def parameters(function: Any) -> list[list[Any]] | None:
     ]
 
 
-def described(value: Any) -> Listing:
-    """A public object: how it is called, and the public members of a class."""
+def describe(value: Any) -> Listing:
+    """Describe a public object: its signature and, for a class, its public members."""
     if inspect.isclass(value):
         members = {}
         for name in dir(value):
@@ -72,8 +71,8 @@ def described(value: Any) -> Listing:
     return {"is": "function", "call": parameters(value)} if callable(value) else {"is": "value"}
 
 
-def offered(module: ModuleType) -> list[str]:
-    """What a package's ``__init__`` offers."""
+def exported_names(module: ModuleType) -> list[str]:
+    """Return the names that a package exports."""
     if hasattr(module, "__all__"):
         return sorted(module.__all__)
     return sorted(
@@ -86,7 +85,7 @@ def offered(module: ModuleType) -> list[str]:
 
 
 def names() -> Listing:
-    """By package, what it offers."""
+    """Describe the exported names of each package."""
     found: Listing = {}
     for root in PACKAGES:
         packages = [root, *(each.name for each in pkgutil.walk_packages([str(ROOT / root)], f"{root}.") if each.ispkg)]
@@ -94,12 +93,12 @@ def names() -> Listing:
             if ".v1" in package:
                 continue
             module = importlib.import_module(package)
-            found[package] = {name: described(getattr(module, name)) for name in offered(module)}
+            found[package] = {name: describe(getattr(module, name)) for name in exported_names(module)}
     return found
 
 
 def commands(command: click.Command, path: str = "synod") -> Listing:
-    """By command line, the options and arguments."""
+    """List the options and arguments of each command."""
     context = click.Context(command)
     given = {
         str(each.name): {
@@ -121,7 +120,7 @@ def commands(command: click.Command, path: str = "synod") -> Listing:
 
 
 def contracts() -> Listing:
-    """By message and service of the contracts, fields with their numbers and types, and methods."""
+    """List the fields of each gRPC message and the methods of each service."""
     from google.protobuf.descriptor import FileDescriptor
 
     found: Listing = {}
@@ -138,15 +137,15 @@ def contracts() -> Listing:
 
 
 def pages() -> list[str]:
-    """The text of every page."""
+    """Return the text of every Markdown page."""
     found = (
         path for path in ROOT.rglob("*.md") if not any(name.startswith(".") for name in path.relative_to(ROOT).parts)
     )
     return [path.read_text(encoding="utf-8") for path in found]
 
 
-def shown() -> list[str]:
-    """What the examples of a page import, as ``MODULE:NAME``."""
+def documented_imports() -> list[str]:
+    """Return what the manual's examples import, as ``MODULE:NAME``."""
     return sorted(
         {
             f"{module}:{name.split()[0]}"
@@ -158,8 +157,8 @@ def shown() -> list[str]:
     )
 
 
-def documented() -> list[str]:
-    """The modules that a page tells to run, and the programs whose own text does."""
+def documented_programs() -> list[str]:
+    """Return the modules that a page, or their own docstring, says to run with ``python -m``."""
     found = {module for page in pages() for module in RUN.findall(page)}
     for path in (file for root in PACKAGES for file in (ROOT / root).rglob("*.py")):
         source = path.read_text(encoding="utf-8")
@@ -169,17 +168,17 @@ def documented() -> list[str]:
     return sorted(found)
 
 
-class _Asked(Exception):
-    """A program is about to read its command line."""
+class _ParserCaptured(Exception):
+    """Stops a program just before it parses its command line, and carries its parser."""
 
 
-def _taken(parser: argparse.ArgumentParser, path: str) -> Listing:
+def _parser_options(parser: argparse.ArgumentParser, path: str) -> Listing:
     given: Listing = {}
     found: Listing = {path: given}
     for each in parser._actions:
         if isinstance(each, argparse._SubParsersAction):
             for name, inner in each.choices.items():
-                found |= _taken(inner, f"{path} {name}")
+                found |= _parser_options(inner, f"{path} {name}")
         else:
             given[each.dest] = {
                 "flags": sorted(each.option_strings),
@@ -190,8 +189,8 @@ def _taken(parser: argparse.ArgumentParser, path: str) -> Listing:
     return found
 
 
-def taken_by(module: str) -> Listing:
-    """By command line of ``python -m MODULE``, its options and arguments; nothing where the module has no parser."""
+def program_options(module: str) -> Listing:
+    """List the options and arguments of ``python -m MODULE``; empty if the module has no parser."""
     spec = importlib.util.find_spec(module)
     if spec is None or not spec.origin:
         return {}
@@ -201,22 +200,22 @@ def taken_by(module: str) -> Listing:
         return {}
 
     def stop(parser: argparse.ArgumentParser, *_: object) -> None:
-        raise _Asked(parser)
+        raise _ParserCaptured(parser)
 
     with (
         patch.object(argparse.ArgumentParser, "parse_args", stop),
         patch.object(sys, "argv", [module]),
-        warnings.catch_warnings(action="ignore"),  # that it has been imported already
+        warnings.catch_warnings(action="ignore"),  # runpy warns that the module is imported already
     ):
         try:
             runpy.run_module(module, run_name="__main__", alter_sys=False)
-        except _Asked as asked:
-            return _taken(asked.args[0], f"python -m {module}")
+        except _ParserCaptured as captured:
+            return _parser_options(captured.args[0], f"python -m {module}")
     return {}
 
 
 def fields(kind: Any, prefix: str = "") -> Listing:
-    """By path, the fields of what people write, and whether each may be left out."""
+    """Map the dotted path of each field of a struct to whether it is optional."""
     found: Listing = {}
     for each in msgspec.structs.fields(kind):
         found[prefix + each.name] = not each.required
@@ -227,7 +226,7 @@ def fields(kind: Any, prefix: str = "") -> Listing:
 
 
 def files() -> Listing:
-    """By kind of file, its fields."""
+    """List the fields of each kind of configuration file."""
     found = {}
     for name, place in FILES.items():
         module, _, struct = place.partition(":")
@@ -235,25 +234,42 @@ def files() -> Listing:
     return found
 
 
+def routes() -> Listing:
+    """List the HTTP methods of each route of the console."""
+    from replica.console import Settings, create_app
+
+    app = create_app(Settings(endpoints="127.0.0.1:1"))
+    return {route.path: sorted(getattr(route, "methods", None) or ()) for route in app.routes}
+
+
+def metrics() -> list[str]:
+    """Return the name of every metric that a replica exports."""
+    from replica.node.telemetry.catalog import metric_catalog
+
+    return sorted(metric.name for metric in metric_catalog())
+
+
 def listing(modules: Iterable[str]) -> Listing:
-    """Everything public in this checkout; of programs, what these ``modules`` take."""
+    """List everything public in this checkout, including the options of the programs ``modules``."""
     from replica.cli import main
 
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     return {
         "names": names(),
         "commands": commands(main),
-        "programs": {line: given for module in modules for line, given in taken_by(module).items()},
+        "programs": {line: given for module in modules for line, given in program_options(module).items()},
         "files": files(),
+        "routes": routes(),
+        "metrics": metrics(),
         "contracts": contracts(),
         "entry points": {group: sorted(entries) for group, entries in project["entry-points"].items()},
         "extras": sorted(project["optional-dependencies"]),
         "modules to run": sorted(modules),
-        "imports shown": shown(),
+        "imports shown": documented_imports(),
     }
 
 
 if __name__ == "__main__":
     Path(sys.argv[1]).write_text(
-        json.dumps(listing(documented()), separators=(",", ":"), sort_keys=True) + "\n", encoding="utf-8"
+        json.dumps(listing(documented_programs()), separators=(",", ":"), sort_keys=True) + "\n", encoding="utf-8"
     )

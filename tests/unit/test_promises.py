@@ -1,6 +1,6 @@
-"""What was written against the released version works: names, signatures, commands, flags and fields are still there.
+"""Compatibility tests: the names, signatures, commands, flags and fields of each release still work.
 
-`formats/public.json` is the list that `scripts/public.py` made of that version.
+`formats/public.json` is the listing that `scripts/public.py` made of the latest release; earlier ones lie beside it.
 """
 
 import importlib.util
@@ -12,38 +12,44 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 PUBLIC = runpy.run_path(str(ROOT / "scripts/public.py"))
-BEFORE = json.loads((ROOT / "tests/formats/public.json").read_text())
+RELEASES = {path.name: json.loads(path.read_text()) for path in sorted((ROOT / "tests/formats").glob("public*.json"))}
+PROGRAMS = sorted({module for release in RELEASES.values() for module in release["modules to run"]})
 
 POSITIONAL = {"POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD"}
 ANY = {"VAR_POSITIONAL", "VAR_KEYWORD"}
 
-MADE_BY_OTHERS = {"SyncRun"}
-"""Classes that programs hold and never make."""
+NOT_CONSTRUCTED = {"SyncRun"}
+"""Classes that programs receive and never construct."""
 
 
 @pytest.fixture(scope="module")
 def now():
-    return PUBLIC["listing"](BEFORE["modules to run"])
+    return PUBLIC["listing"](PROGRAMS)
+
+
+@pytest.fixture(params=RELEASES)
+def released(request):
+    return RELEASES[request.param]
 
 
 def lost_calls(before, now):
-    """Calls that were possible and are not."""
+    """Describe each call that the old signature accepted and the new one does not."""
     if before is None or now is None:
         return []
     if {kind for name, kind, _ in before if name != "self"} == ANY:
-        return []  # a wrapper that passed on whatever it was given said nothing of its own
+        return []  # a pass-through wrapper promised no signature
     kinds = {kind for _, kind, _ in now}
     by_name = {name: (kind, optional) for name, kind, optional in now}
     lost = []
     for name, kind, optional in before:
         if kind == "VAR_KEYWORD" and kind not in kinds:
-            continue  # what it took has names now
+            continue  # its keywords are explicit parameters
         if kind in ANY:
             lost += [] if kind in kinds else [f"takes no {kind} any more"]
         elif name not in by_name:
             lost += [] if "VAR_KEYWORD" in kinds else [f"has no argument {name}"]
         elif optional and not by_name[name][1]:
-            lost.append(f"demands {name}")
+            lost.append(f"requires {name}")
         elif kind == "POSITIONAL_OR_KEYWORD" and by_name[name][0] == "KEYWORD_ONLY":
             lost.append(f"takes {name} by name alone")
     order = [name for name, kind, _ in before if kind in POSITIONAL]
@@ -52,7 +58,7 @@ def lost_calls(before, now):
         lost.append(f"takes {order_now} in place of {order}")
     known = {name for name, _, _ in before}
     lost += [
-        f"demands {name}, which is new"
+        f"requires {name}, which is new"
         for name, kind, optional in now
         if kind not in ANY and not optional and name not in known
     ]
@@ -68,20 +74,28 @@ def test_a_lost_call_is_noticed():
     assert lost_calls(call, call) == []
     assert lost_calls(call, [*call, ["c", "KEYWORD_ONLY", True]]) == []
     assert lost_calls(call, call[:1]) == ["has no argument b"]
-    assert lost_calls(call, [*call, ["c", "KEYWORD_ONLY", False]]) == ["demands c, which is new"]
+    assert lost_calls(call, [*call, ["c", "KEYWORD_ONLY", False]]) == ["requires c, which is new"]
     assert lost_calls(call, [["b", "POSITIONAL_OR_KEYWORD", True], ["a", "POSITIONAL_OR_KEYWORD", False]]) != []
 
 
-@pytest.mark.parametrize("package", sorted(BEFORE["names"]))
-def test_names_are_offered_and_called_as_before(package):
+@pytest.mark.parametrize(
+    ("package", "names"),
+    [
+        pytest.param(package, names, id=f"{file}-{package}")
+        for file, release in RELEASES.items()
+        for package, names in release["names"].items()
+        if names
+    ],
+)
+def test_released_names_exist_and_accept_the_same_arguments(package, names):
     module = importlib.import_module(package)
     lost = []
-    for name, before in BEFORE["names"][package].items():
+    for name, before in names.items():
         if not hasattr(module, name):
             lost.append(f"{name} is gone")
             continue
-        now = PUBLIC["described"](getattr(module, name))
-        if name not in MADE_BY_OTHERS:
+        now = PUBLIC["describe"](getattr(module, name))
+        if name not in NOT_CONSTRUCTED:
             lost += [f"{name} {each}" for each in lost_calls(before.get("call"), now.get("call"))]
         for member, call in before.get("members", {}).items():
             if member not in now.get("members", {}):
@@ -92,7 +106,7 @@ def test_names_are_offered_and_called_as_before(package):
 
 
 def lost_flags(before, now):
-    """Command lines that were understood and are not."""
+    """Describe each command line that the release accepted and this version does not."""
     lost = []
     for command, options in before.items():
         there = now.get(command)
@@ -111,8 +125,8 @@ def lost_flags(before, now):
                 lost += [f"{command} {name} does not take {choice}" for choice in gone]
             if given and option["many"] and not given["many"]:
                 lost.append(f"{command} takes {name} only once")
-        demanded = {name for name, each in there.items() if each["required"]}
-        lost += [f"{command} demands {name}" for name in demanded if not options.get(name, {}).get("required")]
+        required = {name for name, each in there.items() if each["required"]}
+        lost += [f"{command} requires {name}" for name in required if not options.get(name, {}).get("required")]
     return lost
 
 
@@ -125,47 +139,80 @@ def test_a_lost_flag_is_noticed():
     assert lost_flags({"run": {"way": option}}, {"run": {"way": less}}) == [
         "run way does not take other",
         "run takes way only once",
-        "run demands way",
+        "run requires way",
     ]
 
 
 @pytest.mark.parametrize("what", ["commands", "programs"])
-def test_commands_and_flags_are_taken_as_before(now, what):
-    assert lost_flags(BEFORE[what], now[what]) == []
+def test_commands_and_flags_are_accepted_as_before(released, now, what):
+    assert lost_flags(released[what], now[what]) == []
 
 
-@pytest.mark.parametrize("what", ["contracts"])
-def test_fields_and_methods_on_the_wire_are_as_before(now, what):
+def test_fields_and_methods_on_the_wire_are_as_before(released, now):
     lost = [
         f"{message}.{name}"
-        for message, fields in BEFORE[what].items()
+        for message, fields in released["contracts"].items()
         for name, field in fields.items()
-        if now[what].get(message, {}).get(name) != field
+        if now["contracts"].get(message, {}).get(name) != field
     ]
     assert lost == []
 
 
-def test_entry_points_and_extras_are_there(now):
-    for group, entries in BEFORE["entry points"].items():
+def test_entry_points_and_extras_exist(released, now):
+    for group, entries in released["entry points"].items():
         assert set(entries) <= set(now["entry points"][group])
-    assert set(BEFORE["extras"]) <= set(now["extras"])
+    assert set(released["extras"]) <= set(now["extras"])
 
 
-@pytest.mark.parametrize("module", BEFORE["modules to run"])
+@pytest.mark.parametrize("module", PROGRAMS)
 def test_documented_modules_can_be_run(module):
     assert importlib.util.find_spec(module) is not None
 
 
-@pytest.mark.parametrize("file", sorted(BEFORE["files"]))
-def test_files_that_people_write_are_read_as_before(now, file):
+@pytest.mark.parametrize("file", sorted(PUBLIC["FILES"]))
+def test_configuration_files_are_read_as_before(released, now, file):
     there = now["files"][file]
-    assert [name for name in BEFORE["files"][file] if name not in there] == []
-    demanded = [name for name, optional in there.items() if not optional and BEFORE["files"][file].get(name, True)]
-    # What a new table demands is asked of nobody who does not write the table.
-    assert [name for name in demanded if name.rpartition(".")[0] in {"", *BEFORE["files"][file]}] == []
+    assert [name for name in released["files"][file] if name not in there] == []
+    required = [name for name, optional in there.items() if not optional and released["files"][file].get(name, True)]
+    # A new table may have required fields, since an old file does not contain the table.
+    assert [name for name in required if name.rpartition(".")[0] in {"", *released["files"][file]}] == []
 
 
-def test_examples_import_what_they_did():
-    for place in BEFORE["imports shown"]:
+def test_examples_import_what_they_did(released):
+    for place in released["imports shown"]:
         module, _, name = place.partition(":")
         exec(f"from {module} import {name}", {})
+
+
+def test_console_routes_exist(released, now):
+    routes = released.get("routes", {})
+    assert {path: sorted({*methods} & {*now["routes"][path]}) for path, methods in routes.items()} == routes
+
+
+def test_metric_names_exist(released, now):
+    assert set(released.get("metrics", ())) <= set(now["metrics"])
+
+
+def test_modules_named_in_the_manual_can_be_imported(released):
+    for module in released.get("modules named", ()):
+        importlib.import_module(module)
+
+
+@pytest.mark.parametrize(
+    "path",
+    sorted(path for root in PUBLIC["PACKAGES"] for path in (ROOT / root).rglob("_compat.py")),
+    ids=lambda path: path.parent.name,
+)
+def test_an_old_module_path_is_the_new_module_itself(path):
+    compat = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
+    for old, new in getattr(compat, "MOVED", {}).items():
+        assert importlib.import_module(old) is importlib.import_module(new)
+        assert importlib.import_module(new).__spec__.name == new
+    for old, names in getattr(compat, "RENAMED", {}).items():
+        assert [name for name in names if not hasattr(importlib.import_module(old), name)] == []
+
+
+@pytest.mark.parametrize("module", ["replica.missing", "replica.kv.missing", "replica.kv.objects.missing"])
+def test_a_module_that_never_existed_is_not_found(module):
+    with pytest.raises(ModuleNotFoundError, match=module):
+        importlib.import_module(module)
