@@ -1,4 +1,4 @@
-"""Parts of Synod that need more than a plain installation has say so when they are imported.
+"""Import guard for optional dependencies: turns a missing module into an error that names the extra to install.
 
 with extra("data"):
     from replica.datasets.content.data import Data
@@ -14,14 +14,13 @@ __all__ = ["MissingExtra", "extra"]
 
 
 class MissingExtra(ModuleNotFoundError):
-    """A package is not installed; the text names the extra that brings it."""
+    """An optional dependency is not installed. The message names the extra that provides it."""
 
 
 @contextmanager
 def extra(name: str, *later: str) -> Iterator[None]:
-    """What is imported within needs this extra, and so do the modules that are imported ``later``, at their first use.
-
-    Raises `MissingExtra` where it was not installed.
+    """Raise `MissingExtra` if an import in the block fails, or one of the lazily imported modules ``later`` is
+    absent.
     """
     try:
         for module in later:

@@ -1,7 +1,7 @@
-"""What programs print: text that a terminal shows and does not obey, and JSON that every reader takes.
+"""Escaping of untrusted text for terminals, HTML and JSON output.
 
-Names, labels and messages are other people's text. A control character in them moves the cursor or recolours the
-screen, a line break makes one item look like two, and a direction mark shows another name than is there.
+Names, labels and messages come from users. A control character can move the cursor or recolour the screen, a line break
+makes one item look like two, and a bidirectional mark disguises a name.
 """
 
 from __future__ import annotations
@@ -16,55 +16,55 @@ __all__ = ["html_text", "json_text", "printable", "printable_lines", "printable_
 
 _SHORT: Final = {"\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
-_HIDDEN: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
-"""Categories that are obeyed or not seen: controls, direction marks and the like, halves of characters, line ends."""
+_UNPRINTABLE: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
+"""Unicode categories of controls, format characters, surrogates and line separators."""
 
-_NO_CHARACTERS: Final = frozenset("\ufffe\uffff")
-"""Codes that stand for none, and that XML refuses."""
+_NONCHARACTERS: Final = frozenset("\ufffe\uffff")
+"""Code points that XML rejects."""
 
 _JOINERS: Final = frozenset("\u200c\u200d")
-"""Of these, what emoji and several scripts are written with."""
+"""Format characters that emoji and several scripts need."""
 
 
 def printable(text: str) -> str:
-    """One line that can be shown: what a terminal would obey is written as in Python (``\\x1b``, ``\\n``, ``\\u202e``).
+    r"""Escape control characters as Python does (``\x1b``, ``\n``, ``\u202e``), giving one line that is safe to print.
 
-    Everything else is left as it is, backslashes and brackets included: it is for people, and to be shown once. For
-    `rich`, which has a markup of its own, wrap it: ``Text(printable(label))``.
+    Backslashes and brackets are left alone: the result is for display and cannot be parsed back. For `rich`, which has
+    its own markup, use ``Text(printable(label))``.
     """
     if text.isascii() and text.isprintable():
         return text
-    return "".join(map(_shown, text))
+    return "".join(map(_escape, text))
 
 
 def printable_lines(text: str) -> str:
-    """The same for a text of several lines, such as a traceback."""
+    """Escape a text of several lines, such as a traceback, keeping its line breaks."""
     return "\n".join(map(printable, text.split("\n")))
 
 
 def printable_message(text: str) -> str:
-    """A message of ours, whose further lines are indented: any other line break stands in what it quotes."""
+    """Escape an error message. Only line breaks followed by an indent are ours; others come from quoted text."""
     return "\n  ".join(map(printable, text.split("\n  ")))
 
 
 def html_text(text: str) -> str:
-    """One line as HTML and SVG have it, where nothing in it is markup."""
+    """Escape one line for HTML or SVG."""
     return escape(printable(text))
 
 
-def _shown(character: str) -> str:
+def _escape(character: str) -> str:
     if character in _SHORT:
         return _SHORT[character]
     if character in _JOINERS:
         return character
-    if unicodedata.category(character) not in _HIDDEN and character not in _NO_CHARACTERS:
+    if unicodedata.category(character) not in _UNPRINTABLE and character not in _NONCHARACTERS:
         return character
     code = ord(character)
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"
 
 
 def json_text(value: Any, *, indent: int | None = None) -> str:
-    """``value`` as JSON. Numbers that JSON does not have (NaN, infinities) become ``null``."""
+    """Encode ``value`` as strict JSON: NaN and infinities become ``null``."""
     return json.dumps(_finite(value), allow_nan=False, indent=indent)
 
 

@@ -1,9 +1,8 @@
-"""Where systems differ, in one place: flushing a disk, telling the time, and keeping memory.
+"""Operating-system differences: fsync, a monotonic clock that counts sleep, and malloc tuning.
 
-On macOS ``fsync`` leaves what was written in the drive's cache, which a power cut empties; ``F_FULLFSYNC`` does not.
-(LMDB does that by itself, in the releases that are asked for there.) And the clock that Python calls monotonic stands
-still there while the machine sleeps, as it does on Linux: a lease that went by it would be held for longer than anybody
-has granted. Both systems have one that goes on.
+On macOS ``fsync`` leaves data in the drive's volatile cache; ``F_FULLFSYNC`` does not. (The LMDB releases that we
+require there use it too.) Python's monotonic clock stops while the machine sleeps, on macOS and Linux, so a lease timed
+by it would outlast its grant. Both systems have a clock that keeps running.
 """
 
 from __future__ import annotations
@@ -22,8 +21,8 @@ __all__ = ["clock_of", "flush", "flush_data", "forget_cached", "keep_freed_memor
 
 _FULL_FLUSH: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 
-_NOT_OFFERED: Final = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
-"""What file systems answer that have no such flush, those of a network for example: ``fsync`` is all they do."""
+_UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
+"""Errors of file systems without a full flush, such as network ones; plain ``fsync`` is the fallback."""
 
 KEPT_BYTES: Final = 32 << 20
 
@@ -32,12 +31,12 @@ _M_MMAP_THRESHOLD: Final = -3
 
 
 def flush(descriptor: int) -> None:
-    """Have everything that was written to the file, or directory, survive a power cut. Raises `OSError`."""
+    """Make all writes to a file or directory durable. Raises `OSError`."""
     if _FULL_FLUSH is not None:
         try:
             fcntl.fcntl(descriptor, _FULL_FLUSH)
         except OSError as error:
-            if error.errno not in _NOT_OFFERED:
+            if error.errno not in _UNSUPPORTED:
                 raise
         else:
             return
@@ -45,14 +44,14 @@ def flush(descriptor: int) -> None:
 
 
 flush_data: Final[Callable[[int], None]] = os.fdatasync if _FULL_FLUSH is None else flush
-"""The same for a file whose length stays as it is."""
+"""Like `flush`, for a file whose length has not changed."""
 
 
 def forget_cached(descriptor: int) -> None:
-    """Have the system forget what it holds of a file in memory; what is not on disk yet stays.
+    """Drop a file's clean pages from the page cache.
 
-    Linux keeps what was written, or read, in large pieces in large pages, and goes over all of a page for each block of
-    it that is written and flushed. A file whose blocks will be written one by one is better off without them.
+    Linux caches large reads and writes in large folios, and walks a whole folio for each block that is later written
+    and synced. A file that is written block by block is faster without them.
     """
     if hasattr(os, "posix_fadvise"):
         with suppress(OSError):
@@ -60,10 +59,10 @@ def forget_cached(descriptor: int) -> None:
 
 
 def keep_freed_memory() -> None:
-    """Have glibc keep `KEPT_BYTES` of freed memory in each of its heaps. Elsewhere nothing happens.
+    """Make glibc keep `KEPT_BYTES` of freed memory in each heap. Does nothing on other C libraries.
 
-    By itself it gives such memory back at once. A replica fills and frees megabytes of pages all the time, and would
-    pay a page fault for each of them. For a whole process to decide, not for a library.
+    A replica constantly allocates and frees megabytes, and would otherwise take a page fault for each page. This
+    affects the whole process, so library code must not call it.
     """
     with suppress(ImportError, OSError, AttributeError, ValueError):
         if os.confstr("CS_GNU_LIBC_VERSION"):
@@ -84,7 +83,7 @@ def release_freed_memory() -> None:
 
 
 def clock_of(platform: str, clocks: object) -> Callable[[], float]:
-    """The clock of a platform that never goes back and counts sleep; ``clocks`` is the module `time` there."""
+    """Return a platform's monotonic clock that counts sleep; ``clocks`` is its `time` module."""
     name = "CLOCK_MONOTONIC" if platform == "darwin" else "CLOCK_BOOTTIME"
     clock: int | None = getattr(clocks, name, None)
     if clock is None:
@@ -95,4 +94,4 @@ def clock_of(platform: str, clocks: object) -> Callable[[], float]:
 
 
 now: Final = clock_of(sys.platform, time)
-"""Seconds that never go back, and go on while the machine sleeps."""
+"""Monotonic seconds, including time spent asleep."""

@@ -78,7 +78,7 @@ def console(
     """
     try:
         from replica.console import Settings
-        from replica.console.serving import Refused, serve
+        from replica.console.server import StartupError, serve
     except ModuleNotFoundError as error:
         raise click.ClickException(
             f"the console needs the extra 'console' ({error.name} is missing): pip install 'synod[console]'"
@@ -104,7 +104,7 @@ def console(
         threading.Thread(target=_stop_after_input, daemon=True).start()
     try:
         serve(settings, certificate=certificate, key=key, plain=plain, ready=ready)
-    except Refused as refused:
+    except StartupError as refused:
         fail(refused, USAGE)
 
 

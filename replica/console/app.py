@@ -1,4 +1,4 @@
-"""The application: which address is whose, and what becomes of errors."""
+"""The console's ASGI application: its routes and error pages."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from replica.client.errors import (
     Unauthenticated,
     Unavailable,
 )
-from replica.console import changes, live, signing
-from replica.console.curves import Curves
-from replica.console.guards import Guards
+from replica.console import actions, authentication, live_updates
+from replica.console.curves import CurveCache
+from replica.console.middleware import SecurityMiddleware
 from replica.console.pages import audit, cluster, compare, curve_data, lineage, objects, tables, versions
-from replica.console.plotting import plotly_script
-from replica.console.rendering import HERE, page
+from replica.console.plotly_bundle import plotly_script
+from replica.console.rendering import HERE, render_page
 from replica.console.settings import Settings
 from replica.console.visitors import Connect, Visitors
 from replica.metadata import NotFound, WrongLayout
@@ -50,79 +50,82 @@ ROUTES: Final[tuple[tuple[str, Handler], ...]] = (
     ("/lineage/{id:int}", lineage.show),
     ("/audit", audit.trail),
     ("/cluster", cluster.replicas),
-    ("/live", live.changes),
+    ("/live", live_updates.changes),
 )
-"""What is only looked at."""
+"""The read-only pages."""
 
 
 def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starlette:
-    """The console as an ASGI application. ``connect`` makes the visitors' stores, for who has one in this process.
+    """Create the console as an ASGI application. ``connect`` opens each visitor's store; replace it to use an
+    in-process one.
 
-    Raises `InvalidArgument` where the settings make no sense.
+    Raises `InvalidArgument` if the settings are invalid.
     """
     visitors = Visitors(settings, connect)
 
     @asynccontextmanager
-    async def life(app: Starlette) -> AsyncIterator[None]:
+    async def lifespan(app: Starlette) -> AsyncIterator[None]:
         app.state.visitors = visitors
-        app.state.curves = Curves()
+        app.state.curves = CurveCache()
         yield
         await visitors.close()
 
     routes = [
         Route("/", _home),
-        *(Route(path, _visited(handler)) for path, handler in ROUTES),
-        Route("/sign-in", _visited(signing.sign_in), methods=["GET", "POST"]),
-        Route("/sign-out", _visited(signing.sign_out), methods=["POST"]),
-        Route("/change/{id:int}/{what}", _visited(changes.change), methods=["POST"]),
+        *(Route(path, _with_visitor(handler)) for path, handler in ROUTES),
+        Route("/sign-in", _with_visitor(authentication.sign_in), methods=["GET", "POST"]),
+        Route("/sign-out", _with_visitor(authentication.sign_out), methods=["POST"]),
+        Route("/change/{id:int}/{what}", _with_visitor(actions.apply_action), methods=["POST"]),
         Route("/plotly.js", plotly_script),
         Mount("/static", StaticFiles(directory=HERE / "static")),
     ]
-    handlers: dict[Any, Any] = {SynodError: _refused, HTTPException: _missing}
-    guards = Middleware(Guards, hosts=settings.hosts)
-    return Starlette(routes=routes, middleware=[guards], exception_handlers=handlers, lifespan=life)
+    handlers: dict[Any, Any] = {SynodError: _store_error_page, HTTPException: _http_error_page}
+    guards = Middleware(SecurityMiddleware, hosts=settings.hosts)
+    return Starlette(routes=routes, middleware=[guards], exception_handlers=handlers, lifespan=lifespan)
 
 
 async def _home(_request: Request) -> Response:
     return RedirectResponse("/runs")
 
 
-def _visited(handler: Handler) -> Handler:
-    async def visited(request: Request) -> Response:
+def _with_visitor(handler: Handler) -> Handler:
+    async def handle(request: Request) -> Response:
         request.state.visitor = request.app.state.visitors.of(request)
         return await handler(request)
 
-    return visited
+    return handle
 
 
-async def _refused(request: Request, error: SynodError) -> Response:
-    """What the store would not do, as a page that says so; a page that is up already asks again by itself."""
+async def _store_error_page(request: Request, error: SynodError) -> Response:
+    """Render a store error with the matching HTTP status. A page that is already open retries by itself."""
     if isinstance(error, Unauthenticated):
         status, title = 401, "Sign in"
     elif isinstance(error, PermissionDenied):
         status, title = 403, "Not allowed"
     elif isinstance(error, Unavailable | Indefinite):
-        status, title = 503, "The store does not answer"
+        status, title = 503, "The store is unavailable"
     elif isinstance(error, NotFound):
-        status, title = 404, "Not there"
+        status, title = 404, "Not found"
     elif isinstance(error, Compacted):
-        status, title = 410, "Too long ago"
+        status, title = 410, "That revision has been compacted"
     elif isinstance(error, WrongLayout | NotCommitted):
-        status, title = 409, "Not possible"
+        status, title = 409, "Request rejected"
     else:
         status, title = 500, "Something went wrong"
     if request.url.path.endswith(".json"):
         return JSONResponse({"error": str(error)}, status_code=status)
     if status == 401:
-        return signing.form(request, status=401, problem=error.reason if request.state.visitor.signed_in else "")
-    return page(request, "problem.html", status=status, title=title, text=str(error), back=back_of(request))
+        return authentication.form(request, status=401, problem=error.reason if request.state.visitor.signed_in else "")
+    return render_page(request, "problem.html", status=status, title=title, text=str(error), back=back_link(request))
 
 
-async def _missing(request: Request, error: HTTPException) -> Response:
+async def _http_error_page(request: Request, error: HTTPException) -> Response:
     request.state.visitor = request.app.state.visitors.of(request)
-    return page(request, "problem.html", status=error.status_code, title=error.detail, text="", back=back_of(request))
+    return render_page(
+        request, "problem.html", status=error.status_code, title=error.detail, text="", back=back_link(request)
+    )
 
 
-def back_of(request: Request) -> str:
-    """Where a visitor goes on after a refusal."""
-    return "/runs" if request.method in {"GET", "HEAD"} else changes.return_address(request)
+def back_link(request: Request) -> str:
+    """Return the target of an error page's "Go back" link."""
+    return "/runs" if request.method in {"GET", "HEAD"} else actions.referring_path(request)

@@ -1,12 +1,11 @@
-"""Curves as they are drawn: read once, continued as they grow, smoothed whole, then thinned with their extremes kept.
+"""Metric curves for plots: an incremental cache, smoothing, and downsampling that preserves extremes.
 
-A curve may have millions of points and a screen some thousand pixels. `thin` cuts it into intervals of equal numbers of
-points and keeps of each the first, the last, the smallest and the greatest, so that no peak disappears. Smoothing goes
-over all points before that; a smoothed curve of thinned points would be another curve.
+A curve may have millions of points. `downsample` splits it into buckets of equal size and keeps the first, last,
+minimum and maximum of each (the M4 method), so no peak disappears. Smoothing uses all points, before downsampling.
 
-What was read is kept, within bounds. Points lie in chunks that never change (`replica.metadata.metrics.points`), so the
-names of the chunks say what is new, and the curve is read again from the first step that may be concerned. Those names
-are read with the rights of whoever asks, before anything that is kept is shown.
+Points are stored in immutable chunks (`replica.metadata.metrics.points`), so the chunk names show what changed, and a
+cached curve is reread from the first affected step. The names are read with the visitor's rights before anything is
+served from the cache.
 """
 
 from __future__ import annotations
@@ -25,13 +24,13 @@ from replica.metadata import AsyncMetadata
 from replica.metadata.storage.keys import WINDOW_STEPS
 
 DRAWN_MAX: Final = 2000
-"""Points of one curve that are sent to a page."""
+"""The most points of one curve that are sent to a page."""
 
-KEPT_POINTS_MAX: Final = 4_000_000
-"""Points that are kept in memory, of all curves together."""
+CACHED_POINTS_MAX: Final = 4_000_000
+"""The cache's capacity, over all curves."""
 
 WINDOW_DIGITS: Final = 13
-"""Of a chunk's name, the part that says which window of steps it lies in."""
+"""The length of the prefix of a chunk's name that encodes its window of steps."""
 
 
 class Curve:
@@ -42,54 +41,54 @@ class Curve:
         self.values = array("d")
         self.times = array("q")
         self.chunks: frozenset[bytes] = frozenset()
-        self.busy = asyncio.Lock()
+        self.lock = asyncio.Lock()
 
-    def cut(self, step: int) -> None:
-        """Forget what stands at ``step`` and behind it."""
+    def truncate(self, step: int) -> None:
+        """Drop the points from ``step`` on."""
         at = bisect_left(self.steps, step)
         del self.steps[at:], self.values[at:], self.times[at:]
 
 
-class Drawn(msgspec.Struct, frozen=True, kw_only=True):
-    """A curve as a page gets it. Values that are no finite numbers are None."""
+class PlotSeries(msgspec.Struct, frozen=True, kw_only=True):
+    """A downsampled curve, as sent to a page. NaN and infinities are None."""
 
     steps: list[int]
     times: list[int]
     values: list[float | None]
     smooth: list[float | None]
     points: int
-    """How many there are, drawn or not."""
-    strange: int
-    """How many of them are no finite numbers."""
+    """The number of points before downsampling."""
+    non_finite: int
+    """How many of those are NaN or infinite."""
 
 
-class Curves:
-    """The curves that were looked at of late."""
+class CurveCache:
+    """An LRU cache of curves."""
 
     def __init__(self) -> None:
-        self._kept: OrderedDict[tuple[bytes, int, str], Curve] = OrderedDict()
+        self._curves: OrderedDict[tuple[bytes, int, str], Curve] = OrderedDict()
 
     async def draw(
         self, metadata: AsyncMetadata, identity: int, name: str, *, revision: int, smoothing: float = 0.0
-    ) -> Drawn:
-        """One metric of one object, as of a revision."""
+    ) -> PlotSeries:
+        """Return one metric of one object, as of a revision."""
         key = (metadata.keys.prefix, identity, name)
-        curve = self._kept.setdefault(key, Curve())
-        self._kept.move_to_end(key)
-        async with curve.busy:
-            await _go_on(curve, metadata, identity, name, revision)
+        curve = self._curves.setdefault(key, Curve())
+        self._curves.move_to_end(key)
+        async with curve.lock:
+            await _refresh(curve, metadata, identity, name, revision)
             drawn = await asyncio.to_thread(draw, curve.steps, curve.times, curve.values, smoothing)
-        self._forget()
+        self._evict()
         return drawn
 
-    def _forget(self) -> None:
-        total = sum(len(curve.steps) for curve in self._kept.values())
-        while total > KEPT_POINTS_MAX and len(self._kept) > 1:
-            total -= len(self._kept.popitem(last=False)[1].steps)
+    def _evict(self) -> None:
+        total = sum(len(curve.steps) for curve in self._curves.values())
+        while total > CACHED_POINTS_MAX and len(self._curves) > 1:
+            total -= len(self._curves.popitem(last=False)[1].steps)
 
 
-async def _go_on(curve: Curve, metadata: AsyncMetadata, identity: int, name: str, revision: int) -> None:
-    """Read what a curve has become."""
+async def _refresh(curve: Curve, metadata: AsyncMetadata, identity: int, name: str, revision: int) -> None:
+    """Bring a cached curve up to ``revision``."""
     begin = metadata.keys.metric(identity, name)
     chunks = frozenset(
         [
@@ -102,8 +101,8 @@ async def _go_on(curve: Curve, metadata: AsyncMetadata, identity: int, name: str
     if not changed:
         return
     first = min(int(each[:WINDOW_DIGITS], 16) for each in changed) * WINDOW_STEPS
-    curve.cut(first)
-    curve.chunks = frozenset()  # until it is whole again, should the store go away now
+    curve.truncate(first)
+    curve.chunks = frozenset()  # if the read below fails, the next refresh starts over
     async for point in metadata.metric(identity, name, first=first, at=revision):
         curve.steps.append(point.step)
         curve.values.append(point.value)
@@ -111,22 +110,22 @@ async def _go_on(curve: Curve, metadata: AsyncMetadata, identity: int, name: str
     curve.chunks = chunks
 
 
-def draw(steps: Sequence[int], times: Sequence[int], values: Sequence[float], smoothing: float) -> Drawn:
-    """What a page draws of a curve."""
-    smooth = smoothed(values, smoothing) if smoothing else values
-    kept = sorted({*thin(values, DRAWN_MAX), *(thin(smooth, DRAWN_MAX) if smoothing else ())})
-    return Drawn(
+def draw(steps: Sequence[int], times: Sequence[int], values: Sequence[float], smoothing: float) -> PlotSeries:
+    """Smooth and downsample a curve."""
+    smooth = moving_average(values, smoothing) if smoothing else values
+    kept = sorted({*downsample(values, DRAWN_MAX), *(downsample(smooth, DRAWN_MAX) if smoothing else ())})
+    return PlotSeries(
         steps=[steps[at] for at in kept],
         times=[times[at] for at in kept],
         values=[_finite(values[at]) for at in kept],
         smooth=[_finite(smooth[at]) for at in kept] if smoothing else [],
         points=len(steps),
-        strange=sum(not math.isfinite(each) for each in values),
+        non_finite=sum(not math.isfinite(each) for each in values),
     )
 
 
-def thin(values: Sequence[float], most: int) -> list[int]:
-    """Places of at most ``most`` values from which a line looks like one through all of them, ascending."""
+def downsample(values: Sequence[float], most: int) -> list[int]:
+    """Return the ascending indexes of at most ``most`` values that preserve the shape of the line."""
     count = len(values)
     if count <= most:
         return list(range(count))
@@ -149,8 +148,8 @@ def _high(value: float) -> float:
     return -math.inf if math.isnan(value) else value
 
 
-def smoothed(values: Sequence[float], weight: float) -> list[float]:
-    """The exponential moving average, corrected for its beginning; what is no number stays, and does not count."""
+def moving_average(values: Sequence[float], weight: float) -> list[float]:
+    """Return the bias-corrected exponential moving average. Non-finite values pass through and are not averaged."""
     result: list[float] = []
     mean, seen = 0.0, 0.0
     for value in values:

@@ -1,4 +1,4 @@
-"""What a form brings: read within bounds, and only if it stood on a page of this visitor's."""
+"""Form parsing for the console, with a size limit and a CSRF check."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from starlette.requests import Request
 FORM_BYTES_MAX: Final = 64 << 10
 
 
-async def checked_form(request: Request) -> dict[str, str]:
-    """The fields of a form. Refused when it is too large, or does not carry what the visitor's own pages carry."""
+async def read_form(request: Request) -> dict[str, str]:
+    """Return a form's fields. Raises `HTTPException` if it is too large or lacks the visitor's CSRF token."""
     content = bytearray()
     async for part in request.stream():
         content += part
@@ -24,11 +24,11 @@ async def checked_form(request: Request) -> dict[str, str]:
     except ValueError:
         raise HTTPException(400, "Nothing was changed: the form cannot be read") from None
     if not hmac.compare_digest(fields.pop("form_key", "").encode(), request.state.visitor.form_key.encode()):
-        raise HTTPException(403, "Nothing was changed: the form is not from a page of yours, or is too old. Reload it")
-    # Browsers send every line break as two characters.
+        raise HTTPException(403, "Nothing was changed: the form has expired or came from another site. Reload the page")
+    # Browsers send every line break as CRLF.
     return {name: text.replace("\r\n", "\n") for name, text in fields.items()}
 
 
-def own_path(text: str) -> str:
-    """An address within the console; anything else becomes its first page."""
+def local_path(text: str) -> str:
+    """Return ``text`` if it is a path within the console, else the home page. Prevents open redirects."""
     return text if text.startswith("/") and not text.startswith(("//", "/\\")) and text.isprintable() else "/runs"

@@ -1,4 +1,4 @@
-"""From values to pages: templates, and how numbers, times and other people's text are written."""
+"""The console's Jinja environment, and its filters for numbers, times, URLs and user text."""
 
 from __future__ import annotations
 
@@ -22,54 +22,54 @@ from replica.output import json_text, printable, printable_lines
 HERE: Final = Path(__file__).parent
 
 VALUE_CHARACTERS_MAX: Final = 60
-"""Of a value in a table; the whole stands on the object's own page."""
+"""Longer values are truncated in tables; the object's own page shows them in full."""
 
 PLURALS: Final = {"artifact": "artifacts", "execution": "runs", "context": "experiments"}
-"""The first part of the address of an object, by its kind."""
+"""The first segment of an object's URL, by kind."""
 
 
-def number(value: int | float) -> str:  # noqa: PYI041 - integers are written otherwise
-    """Six digits, and what JSON has no word for; integers whole."""
+def format_number(value: int | float) -> str:  # noqa: PYI041 - integers are formatted differently
+    """Format a float with six significant digits, and an integer in full."""
     if isinstance(value, float) and not math.isfinite(value):
         return "NaN" if math.isnan(value) else "∞" if value > 0 else "−∞"
     return f"{value:.6g}".replace("-", "−") if isinstance(value, float) else f"{value:,}".replace(",", "\u202f")
 
 
-def shown(value: Any) -> str:
-    """A property's value, whole, on one line."""
+def format_value(value: Any) -> str:
+    """Format a property's value in full, on one line."""
     if value is None:
         return ""
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, int | float):
-        return number(value)
+        return format_number(value)
     return printable(value if isinstance(value, str) else json_text(value))
 
 
-def short(value: Any) -> str:
-    """A value as it fits a table."""
-    text = shown(value)
+def format_short(value: Any) -> str:
+    """Format a value, truncated to fit a table cell."""
+    text = format_value(value)
     return text if len(text) <= VALUE_CHARACTERS_MAX else text[: VALUE_CHARACTERS_MAX - 1] + "…"
 
 
 def cells(values: Iterable[Any], columns: Iterable[Column]) -> Markup:
-    """The cells of a row, as a template would have them: a table has a thousand, and they are most of the work."""
+    """Render a row's cells. Done in Python because a table has a thousand, which dominate the rendering time."""
     parts = []
     for value, column in zip(values, columns, strict=True):
         if type(value) is float:
-            whole = brief = number(value)  # short, and nothing in it is markup
+            whole = brief = format_number(value)  # short, and nothing in it is markup
         else:
-            text = shown(value)
+            text = format_value(value)
             whole = brief = str(escape(text))
             if len(text) > VALUE_CHARACTERS_MAX:
-                brief = str(escape(short(value)))
+                brief = str(escape(format_short(value)))
         kind = ' class="number"' if column.numeric else ""
         parts.append(f'<td{kind} title="{whole}">{brief}</td>')
     return Markup("".join(parts))  # noqa: S704 - every part was escaped
 
 
-def moment(time_ms: int) -> str:
-    """A time in UTC; scripts show it in the visitor's zone."""
+def format_time(time_ms: int) -> str:
+    """Format a time in UTC; the page's script converts it to the visitor's time zone."""
     if time_ms <= 0:
         return ""
     try:
@@ -79,57 +79,56 @@ def moment(time_ms: int) -> str:
 
 
 def name_of(of: AnyObject) -> str:
-    """What an object is called, or its number within its type."""
+    """Return an object's name, or else its serial number within its type."""
     return printable(of.name) if of.name else f"#{of.id & (1 << SERIAL_BITS) - 1}"
 
 
-def address_of(of: AnyObject) -> str:
-    """The page of an object."""
+def object_url(of: AnyObject) -> str:
     return f"/{PLURALS[of.kind]}/{of.id}"
 
 
-def versions_of(name: str) -> str:
-    """The page of what has versions. In a path a browser takes dots for folders, and a line break ends it."""
+def versions_url(name: str) -> str:
+    """Return the URL of an asset's versions. Names with dot segments or line breaks would not survive in a path."""
     if "\n" in name or {".", ".."} & set(name.split("/")):
-        return address("/versions", {"name": name})
+        return build_url("/versions", {"name": name})
     return f"/versions/{quote(name)}"
 
 
-def address(path: str, parameters: Mapping[str, Any] | Iterable[tuple[str, Any]] = ()) -> str:
-    """A path with a query; empty parameters are left out."""
+def build_url(path: str, parameters: Mapping[str, Any] | Iterable[tuple[str, Any]] = ()) -> str:
+    """Append a query string to a path, leaving out empty parameters."""
     pairs = parameters.items() if isinstance(parameters, Mapping) else parameters
     query = urlencode([(name, value) for name, value in pairs if value not in {"", None}])
     return f"{path}?{query}" if query else path
 
 
 def _environment() -> Environment:
-    made = Environment(
+    environment = Environment(
         loader=FileSystemLoader(HERE / "templates"),
         autoescape=True,
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    made.filters |= {
-        "shown": shown,
-        "short": short,
+    environment.filters |= {
+        "format_value": format_value,
+        "format_short": format_short,
         "cells": cells,
-        "moment": moment,
+        "format_time": format_time,
         "name_of": name_of,
-        "address_of": address_of,
-        "versions_of": versions_of,
+        "object_url": object_url,
+        "versions_url": versions_url,
         "printable": printable,
         "printable_lines": printable_lines,
     }
-    made.globals["address"] = address
-    return made
+    environment.globals["build_url"] = build_url
+    return environment
 
 
 TEMPLATES: Final = _environment()
 
 
-def page(request: Request, template: str, *, status: int = 200, **values: Any) -> HTMLResponse:
-    """A page for the visitor who asked."""
+def render_page(request: Request, template: str, *, status: int = 200, **values: Any) -> HTMLResponse:
+    """Render a template for the request's visitor, and set the session cookie."""
     visitors: Visitors = request.app.state.visitors
     visitor: Visitor = request.state.visitor
     text = TEMPLATES.get_template(template).render(
@@ -141,5 +140,5 @@ def page(request: Request, template: str, *, status: int = 200, **values: Any) -
         **values,
     )
     response = HTMLResponse(text, status_code=status)
-    visitors.remember(response, visitor.name, secure=request.url.scheme == "https")
+    visitors.set_cookie(response, visitor.session_id, secure=request.url.scheme == "https")
     return response

@@ -1,4 +1,4 @@
-"""Visitors, and the stores through which they look: one for each token, and one for all who have none."""
+"""Browser sessions of the console: one store connection for each signed-in visitor, and one for all anonymous ones."""
 
 from __future__ import annotations
 
@@ -24,70 +24,70 @@ Connect: TypeAlias = Callable[..., AsyncStore]
 COOKIE: Final = "synod-console"
 
 VISITORS_MAX: Final = 1000
-"""Visitors with a token that are remembered; beyond that, whoever was away for longest signs in again."""
+"""Signed-in sessions that are kept; beyond that, the least recently used must sign in again."""
 
 
 class Visitor:
-    """Whoever sent a request."""
+    """The sender of a request."""
 
-    def __init__(self, name: str, metadata: AsyncMetadata, form_key: str, *, signed_in: bool) -> None:
-        self.name = name
+    def __init__(self, session_id: str, metadata: AsyncMetadata, form_key: str, *, signed_in: bool) -> None:
+        self.session_id = session_id
         self.metadata = metadata
         self.form_key = form_key
-        """What the forms of this visitor's pages carry; nobody else can know it."""
+        """The session's CSRF token."""
         self.signed_in = signed_in
 
 
 class Visitors:
-    """All of them."""
+    """The session table."""
 
     def __init__(self, settings: Settings, connect: Connect) -> None:
         self._settings = settings
         self._connect = connect
         self._secret = secrets.token_bytes(32)
-        self._columns = IndexCache()
-        """Of all visitors: what they look at is remembered for each, and takes no more room than that of one."""
-        self._stranger = self._look("")
-        self._known: OrderedDict[str, AsyncMetadata] = OrderedDict()
+        self._index_cache = IndexCache()
+        """Shared by all visitors, so that memory does not grow with their number."""
+        self._anonymous = self._open_store("")
+        self._sessions: OrderedDict[str, AsyncMetadata] = OrderedDict()
 
     def of(self, request: Request) -> Visitor:
-        """Who this is; a stranger gets a name."""
-        name = request.cookies.get(COOKIE, "") or secrets.token_urlsafe(32)
-        metadata = self._known.get(name)
+        """Identify the request's visitor, assigning a session id if there is none."""
+        session_id = request.cookies.get(COOKIE, "") or secrets.token_urlsafe(32)
+        metadata = self._sessions.get(session_id)
         if metadata is not None:
-            self._known.move_to_end(name)
-        form_key = hmac.new(self._secret, name.encode("utf-8", "surrogateescape"), hashlib.sha256).hexdigest()
-        return Visitor(name, metadata or self._stranger, form_key, signed_in=metadata is not None)
+            self._sessions.move_to_end(session_id)
+        form_key = hmac.new(self._secret, session_id.encode("utf-8", "surrogateescape"), hashlib.sha256).hexdigest()
+        return Visitor(session_id, metadata or self._anonymous, form_key, signed_in=metadata is not None)
 
     async def sign_in(self, token: str) -> str:
-        """A new name for somebody with a token, so that a name which was known before is worth nothing.
+        """Check a token and return a fresh session id, which prevents session fixation.
 
-        Raises what the store says to the token: `Unauthenticated`, `PermissionDenied`.
+        Raises `Unauthenticated` or `PermissionDenied` if the store rejects the token.
         """
-        metadata = self._look(token)
+        metadata = self._open_store(token)
         try:
             await metadata.revision()
         except BaseException:
             await metadata.store.close()
             raise
-        name = secrets.token_urlsafe(32)
-        self._known[name] = metadata
-        while len(self._known) > VISITORS_MAX:
-            await self._known.popitem(last=False)[1].store.close()
-        return name
+        session_id = secrets.token_urlsafe(32)
+        self._sessions[session_id] = metadata
+        while len(self._sessions) > VISITORS_MAX:
+            await self._sessions.popitem(last=False)[1].store.close()
+        return session_id
 
-    async def sign_out(self, name: str) -> None:
+    async def sign_out(self, session_id: str) -> None:
         """Forget the visitor's token."""
-        metadata = self._known.pop(name, None)
+        metadata = self._sessions.pop(session_id, None)
         if metadata is not None:
             await metadata.store.close()
 
     @staticmethod
-    def remember(response: Response, name: str, *, secure: bool) -> None:
-        """Have the browser name itself next time."""
-        response.set_cookie(COOKIE, name, httponly=True, samesite="strict", secure=secure, path="/")
+    def set_cookie(response: Response, session_id: str, *, secure: bool) -> None:
+        """Store the session id in the browser."""
+        response.set_cookie(COOKIE, session_id, httponly=True, samesite="strict", secure=secure, path="/")
 
-    def _look(self, token: str) -> AsyncMetadata:
+    def _open_store(self, token: str) -> AsyncMetadata:
         settings = self._settings
         store = self._connect(
             settings.endpoints,
@@ -99,11 +99,11 @@ class Visitors:
             drain_s=0.0,
         )
         metadata = AsyncMetadata(store, prefix=settings.prefix)
-        metadata.columns = self._columns
+        metadata.columns = self._index_cache
         return metadata
 
     async def close(self) -> None:
-        """Leave the cluster."""
-        stores = [self._stranger.store, *(metadata.store for metadata in self._known.values())]
-        self._known.clear()
+        """Close all store connections."""
+        stores = [self._anonymous.store, *(metadata.store for metadata in self._sessions.values())]
+        self._sessions.clear()
         await asyncio.gather(*(store.close() for store in stores))

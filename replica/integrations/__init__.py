@@ -1,1 +1,1 @@
-"""Synod as the storage of other people's programs. Each integration is a package with an extra of its own name."""
+"""Storage backends that let other programs use Synod. Each is a package with an extra of the same name."""

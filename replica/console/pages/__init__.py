@@ -1,1 +1,1 @@
-"""The pages, one module each: what it asks the store for, and hands to its template."""
+"""The console's request handlers, one module for each page: each queries the store and renders a template."""

@@ -1,4 +1,4 @@
-"""Who did what, the newest first."""
+"""The console's audit log page."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.pages.asked import whole
-from replica.console.rendering import page
+from replica.console.pages.query_params import integer_param
+from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata
 from replica.metadata.storage.audit import latest_records
 
@@ -16,17 +16,17 @@ ROWS: Final = 100
 
 
 async def trail(request: Request) -> Response:
-    """The trail of the store, page by page."""
+    """Render one page of the audit log, newest first."""
     metadata: AsyncMetadata = request.state.visitor.metadata
-    before = whole(request, "before", 0)
+    before = integer_param(request, "before", 0)
     revision = await metadata.revision()
     records, more = await latest_records(metadata.backend.db, ROWS, before=before or None, at=revision)
     touched = list(dict.fromkeys(identity for each in records for identity in each.objects))
     objects = dict(zip(touched, await metadata.objects_at(touched, revision), strict=True))
-    return page(
+    return render_page(
         request,
         "audit.html",
-        title="What happened",
+        title="Audit log",
         records=records,
         objects=objects,
         more=more,

@@ -1,4 +1,4 @@
-"""The replicas: who leads, how far each has come, and what is wrong."""
+"""The console's cluster page: each replica's role, lag and health."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.client import ReplicaStatus
-from replica.console.rendering import page
+from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata
 
 
 async def replicas(request: Request) -> Response:
-    """All replicas, asked just now."""
+    """Render the current status of all replicas."""
     metadata: AsyncMetadata = request.state.visitor.metadata
     found = await metadata.store.status()
     newest = max((each.applied for each in found), default=0)
-    return page(
+    return render_page(
         request,
         "cluster.html",
         title="Cluster",
@@ -27,15 +27,15 @@ async def replicas(request: Request) -> Response:
 
 
 def problems(found: list[ReplicaStatus]) -> list[str]:
-    """What somebody should look at."""
-    silent = [each for each in found if not each.reachable]
-    texts = [f"{each.endpoint} does not answer: {each.problem}" for each in silent]
+    """Describe the conditions that need an operator's attention."""
+    unreachable = [each for each in found if not each.reachable]
+    texts = [f"{each.endpoint} is unreachable: {each.problem}" for each in unreachable]
     texts += [
-        f"replica {each.replica} is not ready: {each.problem or 'it waits for the others'}"
+        f"replica {each.replica} is not ready: {each.problem or 'waiting for its peers'}"
         for each in found
         if each.reachable and not each.ready
     ]
     leaders = {each.leader for each in found if each.reachable and each.leader}
     if len(leaders) > 1:
-        texts.append(f"the replicas do not agree on who leads: {', '.join(map(str, sorted(leaders)))}")
+        texts.append(f"the replicas disagree about the leader: {', '.join(map(str, sorted(leaders)))}")
     return texts

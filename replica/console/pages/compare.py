@@ -1,4 +1,4 @@
-"""Runs beside each other: curves on one plot, parameters that differ, scatter and parallel coordinates."""
+"""The console's run comparison page: overlaid curves, differing parameters, scatter and parallel coordinates."""
 
 from __future__ import annotations
 
@@ -9,30 +9,30 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.pages.asked import ids
 from replica.console.pages.curve_data import COMPARED_MAX
-from replica.console.rendering import name_of, page
+from replica.console.pages.query_params import id_list_param
+from replica.console.rendering import name_of, render_page
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.model import AnyObject
 from replica.metadata.objects.params import read_params
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """One parameter, or what a metric came to, in all runs."""
+    """One parameter or final metric value, across all runs."""
 
     name: str
     values: list[Any]
 
     @property
     def differs(self) -> bool:
-        """Are the runs apart in it?"""
+        """Whether the runs have different values."""
         return any(each != self.values[0] for each in self.values)
 
 
 async def compare(request: Request) -> Response:
-    """The page."""
+    """Render the comparison of the runs that the URL names."""
     metadata: AsyncMetadata = request.state.visitor.metadata
-    chosen = ids(request, "runs", COMPARED_MAX)
+    chosen = id_list_param(request, "runs", COMPARED_MAX)
     revision = await metadata.revision()
     found = await metadata.objects_at(chosen, revision)
     missing = [identity for identity, each in zip(chosen, found, strict=True) if each is None]
@@ -46,7 +46,7 @@ async def compare(request: Request) -> Response:
         Row(name=name, values=[some[name].last if name in some else None for some in summaries.values()])
         for name in metrics
     ]
-    return page(
+    return render_page(
         request,
         "compare.html",
         title="Compare runs",
@@ -60,7 +60,7 @@ async def compare(request: Request) -> Response:
 
 
 def rows_of(runs: list[AnyObject], params: dict[int, dict[str, Any]]) -> list[Row]:
-    """All parameters and properties that one of the runs has, those that differ first."""
+    """Return a row for every parameter and property of any run, those that differ first."""
     names = dict.fromkeys(name for some in params.values() for name in some)
     rows = [Row(name=name, values=[params[each.id].get(name) for each in runs]) for name in names]
     for group in ("properties", "custom"):
@@ -70,15 +70,16 @@ def rows_of(runs: list[AnyObject], params: dict[int, dict[str, Any]]) -> list[Ro
 
 
 def axes_of(runs: list[AnyObject], rows: list[Row]) -> dict[str, Any]:
-    """What scatter and parallel coordinates are drawn from: the columns of numbers, and the runs' names."""
-    numeric = [row for row in rows if any(_number(value) for value in row.values)]
+    """Return the data of the scatter and parallel-coordinates plots: run names and numeric columns."""
+    numeric = [row for row in rows if any(_is_finite_number(value) for value in row.values)]
     return {
         "runs": [name_of(each) for each in runs],
         "columns": [
-            {"name": row.name, "values": [value if _number(value) else None for value in row.values]} for row in numeric
+            {"name": row.name, "values": [value if _is_finite_number(value) else None for value in row.values]}
+            for row in numeric
         ],
     }
 
 
-def _number(value: Any) -> bool:
+def _is_finite_number(value: Any) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)

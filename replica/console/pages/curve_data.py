@@ -1,4 +1,4 @@
-"""The points that plots are drawn from."""
+"""The console's JSON endpoint for metric curves."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.curves import Curves
-from replica.console.pages.asked import ids
+from replica.console.curves import CurveCache
+from replica.console.pages.query_params import id_list_param
 from replica.console.rendering import name_of
 from replica.metadata import AsyncMetadata
 
@@ -20,14 +20,14 @@ COMPARED_MAX: Final = 50
 """Runs on one plot."""
 
 METRICS_MAX: Final = 50
-"""Metrics that are asked for at once."""
+"""Metrics in one request."""
 
 
 async def curves(request: Request) -> Response:
-    """Metrics of runs: for each metric the curves of all runs that have it."""
+    """Return, for each requested metric, the curve of every run that logged it."""
     metadata: AsyncMetadata = request.state.visitor.metadata
-    kept: Curves = request.app.state.curves
-    runs = ids(request, "runs", COMPARED_MAX)
+    cache: CurveCache = request.app.state.curves
+    runs = id_list_param(request, "runs", COMPARED_MAX)
     names = request.query_params.getlist("metric")[:METRICS_MAX]
     smoothing = _smoothing(request.query_params.get("smoothing", "0"))
     revision = await metadata.revision()
@@ -37,7 +37,7 @@ async def curves(request: Request) -> Response:
     async def drawn(name: str) -> dict[str, Any]:
         lines = [
             {"run": str(each.id), "label": name_of(each)}
-            | msgspec.structs.asdict(await kept.draw(metadata, each.id, name, revision=revision, smoothing=smoothing))
+            | msgspec.structs.asdict(await cache.draw(metadata, each.id, name, revision=revision, smoothing=smoothing))
             for each in present
         ]
         return {"metric": name, "curves": [line for line in lines if line["points"]]}
@@ -52,5 +52,5 @@ def _smoothing(text: str) -> float:
     except ValueError:
         weight = math.nan
     if not 0 <= weight < 1:
-        raise HTTPException(400, f"smoothing is a number from 0 to below 1, not {text[:40]!r}")
+        raise HTTPException(400, f"smoothing must be at least 0 and less than 1, not {text[:40]!r}")
     return weight

@@ -1,4 +1,4 @@
-"""Lineage as a graph that one can walk: each node leads to the graph around it."""
+"""The console's lineage page: a graph whose nodes link to their own lineage."""
 
 from __future__ import annotations
 
@@ -7,29 +7,29 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.graph import arrange
-from replica.console.pages.asked import one_of, whole
-from replica.console.rendering import page
+from replica.console.lineage_layout import arrange
+from replica.console.pages.query_params import choice_param, integer_param
+from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata
 
 NODES_MAX: Final = 300
-"""Nodes that are drawn; what lies beyond is marked."""
+"""Nodes that are drawn. Those with further neighbours are marked."""
 
 HOPS: Final = 4
 
 
 async def show(request: Request) -> Response:
-    """What an object was made from, and what was made of it."""
+    """Render the upstream and downstream lineage of an object."""
     metadata: AsyncMetadata = request.state.visitor.metadata
-    hops = whole(request, "hops", HOPS, least=1, most=100)
-    direction = one_of(request, "direction", ("both", "up", "down"))
+    hops = integer_param(request, "hops", HOPS, least=1, most=100)
+    direction = choice_param(request, "direction", ("both", "up", "down"))
     found = await metadata.lineage(
         request.path_params["id"],
         direction=direction,  # type: ignore[arg-type]
         hops=hops,
         nodes_max=NODES_MAX,
     )
-    return page(
+    return render_page(
         request,
         "lineage.html",
         title=f"Lineage of {found.nodes[found.root].label}",

@@ -1,4 +1,4 @@
-"""One run, artifact or experiment: what it is, what it reached, and what it has to do with."""
+"""The console's detail page for a run, artifact or experiment: properties, metrics and related objects."""
 
 from __future__ import annotations
 
@@ -11,33 +11,33 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from replica.console.columns import MANIFEST
-from replica.console.rendering import address, address_of, page
+from replica.console.rendering import build_url, object_url, render_page
 from replica.metadata import AsyncMetadata, Edge
 from replica.metadata.model import AnyObject
 from replica.metadata.objects.tags import NOTE
 
 NEIGHBOURS_MAX: Final = 200
-"""Neighbours of one sort that are listed; the rest are counted."""
+"""Related objects that are listed under one heading; the rest are counted."""
 
-WORDS: Final = {
+EDGE_HEADINGS: Final = {
     ("input", True): "Used by",
     ("input", False): "Inputs",
     ("output", True): "Outputs",
-    ("output", False): "Made by",
-    ("dependency", True): "What was made of it",
-    ("dependency", False): "Made of",
+    ("output", False): "Produced by",
+    ("dependency", True): "Dependents",
+    ("dependency", False): "Dependencies",
     ("member", True): "Experiments",
     ("member", False): "Members",
     ("part", True): "Part of",
     ("part", False): "Child runs",
-    ("parent", True): "Lies within",
+    ("parent", True): "Parents",
     ("parent", False): "Contains",
 }
-"""What an edge is to the object at its source (True) and at its target."""
+"""The heading for each kind of edge, seen from its source (True) and from its target."""
 
 
 class Group(msgspec.Struct, frozen=True, kw_only=True):
-    """Neighbours of one sort, with their roles."""
+    """The related objects under one heading, with their roles."""
 
     title: str
     items: list[tuple[str, AnyObject]]
@@ -45,14 +45,14 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def show(request: Request) -> Response:
-    """The page of an object."""
+    """Render an object's page."""
     metadata: AsyncMetadata = request.state.visitor.metadata
     identity = request.path_params["id"]
     at = request.query_params.get("at", "")
     revision = await metadata.at(int(at) if at.isdecimal() and at != "0" else None)
     found = await metadata.get(identity, at=revision)
-    if request.url.path != address_of(found):
-        return RedirectResponse(address(address_of(found), {"at": at}))
+    if request.url.path != object_url(found):
+        return RedirectResponse(build_url(object_url(found), {"at": at}))
     edges, metrics, aliases, tags, params = await asyncio.gather(
         metadata.edges(identity, at=revision),
         metadata.metric_names(identity, at=revision),
@@ -60,7 +60,7 @@ async def show(request: Request) -> Response:
         metadata.tags(identity, at=revision),
         metadata.params(identity, at=revision),
     )
-    return page(
+    return render_page(
         request,
         "object.html",
         title=found.label,
@@ -82,11 +82,11 @@ async def _aliases(metadata: AsyncMetadata, found: AnyObject, revision: int) -> 
 
 
 async def _groups(metadata: AsyncMetadata, of: AnyObject, edges: Sequence[Edge], revision: int) -> list[Group]:
-    """Neighbours by what they are to the object."""
-    sorted_edges: dict[str, list[tuple[str, int]]] = {title: [] for title in WORDS.values()}
+    """Group an object's neighbours by their relation to it."""
+    sorted_edges: dict[str, list[tuple[str, int]]] = {title: [] for title in EDGE_HEADINGS.values()}
     for edge in edges:
         here = edge.source == of.id
-        sorted_edges[WORDS[edge.kind, here]].append((edge.role, edge.target if here else edge.source))
+        sorted_edges[EDGE_HEADINGS[edge.kind, here]].append((edge.role, edge.target if here else edge.source))
     groups = []
     for title, some in sorted_edges.items():
         if not some:

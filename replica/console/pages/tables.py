@@ -1,4 +1,4 @@
-"""Runs, artifacts and experiments as tables: filtered in the language of `find`, sorted, with chosen columns."""
+"""The console's tables of runs, artifacts and experiments, with filters, sorting and column selection."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.columns import CHOSEN_MAX, Column, cells, choices, usual
-from replica.console.pages.asked import whole
-from replica.console.rendering import address, page
+from replica.console.columns import SELECTED_MAX, Column, available_columns, cells, default_columns
+from replica.console.pages.query_params import integer_param
+from replica.console.rendering import build_url, render_page
 from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
 from replica.metadata.model import Kind, TypeDef
 from replica.metadata.query.plan import RelatedData
@@ -24,8 +24,8 @@ ROWS_MAX: Final = 1000
 NEWEST: Final = "-created"
 
 
-class Question(msgspec.Struct, frozen=True, kw_only=True):
-    """What a table shows, as its address says it."""
+class TableQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """A table's settings, as encoded in its URL."""
 
     path: str
     type: str = ""
@@ -36,87 +36,87 @@ class Question(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[str, ...] = ()
 
     def link(self, **changes: Any) -> str:
-        """The address of the same table, but for some of it."""
-        asked = msgspec.structs.replace(self, **{name: each for name, each in changes.items() if name != "page"})
-        return address(
+        """Return this table's URL with some settings changed."""
+        query = msgspec.structs.replace(self, **{name: each for name, each in changes.items() if name != "page"})
+        return build_url(
             self.path,
             [
-                ("type", asked.type),
-                ("filter", asked.filter),
-                ("order", asked.order if asked.order != NEWEST else ""),
-                ("rows", asked.rows if asked.rows != ROWS else ""),
-                ("at", asked.at or ""),
-                *(("column", each) for each in asked.columns),
+                ("type", query.type),
+                ("filter", query.filter),
+                ("order", query.order if query.order != NEWEST else ""),
+                ("rows", query.rows if query.rows != ROWS else ""),
+                ("at", query.at or ""),
+                *(("column", each) for each in query.columns),
                 ("page", changes.get("page", "")),
             ],
         )
 
     def sorted_by(self, field: str) -> str:
-        """The address of the same table, sorted by a field; by the opposite order if it is sorted by it already."""
+        """Return this table's URL sorted by ``field``, reversing the order if it already is."""
         return self.link(order=field if self.order == f"-{field}" else f"-{field}")
 
 
 async def runs(request: Request) -> Response:
-    """Executions."""
+    """Render the table of executions."""
     return await _table(request, "execution", "Runs")
 
 
 async def artifacts(request: Request) -> Response:
-    """Models, data sets and whatever else is made and used."""
+    """Render the table of artifacts."""
     return await _table(request, "artifact", "Artifacts")
 
 
 async def experiments(request: Request) -> Response:
-    """Contexts."""
+    """Render the table of contexts."""
     return await _table(request, "context", "Experiments")
 
 
-def question_of(request: Request) -> Question:
-    """What the address asks for."""
-    asked = request.query_params
-    return Question(
+def parse_query(request: Request) -> TableQuery:
+    """Read a table's settings from the URL."""
+    query = request.query_params
+    return TableQuery(
         path=request.url.path,
-        type=asked.get("type", ""),
-        filter=asked.get("filter", ""),
-        order=asked.get("order", "") or NEWEST,
-        rows=whole(request, "rows", ROWS, least=1, most=ROWS_MAX),
-        at=whole(request, "at", 0),
-        columns=tuple(dict.fromkeys(asked.getlist("column")))[:CHOSEN_MAX],
+        type=query.get("type", ""),
+        filter=query.get("filter", ""),
+        order=query.get("order", "") or NEWEST,
+        rows=integer_param(request, "rows", ROWS, least=1, most=ROWS_MAX),
+        at=integer_param(request, "at", 0),
+        columns=tuple(dict.fromkeys(query.getlist("column")))[:SELECTED_MAX],
     )
 
 
-class Answer(msgspec.Struct, frozen=True):
-    """What the store says to a question, or what is wrong with it and where."""
+class QueryResult(msgspec.Struct, frozen=True):
+    """A page of results, or an error and its position in the filter."""
 
     found: Page | None
-    beside: Mapping[int, RelatedData] = {}
+    related: Mapping[int, RelatedData] = {}
     problem: str = ""
     place: int = -1
 
 
 async def _table(request: Request, kind: Kind, title: str) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
-    asked = question_of(request)
+    query = parse_query(request)
     token = request.query_params.get("page", "")
 
     async def types_at() -> tuple[int, list[TypeDef]]:
-        revision = await metadata.at(asked.at or None)
+        revision = await metadata.at(query.at or None)
         return revision, await metadata.types_at(revision, kind)
 
-    answer, (revision, types) = await asyncio.gather(_answer(metadata, asked, kind, token), types_at())
+    answer, (revision, types) = await asyncio.gather(_run_query(metadata, query, kind, token), types_at())
     found = Page(items=(), revision=revision) if answer.found is None else answer.found
-    shown, offered = _columns(asked, types, found, answer.beside)
-    return page(
+    shown, offered = _columns(query, types, found, answer.related)
+    return render_page(
         request,
         "table.html",
         status=400 if answer.problem else 200,
         title=title,
         kind=kind,
-        asked=asked,
+        query=query,
         types=sorted(each.name for each in types),
         found=found,
         columns=shown,
-        rows=list(zip(found.items, cells(found.items, shown, answer.beside), strict=True)),
+        rows=list(zip(found.items, cells(found.items, shown, answer.related), strict=True)),
         offered=offered,
         problem=answer.problem,
         place=answer.place,
@@ -125,32 +125,32 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
     )
 
 
-async def _answer(metadata: AsyncMetadata, asked: Question, kind: Kind, token: str) -> Answer:
+async def _run_query(metadata: AsyncMetadata, query: TableQuery, kind: Kind, token: str) -> QueryResult:
     try:
-        return Answer(
+        return QueryResult(
             *await metadata.find_beside(
-                asked.type or None,
-                asked.filter,
+                query.type or None,
+                query.filter,
                 kind=kind,
-                order_by=asked.order,
-                limit=asked.rows,
+                order_by=query.order,
+                limit=query.rows,
                 page=token or None,
-                at=None if token else asked.at or None,
+                at=None if token else query.at or None,
             )
         )
     except FilterError as error:
-        return Answer(None, problem=error.reason, place=error.position if error.source == asked.filter else -1)
+        return QueryResult(None, problem=error.reason, place=error.position if error.source == query.filter else -1)
     except (UnknownProperty, UnknownType) as error:
-        return Answer(None, problem=error.reason)
+        return QueryResult(None, problem=error.reason)
 
 
 def _columns(
-    asked: Question, types: Sequence[TypeDef], found: Page, beside: Mapping[int, RelatedData]
+    query: TableQuery, types: Sequence[TypeDef], found: Page, related: Mapping[int, RelatedData]
 ) -> tuple[list[Column], list[Column]]:
-    """The columns that are shown, and all that could be."""
-    meant = [each for each in types if not asked.type or each.name == asked.type]
-    offered = choices(meant, found.items, beside)
+    """Return the displayed columns and the available ones."""
+    matching = [each for each in types if not query.type or each.name == query.type]
+    offered = available_columns(matching, found.items, related)
     known = {each.field: each for each in offered}
-    if asked.columns:
-        return [known.get(each) or Column.of(each) for each in asked.columns], offered
-    return usual(offered), offered
+    if query.columns:
+        return [known.get(each) or Column.of(each) for each in query.columns], offered
+    return default_columns(offered), offered

@@ -1,4 +1,4 @@
-"""Data sets, annotations, splits, packages and models with their versions, aliases, and who uses them."""
+"""The console's pages of versioned assets (models, data sets, packages) and their aliases."""
 
 from __future__ import annotations
 
@@ -7,28 +7,28 @@ import asyncio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.rendering import page
+from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata
 
 
 async def assets(request: Request) -> Response:
-    """All that has versions, or those of a name that no path can hold."""
+    """List all assets, or the versions of one whose name cannot appear in a URL path."""
     if name := request.query_params.get("name", ""):
-        return await _of(request, name)
+        return await _render_versions(request, name)
     metadata: AsyncMetadata = request.state.visitor.metadata
     revision = await metadata.revision()
     found, aliases = await asyncio.gather(metadata.assets(at=revision), metadata.aliases(at=revision))
     targets = await metadata.objects_at(list(aliases.values()), revision)
     pointing = [(name, target) for name, target in zip(aliases, targets, strict=True) if target is not None]
-    return page(request, "assets.html", title="Versions", assets=found, aliases=pointing, revision=revision)
+    return render_page(request, "assets.html", title="Versions", assets=found, aliases=pointing, revision=revision)
 
 
 async def versions(request: Request) -> Response:
-    """The versions of one asset, the newest first."""
-    return await _of(request, request.path_params["name"])
+    """List the versions of one asset, newest first."""
+    return await _render_versions(request, request.path_params["name"])
 
 
-async def _of(request: Request, name: str) -> Response:
+async def _render_versions(request: Request, name: str) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     revision = await metadata.revision()
     asset = await metadata.asset(name, at=revision)
@@ -37,7 +37,7 @@ async def _of(request: Request, name: str) -> Response:
     aliases = await asyncio.gather(*(metadata.aliases(each, at=revision) for each in items))
     edges = await asyncio.gather(*(metadata.edges(each, at=revision) for each in items))
     users = [sum(edge.source == each.id for edge in some) for each, some in zip(items, edges, strict=True)]
-    return page(
+    return render_page(
         request,
         "versions.html",
         title=asset.name,

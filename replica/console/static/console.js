@@ -1,4 +1,4 @@
-// What every page has: times in the visitor's zone, chosen rows, and changes that appear without reloading.
+// Shared page behaviour: local times, row selection, and live refresh.
 "use strict";
 
 const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
@@ -13,30 +13,30 @@ function localTimes(within) {
   }
 }
 
-function showChosen() {
+function showSelection() {
   const button = document.getElementById("compare");
   if (!button) return;
   const count = document.querySelectorAll("#rows input[name=runs]:checked").length;
   button.disabled = count === 0;
-  document.getElementById("chosen").textContent = count ? `${count} chosen` : "";
+  document.getElementById("chosen").textContent = count ? `${count} selected` : "";
 }
 
-function away(is) {
-  document.getElementById("away").hidden = !is;
+function showOffline(offline) {
+  document.getElementById("away").hidden = !offline;
 }
 
-// Each part of a page that may change has an id. What somebody is typing in, or has opened, is left as it is.
-async function lookAgain() {
-  let answer;
+// Each part of a page that may change has an id. Parts that have the focus, and the controls, are left alone.
+async function refresh() {
+  let response;
   try {
-    answer = await fetch(location.href, { headers: { "x-look-again": "1" } });
+    response = await fetch(location.href, { headers: { "x-look-again": "1" } });
   } catch {
-    away(true);
+    showOffline(true);
     return false;
   }
-  away(answer.status === 503);
-  if (!answer.ok) return false;
-  const fresh = new DOMParser().parseFromString(await answer.text(), "text/html");
+  showOffline(response.status === 503);
+  if (!response.ok) return false;
+  const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
   const chosen = new Set([...document.querySelectorAll("#rows input[name=runs]:checked")].map((each) => each.value));
   for (const part of document.querySelectorAll("main [id], #foot")) {
     if (part.closest(".search, .controls, .plots, .plot") || part.parentElement.closest("main [id]:not(#content)")) continue;
@@ -49,25 +49,25 @@ async function lookAgain() {
     }
   }
   for (const each of document.querySelectorAll("#rows input[name=runs]")) each.checked = chosen.has(each.value);
-  showChosen();
-  document.dispatchEvent(new CustomEvent("looked-again", { detail: fresh }));
+  showSelection();
+  document.dispatchEvent(new CustomEvent("refreshed", { detail: fresh }));
   return true;
 }
 
 function follow(address) {
   const source = new EventSource(address);
-  source.addEventListener("change", lookAgain);
-  source.addEventListener("away", () => away(true));
-  source.addEventListener("back", lookAgain);
-  source.addEventListener("error", () => away(true));
-  source.addEventListener("open", () => away(false));
+  source.addEventListener("change", refresh);
+  source.addEventListener("away", () => showOffline(true));
+  source.addEventListener("back", refresh);
+  source.addEventListener("error", () => showOffline(true));
+  source.addEventListener("open", () => showOffline(false));
 }
 
 document.addEventListener("DOMContentLoaded", () => {
   localTimes(document);
-  showChosen();
+  showSelection();
   document.addEventListener("change", (event) => {
-    if (event.target.name === "runs") showChosen();
+    if (event.target.name === "runs") showSelection();
   });
   document.addEventListener("keydown", (event) => {
     const filter = document.getElementById("filter");
@@ -78,5 +78,5 @@ document.addEventListener("DOMContentLoaded", () => {
   });
   const { live, every } = document.body.dataset;
   if (live) follow(live);
-  if (every) setInterval(() => document.hidden || lookAgain(), every * 1000);
+  if (every) setInterval(() => document.hidden || refresh(), every * 1000);
 });

@@ -1,4 +1,4 @@
-"""Optuna studies on Synod: ``pip install "synod[optuna]"``.
+"""An Optuna storage backend on Synod. Needs the extra `optuna`.
 
     import optuna
     from replica.integrations.optuna import storage
@@ -6,7 +6,7 @@
     study = optuna.create_study(storage=storage("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"), study_name="s",
                                 load_if_exists=True)
 
-Any number of workers in any number of processes; replicas may die meanwhile. `python -m
+Any number of workers may share a study, and replicas may fail meanwhile. `python -m
 replica.integrations.optuna.example ENDPOINTS` runs a study with several of them.
 """
 

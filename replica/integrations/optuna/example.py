@@ -1,4 +1,5 @@
-"""A study with several workers: ``python -m replica.integrations.optuna.example ENDPOINTS [WORKERS] [TRIALS]``.
+"""Example Optuna study with several workers: ``python -m replica.integrations.optuna.example ENDPOINTS [WORKERS]
+[TRIALS]``.
 
 Every worker opens the study by its name and asks it for trials; they see each other's results through the journal.
 """
@@ -14,21 +15,21 @@ from replica.integrations.optuna import storage
 
 
 def objective(trial: optuna.Trial) -> float:
-    """The function of Himmelblau, which has four minima of 0."""
+    """Evaluate Himmelblau's function, which has four minima of 0."""
     x = trial.suggest_float("x", -6, 6)
     y = trial.suggest_float("y", -6, 6)
     return float((x * x + y - 11) ** 2 + (x + y * y - 7) ** 2)
 
 
 def work(url: str, name: str, trials: int) -> None:
-    """One worker."""
+    """Run one worker."""
     optuna.logging.set_verbosity(optuna.logging.WARNING)
     study = optuna.create_study(storage=storage(url), study_name=name, load_if_exists=True)
     study.optimize(objective, n_trials=trials)
 
 
 def run(url: str, name: str, *, workers: int = 4, trials: int = 10) -> optuna.Study:
-    """Run so many workers with so many trials each; returns the study."""
+    """Run the workers to completion, and return the study."""
     context = multiprocessing.get_context("spawn")
     processes = [context.Process(target=work, args=(url, name, trials)) for _ in range(workers)]
     for process in processes:
@@ -41,7 +42,7 @@ def run(url: str, name: str, *, workers: int = 4, trials: int = 10) -> optuna.St
 
 
 def main(arguments: list[str]) -> int:
-    """Returns the exit status."""
+    """Run the example, and return the exit status."""
     if not 1 <= len(arguments) <= 3:
         sys.stderr.write("usage: python -m replica.integrations.optuna.example ENDPOINTS [WORKERS] [TRIALS]\n")
         return 2

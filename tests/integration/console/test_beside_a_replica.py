@@ -1,4 +1,4 @@
-"""The console that a replica starts: it shows that replica, and goes when the replica goes."""
+"""A console that a replica starts serves that replica, and exits with it."""
 
 import asyncio
 import json
@@ -32,7 +32,7 @@ async def replica(tmp_path):
 
 
 async def next_address(process):
-    """Where the next console says that it is."""
+    """Return the URL that the next console logs."""
     async with asyncio.timeout(60):
         while line := await process.stderr.readline():
             found = re.search(r"The console is at (\S+)", json.loads(line).get("says", ""))

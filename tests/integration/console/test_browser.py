@@ -23,7 +23,7 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 @contextlib.asynccontextmanager
@@ -46,14 +46,14 @@ class Browser:
     async def open(self, path):
         await asyncio.to_thread(self.driver.get, self.home + path)
 
-    async def ask(self, script):
+    async def evaluate(self, script):
         """The value of a script."""
         return await asyncio.to_thread(self.driver.execute_script, f"return {script}")
 
     async def wait(self, script, what):
         """Until a script's value is true."""
-        async with asyncio.timeout(PATIENCE_S):
-            while not (found := await self.ask(script)):  # noqa: ASYNC110 - the browser tells of nothing by itself
+        async with asyncio.timeout(TIMEOUT_S):
+            while not (found := await self.evaluate(script)):  # noqa: ASYNC110 - the browser can only be polled
                 await asyncio.sleep(0.05)
         assert found, what
         return found
@@ -88,7 +88,7 @@ async def browser():
     await asyncio.to_thread(driver.quit)
 
 
-async def filled(endpoints, token):
+async def populate(endpoints, token):
     """Three runs of an experiment with their models."""
     md = AsyncMetadata(connect_async(endpoints, token=token, timeout_s=30.0))
     await md.define_type("Model")
@@ -104,7 +104,7 @@ async def filled(endpoints, token):
 
 
 @pytest.mark.timeout(300)
-async def test_a_visitor_signs_in_filters_compares_walks_and_changes_what_the_token_allows(tmp_path, browser):
+async def test_a_visitor_signs_in_browses_and_changes_only_what_the_token_allows(tmp_path, browser):
     tokens = tmp_path / "tokens.toml"
     tokens.write_text(
         "".join(
@@ -116,7 +116,7 @@ async def test_a_visitor_signs_in_filters_compares_walks_and_changes_what_the_to
         await cluster.start(**{"security.tokens": str(tokens)})
         await cluster.ready()
         endpoints = ",".join(f"127.0.0.1:{node.client_port}" for node in cluster.running.values())
-        there = await filled(endpoints, "write-secret")
+        sample = await populate(endpoints, "write-secret")
         async with served(endpoints) as home:
             page = browser(home)
 
@@ -133,20 +133,20 @@ async def test_a_visitor_signs_in_filters_compares_walks_and_changes_what_the_to
             await page.click("#compare")
             await page.wait("document.querySelector('#plots .plot')?.data?.length === 3", "three curves on one plot")
 
-            await page.open(f"/lineage/{there.models[0].id}")
+            await page.open(f"/lineage/{sample.models[0].id}")
             await page.click("g.node.execution")
             await page.wait("document.querySelector('g.node.root.execution') !== null", "the run is in the middle")
 
-            await page.open(f"/runs/{there.last.id}")
+            await page.open(f"/runs/{sample.last.id}")
             await page.wait("document.querySelector('#plots .plot')?.dataset.points === '3'", "three points")
-            await there.md.log_metrics(there.last, {"loss": [(3, 0.1)]})
+            await sample.md.log_metrics(sample.last, {"loss": [(3, 0.1)]})
             await page.wait("document.querySelector('#plots .plot')?.dataset.points === '4'", "the new point has come")
 
-            model = f"/artifacts/{there.models[0].id}"
+            model = f"/artifacts/{sample.models[0].id}"
             await page.open(model)
             await page.type("input[name=alias]", "production\n")
             await page.wait("document.querySelector('h1').textContent === 'Not allowed'", "a reader moves no alias")
-            assert await there.md.aliases() == {}
+            assert await sample.md.aliases() == {}
 
             await page.click("header form button")
             await page.open(model)
@@ -154,8 +154,8 @@ async def test_a_visitor_signs_in_filters_compares_walks_and_changes_what_the_to
             await page.wait("document.querySelector('input[name=alias]') !== null", "signed in as a writer")
             await page.type("input[name=alias]", "production\n")
             await page.wait("document.querySelector('.alias')?.textContent === 'production'", "the alias is there")
-            assert await there.md.aliases() == {"production": there.models[0].id}
+            assert await sample.md.aliases() == {"production": sample.models[0].id}
 
             complaints = await asyncio.to_thread(page.driver.get_log, "browser")
             assert [each for each in complaints if "Content Security Policy" in each["message"]] == []
-        await there.md.store.close()
+        await sample.md.store.close()

@@ -1,34 +1,34 @@
-"""Thinning, smoothing, and curves that grow while they are looked at."""
+"""Downsampling, smoothing and incremental refresh of metric curves."""
 
 import math
 import random
 
 import pytest
 
-from replica.console.curves import DRAWN_MAX, draw, smoothed, thin
+from replica.console.curves import DRAWN_MAX, downsample, draw, moving_average
 
 
 def test_a_short_curve_is_drawn_whole():
-    assert thin([3.0, 1.0, 2.0], 10) == [0, 1, 2]
+    assert downsample([3.0, 1.0, 2.0], 10) == [0, 1, 2]
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_thinning_keeps_the_ends_and_the_extremes_wherever_they_are(seed):
+def test_downsampling_keeps_the_ends_and_the_extremes(seed):
     chance = random.Random(seed)
     values = [chance.gauss(0, 1) for _ in range(50_000)]
     peak, valley = chance.sample(range(50_000), 2)
     values[peak], values[valley] = 100.0, -100.0
-    kept = thin(values, 2000)
+    kept = downsample(values, 2000)
     assert {0, peak, valley, 49_999} <= set(kept)
     assert len(kept) <= 2000
     assert kept == sorted(set(kept))
 
 
-def test_what_is_no_number_is_drawn_as_a_gap_and_counted():
+def test_non_finite_values_are_gaps_and_are_counted():
     values = [1.0, math.nan, math.inf, 2.0]
     drawn = draw([0, 1, 2, 3], [0] * 4, values, 0.5)
     assert drawn.values == [1.0, None, None, 2.0]
-    assert drawn.strange == 2
+    assert drawn.non_finite == 2
     assert drawn.smooth[1:3] == [None, None]
     assert 1.0 < drawn.smooth[3] < 2.0
 
@@ -38,10 +38,10 @@ def test_a_long_curve_of_nothing_but_nan_can_be_drawn():
 
 
 def test_smoothing_begins_at_the_first_value_and_leaves_a_constant_alone():
-    assert smoothed([5.0] * 4, 0.9) == pytest.approx([5.0] * 4)
+    assert moving_average([5.0] * 4, 0.9) == pytest.approx([5.0] * 4)
 
 
-async def test_a_curve_goes_on_and_shows_corrections_of_earlier_steps(console):
+async def test_a_cached_curve_picks_up_new_and_corrected_points(console):
     await console.md.define_type("Train", kind="execution")
     run = await console.md.put_execution("Train")
 

@@ -1,4 +1,4 @@
-"""What the pages show, and that other people's text stays text."""
+"""The content of the console's pages, and the escaping of user text."""
 
 import html
 import json
@@ -49,7 +49,7 @@ async def test_the_table_filters_and_sorts_as_find_does(console):
     assert names_in(await console.get("/artifacts?filter=context = 'exp7'")) == ["model-1", "model-0"]
 
 
-async def test_runs_show_what_they_reached_and_their_tags(console):
+async def test_the_run_table_shows_final_metrics_and_tags(console):
     _, runs, _ = await experiment(console.md)
     await console.md.tag(runs[0], {"stage": "<first>"})
     page = await console.get("/runs?type=Train&filter=metrics.loss < 2&order=metrics.loss.min")
@@ -60,14 +60,14 @@ async def test_runs_show_what_they_reached_and_their_tags(console):
     assert names_in(best) == ["run-1", "run-0"]
 
 
-async def test_runs_are_found_and_sorted_by_what_they_reached(console):
+async def test_runs_are_filtered_and_sorted_by_metric(console):
     await experiment(console.md)
     page = await console.get("/runs?type=Train&filter=metrics.loss < 0.6&order=metrics.loss")
     assert names_in(page) == ["run-1"]
     assert '<td class="number" title="0.5">0.5</td>' in page.text
 
 
-async def test_a_filter_that_cannot_be_read_is_marked_where_it_is_wrong(console):
+async def test_a_syntax_error_in_a_filter_is_marked_at_its_position(console):
     await experiment(console.md)
     page = await console.get("/runs?type=Train&filter=properties.lr >> 0.05")
     assert page.status_code == 400
@@ -78,13 +78,13 @@ async def test_a_filter_that_cannot_be_read_is_marked_where_it_is_wrong(console)
     assert 'value="properties.lr &gt;&gt; 0.05"' in page.text
 
 
-async def test_a_property_that_is_not_there_is_named(console):
+async def test_an_unknown_property_is_named(console):
     await experiment(console.md)
     page = await console.get("/runs?type=Train&filter=properties.rate > 1")
     assert "no property &#39;rate&#39;" in page.text
 
 
-async def test_pages_follow_each_other_without_loss(console):
+async def test_pagination_lists_every_row_once(console):
     await console.md.define_type("Train", kind="execution")
     for number in range(7):
         await console.md.put_execution("Train", name=f"r{number}")
@@ -97,7 +97,7 @@ async def test_pages_follow_each_other_without_loss(console):
     assert found == [f"r{number}" for number in reversed(range(7))]
 
 
-async def test_a_run_shows_what_it_took_made_and_reached(console):
+async def test_a_run_page_shows_inputs_outputs_and_metrics(console):
     data, runs, _ = await experiment(console.md)
     page = (await console.get(f"/runs/{runs[0].id}")).text
     assert f'href="/artifacts/{data.id}"' in page
@@ -107,7 +107,7 @@ async def test_a_run_shows_what_it_took_made_and_reached(console):
     assert "loss" in page
 
 
-async def test_an_object_is_found_under_the_address_of_another_kind(console):
+async def test_the_url_of_another_kind_redirects(console):
     data, _, _ = await experiment(console.md)
     answer = await console.get(f"/runs/{data.id}")
     assert answer.headers["location"] == f"/artifacts/{data.id}"
@@ -158,7 +158,7 @@ async def test_a_failed_run_shows_its_error(console):
 
 
 @pytest.mark.parametrize("name", ["..", ".", "a/../b", "two\nlines", "a/b", "a?b#c", "100%", "/first", "last/"])
-async def test_the_versions_of_any_name_can_be_looked_at(console, name):
+async def test_an_asset_with_any_name_has_a_versions_page(console, name):
     await console.md.publish(await console.md.draft("dataset", name, uri="s3://where"))
     (link,) = re.findall(r'<th scope="row"><a href="([^"]*)">', (await console.get("/versions")).text)
     page = await console.get(urljoin("http://127.0.0.1:8400/versions", html.unescape(link)))
@@ -166,7 +166,7 @@ async def test_the_versions_of_any_name_can_be_looked_at(console, name):
     assert "s3://where" in page.text
 
 
-async def test_a_metric_that_is_no_number_leaves_the_comparison_readable(console):
+async def test_non_finite_metrics_keep_the_comparison_valid_json(console):
     await console.md.define_type("Train", kind="execution")
     runs = []
     for loss in (math.nan, math.inf, 0.5):
@@ -196,7 +196,7 @@ async def test_a_metric_that_is_no_number_leaves_the_comparison_readable(console
         ("/runs?at=99999999", 409),
     ],
 )
-async def test_what_makes_no_sense_is_refused_with_a_page(console, path, status):
+async def test_invalid_requests_get_an_error_page(console, path, status):
     answer = await console.get(path)
     assert answer.status_code == status
     assert "Traceback" not in answer.text

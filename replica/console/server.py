@@ -1,4 +1,4 @@
-"""The console as a process: it binds its port, says where it is, and serves until it is told to stop."""
+"""Runs the console under uvicorn: checks the TLS settings, binds the port, and serves until a signal arrives."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from replica.console.app import create_app
 from replica.console.settings import Settings, is_loopback
 
 
-class Refused(Exception):
-    """The console cannot be served like that; the text says why, and what to do."""
+class StartupError(Exception):
+    """The console cannot start with these settings."""
 
 
 def serve(
     settings: Settings, *, certificate: str = "", key: str = "", plain: bool = False, ready: Callable[[str], None]
 ) -> None:
-    """Serve until a signal comes. ``ready`` gets the address once it answers there."""
+    """Serve until a signal arrives. ``ready`` is called with the URL once the port is listening."""
     if not (is_loopback(settings.host) or certificate or plain):
-        raise Refused(
-            f"whoever listens on the way to {settings.host} would read visitors' tokens: give --certificate and --key, "
+        raise StartupError(
+            f"serving plain HTTP on {settings.host} would expose visitors' tokens: give --certificate and --key, "
             "or --plain behind a proxy that adds HTTPS"
         )
     try:
         listener = _listen(settings.host, settings.port)
     except OSError as error:
-        raise Refused(f"cannot listen at {settings.host}:{settings.port}: {error.strerror or error}") from None
+        raise StartupError(f"cannot listen at {settings.host}:{settings.port}: {error.strerror or error}") from None
     with listener:
         try:
             config = uvicorn.Config(
@@ -42,9 +42,9 @@ def serve(
             )
             config.load()
         except InvalidArgument as error:
-            raise Refused(str(error)) from None
+            raise StartupError(str(error)) from None
         except OSError as error:
-            raise Refused(f"{certificate}, {key or 'no --key'}: {error.strerror or error}") from None
+            raise StartupError(f"{certificate}, {key or 'no --key'}: {error.strerror or error}") from None
         port = listener.getsockname()[1]
         host = f"[{settings.host}]" if ":" in settings.host else settings.host
         ready(f"{'https' if certificate else 'http'}://{host}:{port}/")

@@ -1,11 +1,11 @@
-"""Where the nodes of a lineage stand."""
+"""The layout of lineage graphs."""
 
 import random
 from itertools import pairwise
 
 import pytest
 
-from replica.console.graph import HEIGHT, WIDTH, arrange
+from replica.console.lineage_layout import HEIGHT, WIDTH, arrange
 from replica.metadata import Artifact, Edge, Lineage
 
 
@@ -16,7 +16,7 @@ def lineage(count, pairs):
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_everything_stands_right_of_what_it_comes_from_and_nothing_overlaps(seed):
+def test_nodes_are_right_of_their_predecessors_and_do_not_overlap(seed):
     chance = random.Random(seed)
     count = chance.randrange(2, 40)
     pairs = {tuple(sorted(chance.sample(range(1, count + 1), 2))) for _ in range(2 * count)}

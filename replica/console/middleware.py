@@ -1,6 +1,6 @@
-"""What every request passes: the host it names, where a change comes from, and the policy that each page is sent with.
+"""ASGI middleware that checks the `Host` and `Origin` headers and adds security headers to each response.
 
-Written as plain ASGI, for a stream of events passes through it, too.
+It is plain ASGI so that server-sent events stream through it.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-POLICY: Final = (
+CONTENT_SECURITY_POLICY: Final = (
     "default-src 'none'; script-src 'self'; connect-src 'self'; img-src 'self' data: blob:; "
     "style-src 'self' 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'"
 )
 """Plotly sets styles from its script; nothing else is inline."""
 
 HEADERS: Final = {
-    "content-security-policy": POLICY,
+    "content-security-policy": CONTENT_SECURITY_POLICY,
     "referrer-policy": "same-origin",
     "x-content-type-options": "nosniff",
     "cross-origin-opener-policy": "same-origin",
@@ -28,8 +28,8 @@ HEADERS: Final = {
 SAFE_METHODS: Final = frozenset({"GET", "HEAD"})
 
 
-class Guards:
-    """Refuses what does not come from a page of the console's own."""
+class SecurityMiddleware:
+    """Rejects requests for unknown hosts, and cross-site writes."""
 
     def __init__(self, app: ASGIApp, hosts: frozenset[str]) -> None:
         self._app = app
@@ -40,9 +40,9 @@ class Guards:
             await self._app(scope, receive, send)
             return
         headers = Headers(scope=scope)
-        refusal = self._refusal(scope["method"], headers)
-        if refusal is not None:
-            await PlainTextResponse(refusal, status_code=403, headers=HEADERS)(scope, receive, send)
+        rejection = self._rejection(scope["method"], headers)
+        if rejection is not None:
+            await PlainTextResponse(rejection, status_code=403, headers=HEADERS)(scope, receive, send)
             return
 
         async def guarded(message: Message) -> None:
@@ -55,16 +55,16 @@ class Guards:
 
         await self._app(scope, receive, guarded)
 
-    def _refusal(self, method: str, headers: Headers) -> str | None:
+    def _rejection(self, method: str, headers: Headers) -> str | None:
         host = headers.get("host", "")
         if host_of(host) not in self._hosts:
             return (
-                f"This console does not go by the name {host!r}. If it should, start it with "
+                f"The host name {host!r} is not allowed. To allow it, start the console with "
                 f"--allow-host {host_of(host) or 'NAME'}.\n"
             )
         if method in SAFE_METHODS:
             return None
-        # Browsers say where a form was sent from; what says nothing is no browser and carries no visitor's cookie.
+        # Browsers always send an origin with a form. A request without one carries no visitor's cookie.
         origin = headers.get("origin")
         if origin is not None and urlsplit(origin).netloc.lower() != host.lower():
             return "Nothing was changed: the request comes from another site.\n"
@@ -74,7 +74,7 @@ class Guards:
 
 
 def host_of(authority: str) -> str:
-    """The name in ``name:port``, ``[address]:port`` or either without a port; empty for what is none."""
+    """Return the host of ``name:port`` or ``[address]:port``, with an optional port; empty if it is malformed."""
     try:
         return (urlsplit(f"//{authority}").hostname or "").lower()
     except ValueError:

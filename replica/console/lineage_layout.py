@@ -1,7 +1,7 @@
-"""Places for the nodes of a lineage: in columns from left to right, as things were made, with few crossings.
+"""Layered layout of a lineage graph, from left to right with few edge crossings.
 
-The method is that of Sugiyama, Tagawa and Toda (1981) in its simplest form: each node stands one column right of the
-last that it comes from; within a column nodes are sorted by the mean place of their neighbours, a few times to and fro.
+This is the simplest form of the method of Sugiyama, Tagawa and Toda (1981): each node goes one column right of its last
+predecessor, and a few alternating sweeps sort each column by the mean position of the nodes' neighbours.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ SWEEPS: Final = 4
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
-    """A node in its place, in pixels."""
+    """A node and its position in pixels."""
 
     of: AnyObject
     x: float
     y: float
     more: bool
-    """There is more behind it."""
+    """Whether the node has neighbours that are not drawn."""
 
 
 class Line(msgspec.Struct, frozen=True, kw_only=True):
-    """An edge, as the path of an SVG, with its role and where that is written."""
+    """An edge: its SVG path, its role, and the position of the role's label."""
 
     path: str
     role: str
@@ -43,7 +43,7 @@ class Line(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Drawing(msgspec.Struct, frozen=True, kw_only=True):
-    """All of it, and the room that it takes."""
+    """The laid-out graph and its size in pixels."""
 
     nodes: list[Node]
     lines: list[Line]
@@ -52,18 +52,18 @@ class Drawing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def arrange(found: Lineage) -> Drawing:
-    """A drawing of a lineage."""
-    above: dict[int, list[int]] = {each: [] for each in found.nodes}
-    below: dict[int, list[int]] = {each: [] for each in found.nodes}
+    """Lay out a lineage graph."""
+    predecessors: dict[int, list[int]] = {each: [] for each in found.nodes}
+    successors: dict[int, list[int]] = {each: [] for each in found.nodes}
     for edge in found.edges:
-        above[edge.target].append(edge.source)
-        below[edge.source].append(edge.target)
-    column = _columns(above, below)
+        predecessors[edge.target].append(edge.source)
+        successors[edge.source].append(edge.target)
+    column = _columns(predecessors, successors)
     columns: list[list[int]] = [[] for _ in range(max(column.values()) + 1)]
     for node in sorted(found.nodes):
         columns[column[node]].append(node)
     for sweep in range(SWEEPS):
-        _sort(columns if sweep % 2 == 0 else columns[::-1], above if sweep % 2 == 0 else below)
+        _sort(columns if sweep % 2 == 0 else columns[::-1], predecessors if sweep % 2 == 0 else successors)
     tallest = max(map(len, columns))
     places = {
         node: (
@@ -84,15 +84,15 @@ def arrange(found: Lineage) -> Drawing:
     )
 
 
-def _columns(above: Mapping[int, list[int]], below: Mapping[int, list[int]]) -> dict[int, int]:
-    """Each node behind all that it comes from. A cycle, which no honest lineage has, stands as it comes."""
-    waiting = {node: len(some) for node, some in above.items()}
-    column = dict.fromkeys(above, 0)
+def _columns(predecessors: Mapping[int, list[int]], successors: Mapping[int, list[int]]) -> dict[int, int]:
+    """Assign each node a column after all its predecessors. Nodes on a cycle keep the column that they have reached."""
+    waiting = {node: len(some) for node, some in predecessors.items()}
+    column = dict.fromkeys(predecessors, 0)
     ready = [node for node, count in waiting.items() if not count]
     placed = set(ready)
     while ready:
         node = ready.pop()
-        for other in below[node]:
+        for other in successors[node]:
             column[other] = max(column[other], column[node] + 1)
             waiting[other] -= 1
             if not waiting[other] and other not in placed:
@@ -102,7 +102,7 @@ def _columns(above: Mapping[int, list[int]], below: Mapping[int, list[int]]) -> 
 
 
 def _sort(columns: list[list[int]], neighbours: Mapping[int, list[int]]) -> None:
-    """Sort each column by where the neighbours in the columns before stand."""
+    """Sort each column by the mean position of its nodes' neighbours in earlier columns."""
     place: dict[int, float] = {}
     for some in columns:
         middle = {

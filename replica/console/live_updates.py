@@ -1,8 +1,7 @@
-"""What happens meanwhile: a stream of events that tells a page to look again.
+"""Server-sent events that tell an open console page to refresh.
 
-A page says what it shows: an object, or all of a kind. The stream answers ``change`` with the revision, at most once in
-`PAUSE_S`, and ``away`` and ``back`` when the store stops answering and answers again. A browser connects again by
-itself.
+A page subscribes to one object or to all. The stream sends ``change`` with the revision, at most once in `COALESCE_S`,
+and ``away`` and ``back`` when the store becomes unreachable and reachable again. Browsers reconnect by themselves.
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ from replica.kv.operations import prefix_end
 from replica.metadata import AsyncMetadata
 from replica.metadata.storage.keys import hexadecimal
 
-PAUSE_S: Final = 1.0
-"""Changes within so long are told of as one."""
+COALESCE_S: Final = 1.0
+"""Changes within this interval produce one event."""
 
-LOOK_S: Final = 5.0
-"""How often a silent store is asked whether it is there."""
+PROBE_INTERVAL_S: Final = 5.0
+"""How often an idle stream checks that the store is reachable."""
 
 
 async def changes(request: Request) -> Response:
-    """The stream for one page."""
+    """Open the event stream for one page."""
     metadata: AsyncMetadata = request.state.visitor.metadata
     identity = request.query_params.get("object", "")
     revision = int(request.query_params.get("after", "0") or 0)
@@ -38,7 +37,7 @@ async def changes(request: Request) -> Response:
 
 
 def watches_of(metadata: AsyncMetadata, identity: int, after: int) -> list[AsyncWatch]:
-    """An object with its edges, metrics and parameters; or, without one, all objects."""
+    """Watch an object with its edges, metrics and parameters, or all objects if ``identity`` is 0."""
     keys, store = metadata.keys, metadata.store
     begin = after + 1 if after else 0
     if not identity:
@@ -63,28 +62,28 @@ async def stream(metadata: AsyncMetadata, watches: list[AsyncWatch]) -> AsyncIte
             changed.set()
 
     tasks = [asyncio.create_task(follow(each)) for each in watches]
-    there = True
+    was_reachable = True
     try:
         yield "retry: 2000\n\n"
         while True:
             try:
-                async with asyncio.timeout(LOOK_S):
+                async with asyncio.timeout(PROBE_INTERVAL_S):
                     await changed.wait()
             except TimeoutError:
-                answers = await _answers(metadata)
-                if answers is not there:
-                    there = answers
-                    yield f"event: {'back' if there else 'away'}\ndata: -\n\n"
+                reachable = await _is_reachable(metadata)
+                if reachable is not was_reachable:
+                    was_reachable = reachable
+                    yield f"event: {'back' if was_reachable else 'away'}\ndata: -\n\n"
                 else:
                     yield ": still here\n\n"
                 if any(task.done() for task in tasks):
-                    # A watch has ended, because what it was to tell of is gone: the page looks again, and anew.
+                    # A watch has ended, for example by compaction: the page refreshes and reconnects.
                     yield "event: change\ndata: 0\n\n"
                     return
                 continue
             changed.clear()
             yield f"event: change\ndata: {revision}\n\n"
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(COALESCE_S)
     finally:
         for task in tasks:
             task.cancel()
@@ -93,8 +92,7 @@ async def stream(metadata: AsyncMetadata, watches: list[AsyncWatch]) -> AsyncIte
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _answers(metadata: AsyncMetadata) -> bool:
-    """Does the store answer?"""
+async def _is_reachable(metadata: AsyncMetadata) -> bool:
     try:
         await metadata.revision()
     except SynodError:

@@ -1,4 +1,4 @@
-"""Changes from the pages, and who may ask for them."""
+"""The console's write actions, and their protection against cross-site requests."""
 
 import re
 
@@ -14,17 +14,17 @@ async def form_key(console, path):
     return re.search(r'name="form_key" value="(\w+)"', (await console.get(path)).text)[1]
 
 
-async def test_an_alias_is_moved_and_taken_away_by_a_form(console):
+async def test_a_form_sets_and_removes_an_alias(console):
     made = await model(console)
     key = await form_key(console, f"/artifacts/{made.id}")
-    answer = await console.post(f"/change/{made.id}/alias", data={"form_key": key, "alias": "production"})
-    assert answer.status_code == 303
+    response = await console.post(f"/change/{made.id}/alias", data={"form_key": key, "alias": "production"})
+    assert response.status_code == 303
     assert await console.md.aliases() == {"production": made.id}
     await console.post(f"/change/{made.id}/remove-alias", data={"form_key": key, "alias": "production"})
     assert await console.md.aliases() == {}
 
 
-async def test_tags_and_a_note_are_set_and_taken_away_and_stay_text(console):
+async def test_tags_and_notes_are_set_removed_and_escaped(console):
     made = await model(console)
     path = f"/artifacts/{made.id}"
     key = await form_key(console, path)
@@ -43,19 +43,19 @@ async def test_tags_and_a_note_are_set_and_taken_away_and_stay_text(console):
     assert await console.md.tags(made) == {"stage": "<b>first</b>"}
 
 
-async def test_what_has_a_line_break_in_its_name_is_taken_away_as_browsers_send_it(console):
+async def test_names_with_line_breaks_can_be_removed_despite_crlf(console):
     made = await model(console)
     await console.md.tag(made, {"two\nlines": "x"})
     await console.md.alias("first\nsecond", made)
     key = await form_key(console, f"/artifacts/{made.id}")
     for what, field, name in (("tag", "name", "two\r\nlines"), ("alias", "alias", "first\r\nsecond")):
-        answer = await console.post(f"/change/{made.id}/remove-{what}", data={"form_key": key, field: name})
-        assert answer.status_code == 303
+        response = await console.post(f"/change/{made.id}/remove-{what}", data={"form_key": key, field: name})
+        assert response.status_code == 303
     assert await console.md.tags(made) == {}
     assert await console.md.aliases() == {}
 
 
-async def test_an_archived_artifact_is_offered_again(console):
+async def test_an_artifact_can_be_unarchived(console):
     made = await model(console)
     await console.md.archive(made)
     key = await form_key(console, f"/artifacts/{made.id}")
@@ -63,7 +63,7 @@ async def test_an_archived_artifact_is_offered_again(console):
     assert (await console.md.get(made)).state == "LIVE"
 
 
-async def test_an_artifact_is_archived_once_and_the_second_time_refused(console):
+async def test_archiving_twice_is_rejected(console):
     made = await model(console)
     key = await form_key(console, f"/artifacts/{made.id}")
     assert (await console.post(f"/change/{made.id}/archive", data={"form_key": key})).status_code == 303
@@ -84,31 +84,31 @@ async def test_an_artifact_is_archived_once_and_the_second_time_refused(console)
         ({"host": "rebound.example:8400"}, None),
     ],
 )
-async def test_a_change_that_comes_from_elsewhere_is_refused(console, headers, data):
+async def test_a_cross_site_write_is_rejected(console, headers, data):
     made = await model(console)
     key = await form_key(console, f"/artifacts/{made.id}")
     fields = {"form_key": key} if data is None else data
-    answer = await console.post(f"/change/{made.id}/archive", data=fields, headers=headers)
-    assert answer.status_code == 403
+    response = await console.post(f"/change/{made.id}/archive", data=fields, headers=headers)
+    assert response.status_code == 403
     assert (await console.md.get(made)).state == "LIVE"
 
 
 async def test_a_form_is_bounded(console):
     made = await model(console)
     key = await form_key(console, f"/artifacts/{made.id}")
-    answer = await console.post(f"/change/{made.id}/alias", data={"form_key": key, "alias": "x" * 100_000})
-    assert answer.status_code == 413
+    response = await console.post(f"/change/{made.id}/alias", data={"form_key": key, "alias": "x" * 100_000})
+    assert response.status_code == 413
 
 
-async def test_pages_are_not_given_to_names_that_are_not_the_consoles(console):
+async def test_an_unknown_host_header_is_rejected(console):
     assert (await console.get("/runs", headers={"host": "rebound.example"})).status_code == 403
 
 
-async def test_after_signing_in_nobody_is_sent_to_another_site(console):
+async def test_sign_in_does_not_redirect_to_another_site(console):
     page = await console.get("/sign-in?next=//elsewhere.example/")
     assert 'name="next" value="/runs"' in page.text
 
 
-async def test_every_answer_carries_the_policy(console):
+async def test_every_response_has_the_content_security_policy(console):
     for path in ("/runs", "/nowhere", "/static/console.css", "/curves.json?runs=1"):
         assert "script-src 'self'" in (await console.get(path)).headers["content-security-policy"]

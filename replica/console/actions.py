@@ -1,4 +1,4 @@
-"""What visitors may change: each change is one transaction of the store, with the visitor's rights."""
+"""The console's write actions (aliases, tags, notes, archiving). Each is one transaction with the visitor's rights."""
 
 from __future__ import annotations
 
@@ -10,27 +10,27 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from replica.console.forms import checked_form, own_path
+from replica.console.forms import local_path, read_form
 from replica.metadata import AsyncMetadata
 from replica.metadata.objects.tags import NOTE
 
-Change = Callable[[AsyncMetadata, int, dict[str, str]], Awaitable[object]]
+Action = Callable[[AsyncMetadata, int, dict[str, str]], Awaitable[object]]
 
 
-async def change(request: Request) -> Response:
-    """Carry out what a form asks for, and go back to the page that it stood on."""
-    fields = await checked_form(request)
-    carry_out = CHANGES.get(request.path_params["what"])
-    if carry_out is None:
-        raise HTTPException(404, "Nothing was changed: there is no such change")
-    await carry_out(request.state.visitor.metadata, request.path_params["id"], fields)
-    return RedirectResponse(return_address(request), status_code=303)
+async def apply_action(request: Request) -> Response:
+    """Apply a submitted form, and redirect to the page that it came from."""
+    fields = await read_form(request)
+    action = ACTIONS.get(request.path_params["what"])
+    if action is None:
+        raise HTTPException(404, "Nothing was changed: unknown action")
+    await action(request.state.visitor.metadata, request.path_params["id"], fields)
+    return RedirectResponse(referring_path(request), status_code=303)
 
 
-def return_address(request: Request) -> str:
-    """The page that a form stood on."""
+def referring_path(request: Request) -> str:
+    """Return the local path of the page that a form came from."""
     parts = urlsplit(request.headers.get("referer", ""))
-    return own_path(parts.path + (f"?{parts.query}" if parts.query else "")) if parts.path else "/runs"
+    return local_path(parts.path + (f"?{parts.query}" if parts.query else "")) if parts.path else "/runs"
 
 
 async def _alias(metadata: AsyncMetadata, identity: int, fields: dict[str, str]) -> None:
@@ -61,7 +61,7 @@ async def _note(metadata: AsyncMetadata, identity: int, fields: dict[str, str]) 
     await metadata.tag(identity, {NOTE: fields.get("text", "").strip() or None})
 
 
-CHANGES: Final[dict[str, Change]] = {
+ACTIONS: Final[dict[str, Action]] = {
     "alias": _alias,
     "remove-alias": _remove_alias,
     "archive": _archive,

@@ -1,4 +1,4 @@
-"""Plotly's script, as the installed package has it."""
+"""Serves plotly.js from the installed Python package."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from starlette.responses import FileResponse, Response
 
 
 async def plotly_script(_request: Request) -> Response:
-    """Kept by browsers for a day."""
+    """Return the script, cacheable for a day."""
     import plotly
 
     return FileResponse(
