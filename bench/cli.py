@@ -83,7 +83,7 @@ def _common_options(command: Any) -> Any:
     for option in (
         click.option("--target", "targets", multiple=True, help=_TARGET_HELP),
         click.option("--protocol", "--protocols", "protocols", multiple=True, help=_PROTOCOL_HELP),
-        click.option("--into", "folder", type=OutputPath(folder=True), help="Results directory."),
+        click.option("--into", "folder", type=OutputPath(directory=True), help="Results directory."),
         click.option("--repetitions", type=click.IntRange(min=1), help="Override the suite's repetitions."),
         click.option("--seconds", type=float, help="Override the measured duration of each run."),
         click.option(

@@ -17,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from deploy import admin
 from deploy.members import STATUS_TIMEOUT_S, crawl
 from replica.cli.arguments import NumberRange
-from replica.cli.connecting import connection_options
+from replica.cli.connection import connection_options
 from replica.cli.status import table
 from replica.client.errors import InvalidArgument
 from replica.client.transport.grpc import parse_endpoints

@@ -1,11 +1,9 @@
-"""Text files as people save them: with a byte-order mark, in UTF-16, with any line ends, on any machine.
+"""Reading user-written text and TOML files, with byte-order marks, UTF-16 and any line endings.
 
-Every file that somebody may have written by hand or with another program is read through here, so that all of them are
-read alike: UTF-8, with a mark or without, and UTF-16 or UTF-32 with its mark. What has another encoding is refused by
-the file's name and not guessed, since most guesses give readable nonsense. The locale of the machine decides nothing.
+All hand-written files are read through this module. It accepts UTF-8 with or without a BOM, and UTF-16 or UTF-32 with
+one. Other encodings are rejected, because a wrong guess yields plausible nonsense. The locale is ignored.
 
-Errors are `TextFileError`, whose text begins with the file's name and says what to do; that a file cannot be opened is
-an `OSError`, as ever.
+Content errors are `TextFileError`, whose message names the file and says what to do; failure to open is an `OSError`.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from typing import Any, Final
 __all__ = [
     "TextFileError",
     "decode_text",
-    "has_mark",
+    "has_bom",
     "is_toml_name",
     "parse_toml",
     "read_text",
@@ -29,9 +27,9 @@ __all__ = [
     "text_lines",
 ]
 
-_MARKS: Final = (
+_BOMS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # begins as the mark of UTF-16 does, and so stands before it
+    (codecs.BOM_UTF32_LE, "utf-32-le"),  # starts with UTF-16's BOM, so it must be tried first
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
@@ -41,18 +39,18 @@ _NO_BREAK: Final = re.compile("[\u00a0\u2007\u202f]")
 
 
 class TextFileError(ValueError):
-    """A file is not what its reader can take; the text names the file and says what to do."""
+    """A file cannot be decoded or parsed. The message names the file and says what to do."""
 
 
 def read_text(path: str | Path) -> str:
-    """The text of a file, its lines ended by ``\\n``. Raises `TextFileError` and `OSError`."""
+    """Read a file, normalizing line endings. Raises `TextFileError` and `OSError`."""
     return decode_text(Path(path).read_bytes(), str(path))
 
 
 def decode_text(content: bytes, name: str) -> str:
-    """Text from the bytes of a file called ``name``, its lines ended by ``\\n``. Raises `TextFileError`."""
+    """Decode the content of the file ``name``, normalizing line endings. Raises `TextFileError`."""
     encoding = "utf-8"
-    for mark, marked in _MARKS:
+    for mark, marked in _BOMS:
         if content.startswith(mark):
             content, encoding = content[len(mark) :], marked
             break
@@ -70,10 +68,10 @@ def decode_text(content: bytes, name: str) -> str:
 
 
 def text_lines(path: str | Path, length_max: int) -> Iterator[str]:
-    """The lines of a file of any size, each of at most so many characters. Raises `TextFileError` and `OSError`."""
+    """Stream a file's lines, each of at most ``length_max`` characters. Raises `TextFileError` and `OSError`."""
     with Path(path).open("rb") as file:
         begin = file.peek(4)
-        encoding = next((marked for mark, marked in _MARKS if begin.startswith(mark)), "utf-8")
+        encoding = next((marked for mark, marked in _BOMS if begin.startswith(mark)), "utf-8")
         with io.TextIOWrapper(file, encoding, errors="surrogateescape") as text:
             try:
                 for number, line in enumerate(iter(lambda: text.readline(length_max + 1), ""), 1):
@@ -86,18 +84,18 @@ def text_lines(path: str | Path, length_max: int) -> Iterator[str]:
                 raise TextFileError(f"{path}: begins as {encoding[:6].upper()} and is not: save it as UTF-8") from None
 
 
-def has_mark(content: bytes) -> bool:
-    """Do these bytes say how they are to be read? What is large and has none can be read as it is."""
-    return content.startswith(tuple(mark for mark, _ in _MARKS))
+def has_bom(content: bytes) -> bool:
+    """Return True if the content starts with a byte-order mark."""
+    return content.startswith(tuple(mark for mark, _ in _BOMS))
 
 
 def read_toml(path: str | Path) -> dict[str, Any]:
-    """The table in a TOML file. Raises `TextFileError` and `OSError`."""
+    """Read a TOML file. Raises `TextFileError` and `OSError`."""
     return parse_toml(read_text(path), str(path))
 
 
 def parse_toml(text: str, name: str) -> dict[str, Any]:
-    """The table in the text of a TOML file called ``name``. Raises `TextFileError`."""
+    """Parse the text of the TOML file ``name``. Raises `TextFileError`."""
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -110,5 +108,5 @@ def parse_toml(text: str, name: str) -> dict[str, Any]:
 
 
 def is_toml_name(name: str | Path) -> bool:
-    """Is it a TOML file by its name? Some systems write endings in capitals."""
+    """Return True if the name ends in `.toml`, in any case."""
     return str(name).lower().endswith(".toml")

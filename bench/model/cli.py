@@ -36,7 +36,7 @@ def model() -> None:
 @model.command()
 @click.option(
     "--out",
-    type=OutputPath(folder=True),
+    type=OutputPath(directory=True),
     default=Path("data/model-figures"),
     show_default=True,
     help="Output directory.",

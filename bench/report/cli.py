@@ -64,7 +64,7 @@ def report(folder: Path, quiet: bool, calibration: Path | None) -> None:
 @click.option("--parquet", "parquet_file", type=OutputPath(), help="Parquet output file.")
 @click.option(
     "--figures",
-    type=OutputPath(folder=True),
+    type=OutputPath(directory=True),
     help="Output directory for column-width PDF plots without titles.",
 )
 @click.option(

@@ -51,7 +51,7 @@ COSTS: Final = "costs.json"
     default=1.0,
     help="Shorten the runs by this factor; 0.1 gives a quick preview.",
 )
-@click.option("--into", "folder", type=OutputPath(folder=True), help="Results directory.")
+@click.option("--into", "folder", type=OutputPath(directory=True), help="Results directory.")
 @click.option("--seed", type=int, default=1, show_default=True, help="Random seed.")
 @click.option(
     "--repetitions", type=click.IntRange(min=1), default=1, show_default=True, help="Repetitions of each point."

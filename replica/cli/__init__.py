@@ -1,9 +1,8 @@
-"""The program `synod`: one command line whose command groups load only when they are called.
+"""The `synod` command-line program. Commands are imported only when they are called.
 
-This module stays cheap to import: it knows commands by name and imports click alone. A command of the store
-itself is a module in here, entered in `CORE_COMMANDS`; other packages (`deploy`, `bench`, or one outside
-this tree) add theirs through the entry-point group `synod.commands`. Commands may import any package of the
-store.
+This module imports only click, so that startup stays fast. The store's own commands are modules of this package, listed
+in `CORE_COMMANDS`; other packages (`deploy`, `bench`, third parties) add theirs through the entry-point group
+`synod.commands`. Commands may import any package of the store.
 """
 
 import os
@@ -13,7 +12,7 @@ from types import MappingProxyType
 import click
 
 from replica import __version__
-from replica.cli.environment import strange_variables
+from replica.cli.environment import unknown_variable_warnings
 from replica.cli.lazy import LazyGroup
 
 __all__ = ["CORE_COMMANDS", "ENTRY_POINT_GROUP", "main"]
@@ -23,30 +22,30 @@ ENTRY_POINT_GROUP = "synod.commands"
 
 CORE_COMMANDS: Mapping[str, str] = MappingProxyType(
     {
-        "add": "replica.cli.data:add",
+        "add": "replica.cli.keyvalue:add",
         "backup": "replica.cli.backup:backup",
         "check": "replica.cli.check:check_history",
-        "compact": "replica.cli.data:compact",
+        "compact": "replica.cli.keyvalue:compact",
         "console": "replica.cli.console:console",
-        "data": "replica.cli.tables:data",
-        "delete": "replica.cli.data:delete",
+        "data": "replica.cli.datasets.group:data",
+        "delete": "replica.cli.keyvalue:delete",
         "format": "replica.cli.serve:format_command",
-        "get": "replica.cli.data:get",
+        "get": "replica.cli.keyvalue:get",
         "inspect": "replica.cli.backup:inspect",
-        "lease": "replica.cli.watching:lease",
-        "lock": "replica.cli.watching:lock",
-        "md": "replica.cli.md:md",
+        "lease": "replica.cli.coordination:lease",
+        "lock": "replica.cli.coordination:lock",
+        "md": "replica.cli.md.group:md",
         "migrate": "replica.cli.migrate:migrate",
         "protocol": "replica.cli.protocol:protocol",
-        "put": "replica.cli.data:put",
-        "range": "replica.cli.data:range_",
+        "put": "replica.cli.keyvalue:put",
+        "range": "replica.cli.keyvalue:range_",
         "recover": "replica.cli.recover:recover",
         "serve": "replica.cli.serve:serve",
         "simulate": "replica.cli.simulate:simulate",
         "status": "replica.cli.status:status",
         "txn": "replica.cli.txn:txn",
         "version": "replica.cli.version:version",
-        "watch": "replica.cli.watching:watch",
+        "watch": "replica.cli.coordination:watch",
     }
 )
 """The store's own commands: name to "module:attribute"."""
@@ -60,9 +59,9 @@ CORE_COMMANDS: Mapping[str, str] = MappingProxyType(
 )
 @click.version_option(__version__, prog_name="synod")
 def main() -> None:
-    """Synod: a replicated key-value store with exchangeable consensus.
+    """Synod: a replicated key-value store with pluggable consensus.
 
-    Exit status: 0 done, 1 failed (one line on standard error says why), 2 wrong usage.
+    Exit status: 0 success, 1 failure (one line on standard error says why), 2 usage error.
     """
-    for line in strange_variables(os.environ):
+    for line in unknown_variable_warnings(os.environ):
         click.echo(f"Warning: {line}", err=True)

@@ -1,4 +1,4 @@
-"""``python -m replica.cli`` is ``synod``."""
+"""Entry point for ``python -m replica.cli``, which is the same as ``synod``."""
 
 from replica.cli import main
 

@@ -1,4 +1,4 @@
-"""`synod backup` and `synod inspect`: the store as a file, and what a data folder holds."""
+"""`synod backup`, which writes the store to a file, and `synod inspect`, which examines a data directory."""
 
 from __future__ import annotations
 
@@ -13,33 +13,35 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from replica import __version__
-from replica.cli.connecting import connection_options, store_of
-from replica.cli.exits import EXPLANATION, USAGE, fail, statuses
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.client import KeyValue, RangeIterator
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@click.option("--revision", type=click.IntRange(min=0), default=0, metavar="N", help="As of revision N; 0: now.")
-@click.option("--verify", is_flag=True, help="Write nothing: read FILE to its end and say what is in it.")
+@click.option(
+    "--revision", type=click.IntRange(min=0), default=0, metavar="N", help="Back up revision N; 0 means the latest."
+)
+@click.option("--verify", is_flag=True, help="Verify and summarize FILE instead of writing it.")
 @connection_options
 def backup(file: Path, revision: int, verify: bool, as_json: bool, **connection: Any) -> None:
-    """Write all keys, as they are at one revision, to FILE, while the cluster works.
+    """Write all keys at one revision to FILE, while the cluster keeps serving.
 
-    The file depends on no protocol and carries checksums; `synod restore` makes a cluster from it. A compaction that
-    overtakes the backup ends it with an error: take it again. FILE must not exist.
+    The file is checksummed and independent of the protocol; `synod restore` creates a cluster from it. If that revision
+    is compacted meanwhile, the backup fails: run it again. FILE must not exist.
     """
     from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader, write_pages
 
     try:
         if verify:
             with BackupReader(file) as reader:
-                _tell(file, reader.header, reader.verify(), as_json=as_json)
+                _print_summary(file, reader.header, reader.verify(), as_json=as_json)
             return
-        with statuses(as_json=as_json), store_of(**connection) as store:
+        with exit_on_error(as_json=as_json), open_store(**connection) as store:
             items = store.range(prefix=b"", revision=revision)
             head = items.page()
             replica = next((each for each in store.status() if each.reachable), None)
@@ -55,11 +57,11 @@ def backup(file: Path, revision: int, verify: bool, as_json: bool, **connection:
             footer = write_pages(file, header, itertools.chain([head], _pages(items)))
     except BackupError as error:
         raise click.ClickException(str(error)) from None
-    _tell(file, header, footer, as_json=as_json)
+    _print_summary(file, header, footer, as_json=as_json)
 
 
 def _pages(items: RangeIterator) -> Iterator[Sequence[KeyValue]]:
-    """The pages that are left, each asked for while the one before is dealt with."""
+    """Yield the remaining pages, prefetching each while the previous one is written."""
     with ThreadPoolExecutor(1) as ahead:
         coming = ahead.submit(items.page)
         while page := coming.result():
@@ -67,7 +69,7 @@ def _pages(items: RangeIterator) -> Iterator[Sequence[KeyValue]]:
             yield page
 
 
-def _tell(file: Path, header: Any, footer: Any, *, as_json: bool) -> None:
+def _print_summary(file: Path, header: Any, footer: Any, *, as_json: bool) -> None:
     facts = {
         "file": str(file),
         "cluster": header.cluster,
@@ -82,22 +84,22 @@ def _tell(file: Path, header: Any, footer: Any, *, as_json: bool) -> None:
     if as_json:
         click.echo(json_text(facts))
         return
-    told = f"{file}: {footer.keys} keys at revision {header.revision} of cluster {header.cluster}"
-    click.echo(printable(told))
+    summary = f"{file}: {footer.keys} keys at revision {header.revision} of cluster {header.cluster}"
+    click.echo(printable(summary))
     click.echo(f"digest {footer.digest}")
 
 
 @click.command()
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("folder", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False))
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def inspect(folder: Path, as_json: bool) -> None:
-    """Say what the data FOLDER of a replica that does not run holds, and whether all of it can be read.
+    """Summarize and verify the data DIRECTORY of a stopped replica.
 
     Nothing is changed.
 
     \b
-    Exit status: 0 all of it can be read, 1 some of it cannot (a line each says what), 2 it is no data folder, or in
-    use.
+    Exit status: 0 everything is readable, 1 something is not (one line each),
+    2 not a data directory, or in use.
     """
     import msgspec
 
@@ -107,7 +109,7 @@ def inspect(folder: Path, as_json: bool) -> None:
     try:
         found = inspect_directory(folder)
     except NotFormatted:
-        fail(f"{folder} is no data folder: name the one that the replica has in its configuration", USAGE)
+        fail(f"{folder} is not a data directory: use the one in the replica's configuration", USAGE)
     except StorageError as error:
         fail(error, USAGE)
     if as_json:
@@ -123,7 +125,9 @@ def inspect(folder: Path, as_json: bool) -> None:
 def _lines(found: Any) -> list[str]:
     identity, log, state = found.identity, found.log, found.state
     closed = "cleanly" if state.clean else "by a crash, or never used"
-    lines = [f"replica {identity.replica} of cluster {identity.cluster}, disk {identity.disk}, made {identity.created}"]
+    lines = [
+        f"replica {identity.replica} of cluster {identity.cluster}, disk {identity.disk}, created {identity.created}"
+    ]
     lines.append(
         f"log: epoch {log.epoch} of {log.protocol or '(none yet: it waits to join)'}, members "
         f"{', '.join(map(str, log.members)) or 'none'}, retired {', '.join(map(str, log.retired)) or 'none'}"
@@ -134,10 +138,10 @@ def _lines(found: Any) -> list[str]:
     )
     if log.wal_commits:
         lines.append(
-            f"log: was not closed: the newest {log.wal_commits} commits ({log.wal_bytes} bytes) are in its tail, "
-            "from which the next start takes them"
+            f"log: not closed cleanly: the last {log.wal_commits} commits ({log.wal_bytes} bytes) are in the WAL, "
+            "which the next start replays"
         )
-    lines.append(f"log: begins behind {log.frontier}, the epoch at {log.base}; snapshot {log.snapshot or 'none'}")
+    lines.append(f"log: starts after {log.frontier}, the epoch at {log.base}; snapshot {log.snapshot or 'none'}")
     for replica, disk in sorted(log.peer_disks.items()):
         lines.append(f"log: replica {replica} is on record with disk {disk}")
     lines.append(
@@ -148,7 +152,7 @@ def _lines(found: Any) -> list[str]:
         f"sessions, {state.leases} leases"
     )
     for each in found.snapshots:
-        mark = "the one that counts" if each.current else "superseded"
+        mark = "current" if each.current else "superseded"
         lines.append(
             f"snapshot {each.name}: {mark}, epoch {each.epoch}, covers {each.frontier}, {each.items} items, "
             f"{each.bytes} bytes"

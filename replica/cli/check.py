@@ -1,4 +1,4 @@
-"""`synod check`: is a recorded history linearizable?"""
+"""`synod check`: runs the linearizability checker on a recorded history."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from replica.verification.verdict import STATES_MAX, Budget, Report, Verdict
 EXIT_STATUS: Final = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 3}
 
 PREFIX_SHOWN: Final = 12
-"""So many operations of the linearization are printed, the last ones."""
+"""How many of the last linearized operations are printed before a violation."""
 
 
 @click.command(name="check")
 @click.argument("path", metavar="HISTORY", type=click.Path(exists=True, dir_okay=False, path_type=Path))
-@click.option("--model", "model_name", metavar="MODEL", help="By default the one that the history names.")
-@click.option("--html", metavar="OUT", type=OutputPath(), help="Draw the result.")
+@click.option("--model", "model_name", metavar="MODEL", help="Default: the one that the history names.")
+@click.option("--html", metavar="OUT", type=OutputPath(), help="Write a diagram of the result.")
 @click.option(
     "--budget",
     metavar="STATES",
@@ -36,8 +36,10 @@ PREFIX_SHOWN: Final = 12
     show_default=True,
     help="How many states a search may explore.",
 )
-@click.option("--seconds", type=NumberRange(min=0, min_open=True), help="How long it may search, as well.")
-@click.option("--no-witness", is_flag=True, help="Search, even where revisions give the order of operations.")
+@click.option("--seconds", type=NumberRange(min=0, min_open=True), help="Also limit the search's time.")
+@click.option(
+    "--no-witness", "force_search", is_flag=True, help="Search, even where revisions give the order of operations."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def check_history(
     *,
@@ -46,16 +48,16 @@ def check_history(
     html: Path | None,
     budget: int,
     seconds: float | None,
-    no_witness: bool,
+    force_search: bool,
     as_json: bool,
 ) -> None:
-    """Judge whether HISTORY is linearizable.
+    """Check whether HISTORY is linearizable.
 
     \b
     Exit status:
       0  ok: a linearization was found
       1  violation: there is none
-      2  wrong usage, or a history that is malformed (the line is named)
+      2  usage error, or a malformed history (the line is named)
       3  unknown: the budget ran out before either was shown
     """
     started = time.monotonic()
@@ -63,7 +65,7 @@ def check_history(
         history = _read(path)
     try:
         model = find_model(history.header.model if model_name is None else model_name)
-        report = check(history, model, budget=Budget(states=budget, seconds=seconds), witness=not no_witness)
+        report = check(history, model, budget=Budget(states=budget, seconds=seconds), witness=not force_search)
     except UnknownModel as error:
         raise click.BadParameter(str(error), param_hint="--model") from None
     except HistoryError as error:
@@ -80,7 +82,7 @@ def check_history(
     else:
         _print(history, report, elapsed)
         if html is not None:
-            click.echo(printable(f"picture     {html}"))
+            click.echo(printable(f"diagram     {html}"))
     sys.exit(EXIT_STATUS[report.verdict])
 
 
@@ -98,12 +100,12 @@ def _print(history: History, report: Report, elapsed: float) -> None:
     click.echo(f"verdict     {click.style(str(report.verdict), fg=colour, bold=True)}: {printable(report.explanation)}")
     click.echo(f"model       {report.model}: {MODELS[report.model].summary}")
     click.echo(
-        f"judged      {report.operations} operations, {report.uncertain} of unknown outcome, in {report.parts} parts"
+        f"checked     {report.operations} operations, {report.uncertain} of unknown outcome, in {report.parts} parts"
     )
     explored = f", {report.states} states" if report.states else ""
     click.echo(f"method      {report.method}{explored}, {elapsed:.2f} s")
     for reason, count in sorted(report.unchecked.items()):
-        click.echo(f"not judged  {count}: {printable(reason)}")
+        click.echo(f"unchecked   {count}: {printable(reason)}")
     if report.violation is None:
         return
     by_id = {operation.id: operation for operation in history.operations}
@@ -118,5 +120,5 @@ def _print(history: History, report: Report, elapsed: float) -> None:
     for mark, identifier in rows:
         operation = by_id[identifier]
         answer = operation.result if operation.outcome == "ok" else operation.outcome
-        said = f"line {operation.invoked_line}, client {operation.client}: {operation} → {answer}"
-        click.echo(f"{mark:>10}  {printable(said)}")
+        line = f"line {operation.invoked_line}, client {operation.client}: {operation} → {answer}"
+        click.echo(f"{mark:>10}  {printable(line)}")

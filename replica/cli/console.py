@@ -1,4 +1,4 @@
-"""`synod console`: the store in a browser."""
+"""`synod console`: starts the web console."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from typing import Final
 import click
 
 from replica.cli.arguments import NumberRange
-from replica.cli.connecting import DEFAULT_ENDPOINTS
-from replica.cli.exits import USAGE, fail
-from replica.cli.local import with_local_default
+from replica.cli.connection import DEFAULT_ENDPOINTS
+from replica.cli.exit_status import USAGE, fail
+from replica.cli.local_store import with_local_default
 
 PORT: Final = 8400
 
@@ -29,24 +29,24 @@ PORT: Final = 8400
     metavar="HOST:PORT,...",
     help="Client addresses of the replicas; one is enough to find the others.",
 )
-@click.option("--prefix", default="md/", show_default=True, metavar="TEXT", help="Where the metadata's keys begin.")
-@click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="Where to listen.")
-@click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0: any that is free.")
+@click.option("--prefix", default="md/", show_default=True, metavar="TEXT", help="Key prefix of the metadata.")
+@click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="Listen address.")
+@click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 picks a free one.")
 @click.option(
     "--allow-host",
     "allowed_hosts",
     multiple=True,
     metavar="NAME",
-    help="A name by which browsers may call the console.",
+    help="Another host name that browsers may use; repeatable.",
 )
 @click.option("--certificate", default="", metavar="FILE", help="Serve HTTPS with this certificate chain (PEM).")
 @click.option("--key", default="", metavar="FILE", help="The key of that certificate (PEM).")
-@click.option("--plain", is_flag=True, help="Listen beyond this machine without HTTPS: behind a proxy that adds it.")
+@click.option("--plain", is_flag=True, help="Allow plain HTTP on a public address, behind an HTTPS proxy.")
 @click.option("--open", "open_browser", is_flag=True, help="Open the page in a browser.")
 @click.option("--timeout", "timeout_s", type=NumberRange(min=0, min_open=True), default=5.0, show_default=True,
               metavar="SECONDS", help="How long a page waits for the store.")  # fmt: skip
 @click.option("--tls-authority", envvar="SYNOD_TLS_AUTHORITY", default="", metavar="FILE",
-              help="Certificates (PEM) by which replicas are recognised; switches TLS on.")  # fmt: skip
+              help="CA certificate (PEM) of the replicas; turns TLS on.")  # fmt: skip
 @click.option("--tls-certificate", envvar="SYNOD_TLS_CERTIFICATE", default="", metavar="FILE",
               help="The console's certificate chain (PEM), for mutual TLS.")  # fmt: skip
 @click.option(
@@ -70,11 +70,11 @@ def console(
     tls_key: str,
     until_input_ends: bool,
 ) -> None:
-    """Serve the metadata store and its cluster as web pages.
+    """Serve the web console for the metadata store and its cluster.
 
-    Runs with their curves side by side, models and data sets with their versions, lineage, the audit trail, and the
-    replicas. Where the replicas ask for tokens, each visitor signs in with one. Without endpoints, and with no cluster
-    at the default ones, it shows the local store that synod.start_run uses.
+    It shows runs and their curves, models and data sets with their versions, lineage, the audit log, and the replicas.
+    If the cluster requires tokens, each visitor signs in with one. Without endpoints, and with no cluster at the
+    default ones, it shows the local store that synod.start_run uses.
     """
     try:
         from replica.console import Settings
@@ -104,12 +104,12 @@ def console(
         threading.Thread(target=_stop_after_input, daemon=True).start()
     try:
         serve(settings, certificate=certificate, key=key, plain=plain, ready=ready)
-    except StartupError as refused:
-        fail(refused, USAGE)
+    except StartupError as error:
+        fail(error, USAGE)
 
 
 def _stop_after_input() -> None:
-    """For whoever started the console and holds the other end: it ends with them."""
+    """Terminate when standard input closes, that is, when the parent process exits."""
     while sys.stdin.buffer.read(1024):
         pass
     os.kill(os.getpid(), signal.SIGTERM)

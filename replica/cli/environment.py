@@ -1,7 +1,7 @@
-"""Variables of the environment that begin as those of this program and are none: misspelt ones have no effect.
+"""Warnings about unknown `SYNOD_*` environment variables, which are usually typos.
 
-Kubernetes tells every container of the services around it, in variables that bear their names; those of a service that
-is called ``synod`` look like ours and are let pass.
+Kubernetes injects variables named after each service into every container. Those of a service called ``synod`` look
+like ours, and are ignored.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 
 PREFIX: Final = "SYNOD_"
 
-OWN: Final = frozenset(
+CLI_VARIABLES: Final = frozenset(
     {
         "SYNOD_ARTIFACTS",
         "SYNOD_CLUSTER",
@@ -33,25 +33,27 @@ OWN: Final = frozenset(
         "SYNOD_TOKEN",
     }
 )
-"""Variables that the commands read or set, beside the fields of a node's configuration."""
+"""Variables that commands read or set, besides those for a replica's configuration."""
 
-_OF_A_SERVICE: Final = re.compile(
+_SERVICE_VARIABLE: Final = re.compile(
     r"SYNOD_(?:\w+_)?(?:SERVICE_HOST|SERVICE_PORT(?:_\w+)?|PORT(?:_\d+_(?:TCP|UDP|SCTP)(?:_(?:PROTO|PORT|ADDR))?)?)"
 )
 
 
-def strange_variables(names: Iterable[str]) -> list[str]:
-    """A line about each name that nothing here reads, with the nearest that something does."""
-    strange = sorted(
-        name for name in names if name.startswith(PREFIX) and name not in OWN and not _OF_A_SERVICE.fullmatch(name)
+def unknown_variable_warnings(names: Iterable[str]) -> list[str]:
+    """Return a warning for each unknown variable, suggesting the closest known name."""
+    unknown = sorted(
+        name
+        for name in names
+        if name.startswith(PREFIX) and name not in CLI_VARIABLES and not _SERVICE_VARIABLE.fullmatch(name)
     )
-    if not strange:
+    if not unknown:
         return []
-    from replica.node.config import variables  # only now: it is not needed for most commands
+    from replica.node.config import variables  # imported late: most commands do not need it
 
-    known = OWN | set(variables())
+    known = CLI_VARIABLES | set(variables())
     lines = []
-    for name in strange:
+    for name in unknown:
         if name not in known:
             longer = sorted(each for each in known if each.startswith(name))
             nearest = longer or difflib.get_close_matches(name, known, 1)

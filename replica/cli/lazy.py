@@ -3,7 +3,7 @@
 Commands come from two places: a table of the program's own, and the entry points of a group, through which
 other packages add theirs. Listing the names imports nothing; calling a command imports that one; only help
 imports all, since it shows a line of each. A command that cannot be imported (an extra that is not
-installed) is still listed, with the reason, and does not stand in the way of the others.
+installed) is still listed, with the reason, and does not affect the others.
 """
 
 import io
@@ -27,10 +27,10 @@ DEBUG_VARIABLE = "SYNOD_DEBUG"
 _OFF: Final = frozenset({"", "0", "false", "no", "off"})
 
 _DISTRIBUTIONS: Final = {"hdrh": "hdrhistogram", "prometheus_client": "prometheus-client", "sklearn": "scikit-learn"}
-"""Modules that are not called as what is installed."""
+"""Distributions whose name differs from their module's."""
 
 _EXTRA: Final = re.compile(r"([\w.-]+).*;.*\bextra == ['\"]([\w-]+)['\"].*")
-"""A requirement of an extra, as the package's metadata has it."""
+"""Matches an extra's requirement in the package metadata."""
 
 
 class CommandUnavailableError(click.ClickException):
@@ -61,11 +61,11 @@ class LazyGroup(click.Group):
         self._entry_point_group = entry_point_group
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The names of all commands, sorted; nothing is imported."""
+        """Return the sorted names of all commands, importing none."""
         return sorted({*super().list_commands(ctx), *self._core, *self._entry_points()})
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """The command of that name, imported now; None if there is none.
+        """Import and return a command; None if the name is unknown.
 
         Raises:
             CommandUnavailableError: there is one, but its import failed.
@@ -92,7 +92,7 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """As click does it, but an unknown name is answered with the names there are."""
+        """Resolve a command as click does, but list the valid names if it is unknown."""
         names = self.list_commands(ctx)
         if args and args[0] not in names and not args[0].startswith("-"):
             ctx.fail(f"no such command {args[0]!r}; there are: {', '.join(names)}")
@@ -116,19 +116,19 @@ class LazyGroup(click.Group):
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
     ) -> click.Context:
-        """As click does it; what was typed is quoted as text."""
-        with _as_text():
+        """Parse arguments as click does, escaping user input in error messages."""
+        with _escaping_errors():
             return super().make_context(info_name, args, parent, **extra)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """As click does it; what was typed is quoted as text, and values that look like options get a hint."""
-        with _as_text():
+        """Invoke as click does, escaping user input in errors and giving a hint for values that look like options."""
+        with _escaping_errors():
             try:
                 return super().invoke(ctx)
             except click.NoSuchOption as error:
                 if error.option_name.startswith("--"):
                     raise
-                hint = "a value that begins with - goes behind --, as in: synod put KEY -- -5"
+                hint = "a value that begins with - must follow --, as in: synod put KEY -- -5"
                 raise click.UsageError(f"{error.format_message()} ({hint})", error.ctx) from None
 
     def main(self, *args: Any, **kwargs: Any) -> Any:
@@ -139,7 +139,7 @@ class LazyGroup(click.Group):
         run = cast("Callable[..., Any]", super().main)
         for stream in (sys.stdout, sys.stderr):
             if isinstance(stream, io.TextIOWrapper) and stream.errors == "strict":
-                # What a terminal's encoding lacks is written out rather than an error.
+                # Escape characters that the terminal's encoding lacks, instead of failing.
                 stream.reconfigure(errors="backslashreplace")
         if not kwargs.get("standalone_mode", True) or _debugging():
             return run(*args, **kwargs)
@@ -156,8 +156,8 @@ class LazyGroup(click.Group):
 
 
 @contextmanager
-def _as_text() -> Iterator[None]:
-    """A refusal quotes what somebody typed or called a file, which no terminal is to obey."""
+def _escaping_errors() -> Iterator[None]:
+    """Escape control characters in click errors, which quote arguments and file names."""
     try:
         yield
     except click.ClickException as error:
@@ -170,7 +170,7 @@ def _debugging() -> bool:
 
 
 def missing_extra(error: BaseException) -> str:
-    """Which extra of this package to install for a module that is missing; empty when that is not the matter."""
+    """Return advice on which extra provides a missing module; empty for any other error."""
     if isinstance(error, MissingExtra):
         return str(error)
     if not isinstance(error, ModuleNotFoundError) or not error.name:
@@ -190,10 +190,7 @@ def missing_extra(error: BaseException) -> str:
 
 
 def one_line(error: BaseException) -> str:
-    """An exception as one line of text: its message where it has one, and always what it is.
-
-    Lines of a longer message are joined.
-    """
+    """Format an exception's type and message as one line."""
     message = " ".join(str(error).split())
     kind = type(error).__name__
     return f"{kind}: {message}" if message else kind

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from replica.cli.connecting import connection_options
-from replica.cli.exits import EXPLANATION, FAILED, statuses
+from replica.cli.connection import connection_options
+from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ def migrate() -> None:
     """Copy keys and leases from another store, or back to it."""
 
 
-@migrate.command(epilog=EXPLANATION)
+@migrate.command(epilog=EXIT_STATUS_HELP)
 @click.argument("source")
 @click.option("--back", is_flag=True, help="Copy from this store to the running etcd at SOURCE. Revisions change.")
 @click.option("--dry-run", is_flag=True, help="Read and check everything, but write nothing.")
@@ -70,7 +70,7 @@ def etcd(source: str, *, as_json: bool, **options: Any) -> None:
         click.echo(f"Warning: {printable(warning)}", err=True)
 
 
-@migrate.command(epilog=EXPLANATION)
+@migrate.command(epilog=EXIT_STATUS_HELP)
 @connection_options
 def abandon(*, as_json: bool, **connection: Any) -> None:
     """Remove an unfinished import, which leaves the store empty and open to clients.
@@ -90,7 +90,7 @@ def _run(work: Coroutine[Any, Any, T], *, as_json: bool) -> T:
     from replica.gateways.etcd.migration import MigrationError
 
     try:
-        with statuses(as_json=as_json):
+        with exit_on_error(as_json=as_json):
             return asyncio.run(work)
     except MigrationError as error:
         text = "\n".join(map(printable, str(error).split("\n")))
@@ -108,12 +108,12 @@ async def _migrate(
 
     credentials = {name: options.pop(name) for name in ("user", "cacert", "cert", "key")}
     async with AsyncExitStack() as stack:
-        there: Etcd | Snapshot
+        source_store: Etcd | Snapshot
         if not back and await asyncio.to_thread(Path(source).is_file):
-            there = migration.Snapshot(Path(source), skip_hash_check=skip_hash_check)
+            source_store = migration.Snapshot(Path(source), skip_hash_check=skip_hash_check)
         else:
-            there = _etcd(source, back=back, **credentials)
-        stack.push_async_callback(there.close)
+            source_store = _etcd(source, back=back, **credentials)
+        stack.push_async_callback(source_store.close)
         here = _synod(options)
         stack.push_async_callback(here.close)
         bar: Any = None
@@ -125,9 +125,11 @@ async def _migrate(
             bar.update(done - bar.pos)
 
         shown = progress if sys.stderr.isatty() else lambda _done, _total: None
-        if back and isinstance(there, migration.Etcd):
-            return await migration.migrate(here, there, shown, dry_run=dry_run)
-        return await migration.migrate(there, here, shown, gap=REVISION_GAP if gap is None else gap, dry_run=dry_run)
+        if back and isinstance(source_store, migration.Etcd):
+            return await migration.migrate(here, source_store, shown, dry_run=dry_run)
+        return await migration.migrate(
+            source_store, here, shown, gap=REVISION_GAP if gap is None else gap, dry_run=dry_run
+        )
 
 
 async def _abandon(connection: dict[str, Any]) -> int | None:

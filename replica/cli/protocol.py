@@ -1,4 +1,4 @@
-"""`synod protocol`: what a protocol is, as its specification says: options, capabilities, and which tags it has."""
+"""`synod protocol`: lists the installed protocols, and prints one's options, capabilities and message tags."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 def protocol(name: str | None, lines: bool, as_json: bool) -> None:
     """Show the protocols that are installed, or one of them: its options, and the tags of its messages and records.
 
-    NAME may also be path/to/file.py:ATTRIBUTE. Whoever builds a protocol on another one takes tags that are free.
+    NAME may also be path/to/file.py:ATTRIBUTE. A protocol built on another must use tags that are still free.
     """
     from replica.consensus.interface import ConfigurationError
     from replica.consensus.registry import available, find_protocol
 
     if lines:
         if name is not None:
-            raise click.UsageError("--lines is about all protocols of Synod's own: leave out NAME")
+            raise click.UsageError("--lines covers all built-in protocols: leave out NAME")
         _show_lines(as_json)
         return
     if name is None:
@@ -37,7 +37,7 @@ def protocol(name: str | None, lines: bool, as_json: bool) -> None:
             click.echo(f"{each:<11} {summary}")
         return
     try:
-        found = described(find_protocol(name))
+        found = describe(find_protocol(name))
     except ConfigurationError as error:
         raise click.UsageError(str(error)) from None
     if as_json:
@@ -56,14 +56,14 @@ def _show_lines(as_json: bool) -> None:
 
     import msgspec
 
-    from replica.cli.lines import parts_of
+    from replica.cli.protocol_sizes import parts_of
     from replica.consensus import registry
 
     parts = parts_of(Path(registry.__file__).parent, registry.BUILT_IN)
     if as_json:
         click.echo(msgspec.json.encode(parts, order="deterministic").decode())
         return
-    click.echo("lines  protocol                   takes from")
+    click.echo("lines  protocol                   uses")
     for part in parts:
         if part.protocols:
             click.echo(f"{part.lines:>5}  {', '.join(part.protocols):<25}  {', '.join(sorted(part.uses))}")
@@ -87,15 +87,15 @@ def _tags(names: dict[int, str]) -> str:
     return ", ".join(f"{tag} {name}" for tag, name in names.items()) or "none"
 
 
-def described(spec: ProtocolSpec) -> dict[str, Any]:
-    """What there is to say of a protocol, as plain data; messages and records by their tags."""
+def describe(spec: ProtocolSpec) -> dict[str, Any]:
+    """Describe a protocol as plain data, with messages and records keyed by tag."""
     import msgspec
 
-    able = msgspec.to_builtins(spec.capabilities)
+    capabilities = msgspec.to_builtins(spec.capabilities)
     return {
         "name": spec.name,
         "summary": spec.summary,
-        "offers": [name.replace("_", " ") for name, value in able.items() if value is True],
+        "offers": [name.replace("_", " ") for name, value in capabilities.items() if value is True],
         "reads": sorted(spec.capabilities.reads),
         "options": msgspec.to_builtins(spec.options()),
         "messages": _by_tag(spec.messages),

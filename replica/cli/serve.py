@@ -1,16 +1,16 @@
-"""`synod serve` and `synod format`: run a replica, and prepare its data folder.
+"""`synod serve` and `synod format`: run a replica, and initialize its data directory.
 
 Exit status of `serve`:
 
     0  stopped as asked (SIGTERM, SIGINT)
     1  failed; the line on standard error says why
-    2  the configuration, or the data folder that it names, is not right
-    3  an address to listen on is taken or not of this machine
-    4  this replica is no longer a member of the cluster: starting it again is in vain
+    2  invalid configuration or data directory
+    3  an address to listen on is in use or not local
+    4  this replica is no longer a member of the cluster: do not restart it
     5  the peers know this id with another disk, or belong to another cluster
     6  a durable record cannot be read or written: replace the replica
 
-On standard output a script finds one line once the replica listens and one line once it can serve:
+For scripts, it prints one line on standard output when it listens and one when it is ready:
 
     listening replica=1 cluster=demo client=127.0.0.1:7001 peer=127.0.0.1:7101
     ready replica=1
@@ -24,14 +24,14 @@ from typing import Any
 
 import click
 
-from replica.cli.exits import USAGE, fail
+from replica.cli.exit_status import USAGE, fail
 from replica.output import printable
 
 __all__ = ["format_command", "serve"]
 
 
 def _options(command: Any) -> Any:
-    """The options that both commands share; each is the flag of a field of the configuration."""
+    """Add the options of both commands; each sets a configuration field."""
     for option in reversed(
         (
             click.option(
@@ -39,11 +39,14 @@ def _options(command: Any) -> Any:
             ),
             click.option("--cluster", help="The cluster's identity."),
             click.option("--replica", help="This replica's id."),
-            click.option("--data", type=click.Path(file_okay=False), help="The data folder."),
+            click.option("--data", type=click.Path(file_okay=False), help="The data directory."),
             click.option("--members", help="ID=PEER[/CLIENT][@REGION[/ZONE]],..."),
             click.option("--protocol", help="The protocol's name."),
             click.option(
-                "--bootstrap", is_flag=True, default=None, help="First start of a new cluster: format an empty folder."
+                "--bootstrap",
+                is_flag=True,
+                default=None,
+                help="First start of a new cluster: format an empty directory.",
             ),
             click.option("--join", is_flag=True, default=None, help="First start of a replica that is to be added."),
             click.option(
@@ -61,16 +64,16 @@ def _options(command: Any) -> Any:
 
 @click.command()
 @_options
-@click.option("--check-config", is_flag=True, help="Validate the configuration, say so, and exit.")
+@click.option("--check-config", is_flag=True, help="Validate the configuration and exit.")
 def serve(check_config: bool, **flags: Any) -> None:
-    """Run one replica until it is told to stop (SIGTERM or SIGINT).
+    """Run one replica until it receives SIGTERM or SIGINT.
 
-    SIGHUP has it read its configuration again: how much it logs, snapshots, compaction and the addresses of members.
+    SIGHUP reloads the settings for logging, snapshots, compaction and the members' addresses.
 
     Values come from flags, then from SYNOD_* variables, then from the file, then from the defaults.
 
     \b
-    Exit status: 0 stopped as asked, 1 failed, 2 wrong configuration or data folder, 3 cannot listen,
+    Exit status: 0 stopped as asked, 1 failed, 2 invalid configuration or data directory, 3 cannot listen,
     4 no longer a member, 5 wrong disk or cluster, 6 damaged storage.
     """
     config = _load(flags)
@@ -78,7 +81,7 @@ def serve(check_config: bool, **flags: Any) -> None:
         click.echo(f"the configuration of replica {config.replica} of cluster {config.cluster!r} is valid")
         return
     if config.log.format == "json":
-        # What gRPC's core says in its own format would stand between lines of JSON; its errors reach us anyway.
+        # gRPC's own log lines would corrupt the JSON log; its errors reach us anyway.
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from replica.gateways import make_gateway
     from replica.node.process.main import run
@@ -89,10 +92,10 @@ def serve(check_config: bool, **flags: Any) -> None:
 @click.command(name="format")
 @_options
 def format_command(**flags: Any) -> None:
-    """Make an empty folder the data folder of a replica, once.
+    """Initialize an empty directory as a replica's data directory.
 
-    Says --bootstrap (the default: a member of the initial configuration) or --join (a replica that waits to be made a
-    member of a running cluster). A folder that holds anything already is refused.
+    Use --bootstrap (the default) for a member of the initial configuration, or --join for a replica that will be added
+    to a running cluster. A directory that is not empty is rejected.
     """
     if not flags.get("join"):
         flags["bootstrap"] = True
@@ -104,8 +107,8 @@ def format_command(**flags: Any) -> None:
         identity = format_data_directory(config)
     except NodeFailure as error:
         fail(error, error.exit_status)
-    told = f"formatted {config.data} for replica {identity.replica} of cluster {identity.cluster!r}"
-    click.echo(printable(f"{told}, disk {identity.disk}"))
+    summary = f"formatted {config.data} for replica {identity.replica} of cluster {identity.cluster!r}"
+    click.echo(printable(f"{summary}, disk {identity.disk}"))
 
 
 def _load(flags: dict[str, Any]) -> Any:
@@ -118,7 +121,7 @@ def _load(flags: dict[str, Any]) -> Any:
 
 
 def read_config(flags: dict[str, Any]) -> Any:
-    """The configuration as flags, environment and file give it now. Raises `ConfigurationError`."""
+    """Load the configuration from flags, environment and file. Raises `ConfigurationError`."""
     from replica.consensus.interface import ConfigurationError
     from replica.node.config import load_config
 

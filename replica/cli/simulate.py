@@ -1,4 +1,4 @@
-"""`synod simulate`: try a protocol in the deterministic world, many seeds at once, or one again in detail."""
+"""`synod simulate`: runs a protocol in the deterministic simulator, over many seeds or replaying one."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ if TYPE_CHECKING:
 FAULT_PROFILES: Final = ("all", "recoverable", "crashes", "network", "none")
 
 COVERAGE_RUNS: Final = 200
-"""From so many runs on, something that never happened fails the command."""
+"""With at least this many runs, a scenario that was never covered fails the command."""
 
 FAILURES_MAX: Final = 10
-"""After so many failing seeds the rest is not worth the time."""
+"""The command stops after this many failing seeds."""
 
 
 def parse_seeds(ctx: click.Context, param: click.Parameter, value: str) -> range:
-    """``A:B`` (from A up to but without B) or ``N`` (from 0 on, N of them). Raises a usage error for anything else."""
+    """Parse ``A:B`` (B excluded) or ``N`` (the first N seeds). Raises a usage error otherwise."""
     first, colon, last = value.partition(":")
     try:
         seeds = range(int(first), int(last)) if colon else range(int(first))
@@ -45,18 +45,18 @@ def parse_seeds(ctx: click.Context, param: click.Parameter, value: str) -> range
 
 @click.command()
 @click.option("--protocol", required=True, help="A protocol's name, or path/to/file.py:ATTRIBUTE.")
-@click.option("--seeds", callback=parse_seeds, default="0:100", show_default=True, help="From A up to but without B.")
+@click.option("--seeds", callback=parse_seeds, default="0:100", show_default=True, help="A:B, with B excluded.")
 @click.option("--replicas", type=click.IntRange(1, 9), default=3, show_default=True)
 @click.option("--faults", type=click.Choice(FAULT_PROFILES), default="all", show_default=True)
-@click.option("--operations", type=click.IntRange(1), default=500, show_default=True, help="Of all clients, a run.")
+@click.option("--operations", type=click.IntRange(1), default=500, show_default=True, help="Operations in each run.")
 @click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="An option of the protocol, kept fixed.")
 @click.option("--bug", "bugs", multiple=True, metavar="NAME", help="Plant a published bug in the protocol.")
-@click.option("--without", multiple=True, metavar="GUARANTEE", help="Take a guarantee of the world around it away.")
-@click.option("--witness", metavar="NAME", help="Who watches: that of a protocol by name, FILE.py:CLASS, or none.")
+@click.option("--without", multiple=True, metavar="GUARANTEE", help="Remove a guarantee of the environment.")
+@click.option("--witness", "checker", metavar="NAME", help="Invariant checker: a protocol's, FILE.py:CLASS, or none.")
 @click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, help="Processes that share the seeds.")
 @click.option("--replay", type=int, metavar="SEED", help="Run this seed alone.")
-@click.option("--trace", is_flag=True, help="With --replay: print who did what, and when.")
-@click.option("--shrink", is_flag=True, help="With --replay: take out whatever the failure does not need.")
+@click.option("--trace", is_flag=True, help="With --replay: print every event.")
+@click.option("--shrink", is_flag=True, help="With --replay: remove the faults that the failure does not need.")
 @click.option(
     "--plan",
     "plan_file",
@@ -67,7 +67,7 @@ def parse_seeds(ctx: click.Context, param: click.Parameter, value: str) -> range
     "--history",
     "history_file",
     type=OutputPath(),
-    help="With --replay or --plan: write what the clients saw here, for `synod check`.",
+    help="With --replay or --plan: write the clients' history here, for `synod check`.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def simulate(
@@ -80,7 +80,7 @@ def simulate(
     options: tuple[str, ...],
     bugs: tuple[str, ...],
     without: tuple[str, ...],
-    witness: str | None,
+    checker: str | None,
     jobs: int,
     replay: int | None,
     trace: bool,
@@ -89,25 +89,27 @@ def simulate(
     history_file: Path | None,
     as_json: bool,
 ) -> None:
-    """Try a protocol in the deterministic world.
+    """Run a protocol in the deterministic simulator.
 
     Each seed is a run of a whole cluster, with its own faults; a seed that fails is printed with the command that
     repeats it exactly.
 
-    What a protocol's messages promise each other is watched by a witness that knows them. A protocol that is built on
-    one of this tree, with its messages, inherits the witness.
+    An invariant checker observes the protocol's messages. A protocol that extends a built-in one, with its messages,
+    inherits that protocol's checker.
 
     \b
     Exit status:
       0  all runs were clean
-      1  some run was not; or many were, and something was never covered or a run was too tame; or more than
-         1 % of the histories could not be judged
-      2  wrong usage
+      1  a run failed; or, over many runs, a scenario was never covered or the faults were too mild; or more
+         than 1 % of the histories were undecided
+      2  usage error
     """
     from replica.simulation import PROFILES
 
-    how = _asked(protocol, replicas, faults, operations, options, bugs=bugs, without=without, witness=witness)
-    spec = how.spec()
+    settings = _parse_settings(
+        protocol, replicas, faults, operations, options, bugs=bugs, without=without, checker=checker
+    )
+    spec = settings.spec()
     if shrink and replay is None:
         raise click.UsageError("--shrink makes one run small: name it with --replay SEED")
     plan = _read_plan(plan_file) if plan_file is not None and not shrink else None
@@ -118,10 +120,10 @@ def simulate(
     if shrink and plan_file is not None:
         OutputPath().convert(plan_file, None, None)
     if shrink and replay is not None:
-        plan = _shrink(how, replay, plan_file)
+        plan = _shrink(settings, replay, plan_file)
     if plan is not None or replay is not None:
         seed = plan.seed if plan is not None else replay or 0
-        _replay(how, seed, plan, trace=trace, history_file=history_file, as_json=as_json)
+        _replay(settings, seed, plan, trace=trace, history_file=history_file, as_json=as_json)
         return
     from replica.simulation.survey import Survey, expected
 
@@ -129,7 +131,7 @@ def simulate(
     failures: list[tuple[int, str, str]] = []
     began = time.perf_counter()
     with click.progressbar(length=len(seeds), label="seeds", file=sys.stderr) as bar:
-        for seed, report, check, text in _results(how, seeds, jobs):
+        for seed, report, check, text in _results(settings, seeds, jobs):
             bar.update(1)
             if report is not None:
                 survey.add(report)
@@ -167,7 +169,7 @@ def simulate(
     else:
         for line in survey.lines() if survey.runs else ():
             click.echo(line)
-        click.echo(f"{seconds:.1f} s with {jobs} jobs: {survey.events / seconds / jobs:.0f} events a second and job")
+        click.echo(f"{seconds:.1f} s with {jobs} jobs: {survey.events / seconds / jobs:.0f} events per second per job")
         for _, _, text in failures:
             click.echo(printable_message(text), err=True)
         if failures:
@@ -178,35 +180,35 @@ def simulate(
         sys.exit(1)
 
 
-class Asked(msgspec.Struct, frozen=True, kw_only=True):
-    """What every run of a command has in common."""
+class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings that all runs of one command share."""
 
     protocol: str
     bugs: tuple[str, ...]
     without: tuple[str, ...]
-    witness: str | None
+    checker: str | None
     replicas: int
     faults: str
     operations: int
     options: dict[str, Any]
 
     def spec(self) -> ProtocolSpec:
-        """The protocol, with its bugs."""
+        """Return the protocol with its planted bugs."""
         from replica.simulation.replay import with_planted_bugs
 
         return with_planted_bugs(self.protocol, self.bugs)
 
     def controls(self) -> Controls:
-        """What is wrong with the world around it."""
+        """Return the environment's controls, without the removed guarantees."""
         from replica.simulation.replay import controls_without
 
         return controls_without(self.without)
 
-    def watching(self) -> InvariantChecker | None:
-        """A new witness, if one was chosen."""
+    def new_checker(self) -> InvariantChecker | None:
+        """Create the chosen invariant checker, if any."""
         from replica.simulation.invariants.registry import create_checker
 
-        return None if self.witness is None else create_checker(self.witness)
+        return None if self.checker is None else create_checker(self.checker)
 
     def run(self, seed: int, **details: Any) -> Report:
         """Run one seed. Raises `SimulationFailure`."""
@@ -220,17 +222,17 @@ class Asked(msgspec.Struct, frozen=True, kw_only=True):
             operations=self.operations,
             options=self.options,
             controls=self.controls(),
-            witness=self.watching(),
+            witness=self.new_checker(),
             named=[
                 *("--protocol", self.protocol),
                 *(part for bug in self.bugs for part in ("--bug", bug)),
-                *(("--witness", self.witness) if self.witness is not None else ()),
+                *(("--witness", self.checker) if self.checker is not None else ()),
             ],
             **details,
         )
 
 
-def _asked(
+def _parse_settings(
     protocol: str,
     replicas: int,
     faults: str,
@@ -239,38 +241,38 @@ def _asked(
     *,
     bugs: tuple[str, ...],
     without: tuple[str, ...],
-    witness: str | None,
-) -> Asked:
-    """What the options come to. Raises `click.UsageError`."""
+    checker: str | None,
+) -> RunSettings:
+    """Validate the options. Raises `click.UsageError`."""
     from replica.consensus.interface import ConfigurationError
     from replica.simulation.replay import format_traceback
 
-    how = Asked(
+    settings = RunSettings(
         protocol=protocol,
         bugs=bugs,
         without=without,
-        witness=witness,
+        checker=checker,
         replicas=replicas,
         faults=faults,
         operations=operations,
         options={},
     )
     try:
-        spec = how.spec()
-        how = msgspec.structs.replace(how, options=_parse_options(spec, options))
-        how.controls()
-        how.watching()
+        spec = settings.spec()
+        settings = msgspec.structs.replace(settings, options=_parse_options(spec, options))
+        settings.controls()
+        settings.new_checker()
     except ConfigurationError as error:
         raise click.UsageError(str(error)) from None
-    except Exception as error:  # noqa: BLE001 - a protocol is somebody's code, and this is the first time that it runs
+    except Exception as error:  # noqa: BLE001 - a plug-in's code runs here for the first time
         raise click.UsageError(
             f"{protocol} cannot be loaded: {type(error).__name__}: {error}{format_traceback(error)}"
         ) from None
-    return how
+    return settings
 
 
 def _parse_options(spec: Any, options: tuple[str, ...]) -> dict[str, Any]:
-    """Raises `ConfigurationError`."""
+    """Parse NAME=VALUE pairs as the protocol's options. Raises `ConfigurationError`."""
     from replica.consensus.interface import ConfigurationError, parse_options
 
     parsed: dict[str, Any] = {}
@@ -300,21 +302,23 @@ def _read_plan(path: Path) -> Plan:
         raise click.UsageError(f"--plan {path} holds no plan: {error}") from None
 
 
-def _shrink(how: Asked, seed: int, path: Path | None) -> Plan:
+def _shrink(settings: RunSettings, seed: int, path: Path | None) -> Plan:
     from replica.simulation import plan_of
     from replica.simulation.invariants.registry import create_checker
     from replica.simulation.shrink import ATTEMPTS_MAX, shrink
 
-    spec = how.spec()
-    plan = plan_of(seed, spec, how.replicas, how.faults, operations=how.operations, options=how.options)
+    spec = settings.spec()
+    plan = plan_of(
+        seed, spec, settings.replicas, settings.faults, operations=settings.operations, options=settings.options
+    )
     with click.progressbar(length=ATTEMPTS_MAX, label="shrinking", file=sys.stderr) as bar:
         try:
             shrunk = shrink(
                 plan,
                 spec,
-                how.replicas,
-                controls=how.controls(),
-                witness=None if how.witness is None else partial(create_checker, how.witness),
+                settings.replicas,
+                controls=settings.controls(),
+                witness=None if settings.checker is None else partial(create_checker, settings.checker),
                 progress=lambda attempt, best: bar.update(1),
             )
         except ValueError as error:
@@ -327,7 +331,9 @@ def _shrink(how: Asked, seed: int, path: Path | None) -> Plan:
     return shrunk.plan
 
 
-def _replay(how: Asked, seed: int, plan: Plan | None, *, trace: bool, history_file: Path | None, as_json: bool) -> None:
+def _replay(
+    settings: RunSettings, seed: int, plan: Plan | None, *, trace: bool, history_file: Path | None, as_json: bool
+) -> None:
     from replica.simulation import SimulationFailure
     from replica.simulation.survey import Survey
     from replica.verification.history import Header, Recorder
@@ -336,11 +342,11 @@ def _replay(how: Asked, seed: int, plan: Plan | None, *, trace: bool, history_fi
         with ExitStack() as stack:
             recorder = None
             if history_file is not None:
-                attributes = {"protocol": how.protocol, "replicas": how.replicas, "seed": seed}
+                attributes = {"protocol": settings.protocol, "replicas": settings.replicas, "seed": seed}
                 sink = stack.enter_context(history_file.open("wb"))
-                model = "register" if how.spec().capabilities.registers else "kv"
+                model = "register" if settings.spec().capabilities.registers else "kv"
                 recorder = Recorder(Header(model=model, attributes=attributes), sink)
-            report = how.run(seed, plan=plan, readable=trace, recorder=recorder)
+            report = settings.run(seed, plan=plan, readable=trace, recorder=recorder)
     except SimulationFailure as failure:
         for line in failure.trace:
             click.echo(line)
@@ -358,23 +364,23 @@ def _replay(how: Asked, seed: int, plan: Plan | None, *, trace: bool, history_fi
     click.echo(f"digest {report.digest}")
 
 
-def _results(how: Asked, seeds: range, jobs: int) -> Iterator[tuple[int, Report | None, str, str]]:
-    """Seed, report (None for a failure), and for a failure the check and the text, in the order of completion."""
+def _results(settings: RunSettings, seeds: range, jobs: int) -> Iterator[tuple[int, Report | None, str, str]]:
+    """Yield seed, report (None on failure), failed check and failure text, in order of completion."""
     if jobs == 1:
         for seed in seeds:
-            yield _one((how, seed))
+            yield _run_seed((settings, seed))
         return
     import multiprocessing
 
     with multiprocessing.get_context("spawn").Pool(jobs) as pool:
-        yield from pool.imap_unordered(_one, [(how, seed) for seed in seeds], chunksize=4)
+        yield from pool.imap_unordered(_run_seed, [(settings, seed) for seed in seeds], chunksize=4)
 
 
-def _one(task: tuple[Asked, int]) -> tuple[int, Report | None, str, str]:
+def _run_seed(task: tuple[RunSettings, int]) -> tuple[int, Report | None, str, str]:
     from replica.simulation import SimulationFailure
 
-    how, seed = task
+    settings, seed = task
     try:
-        return seed, how.run(seed), "", ""
+        return seed, settings.run(seed), "", ""
     except SimulationFailure as failure:
         return seed, None, failure.check, str(failure)

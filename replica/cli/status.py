@@ -1,4 +1,4 @@
-"""`synod status`: what the replicas say of themselves."""
+"""`synod status`: prints each replica's role, position and health."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.connecting import connection_options, store_of
-from replica.cli.exits import NOT_DONE, statuses
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import NOT_DONE, exit_on_error
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ HEADINGS = (
 def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
     """Show every replica of the cluster.
 
-    Replicas that the given ones name are asked as well.
+    Members that are not among the endpoints are discovered and queried too.
 
     \b
     Exit status:
@@ -34,7 +34,7 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
     """
     import msgspec
 
-    with statuses(as_json=as_json), store_of(timeout_s=timeout_s, **connection) as store:
+    with exit_on_error(as_json=as_json), open_store(timeout_s=timeout_s, **connection) as store:
         replicas = store.status(timeout_s=timeout_s)
     if as_json:
         click.echo(json_text([msgspec.to_builtins(replica) for replica in replicas]))
@@ -53,13 +53,13 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
 
 
 def features(replica: ReplicaStatus) -> str:
-    """The feature level in use, and the supported one if an upgrade is unfinished."""
+    """Describe the feature level in use, and the supported one during an upgrade."""
     level, supported = replica.feature_level or 1, replica.supported_feature_level
     return f"feature level {level}" + (f" ({supported} once all replicas are upgraded)" if supported > level else "")
 
 
 def row(replica: ReplicaStatus) -> tuple[str, ...]:
-    """A replica's line."""
+    """Return a replica's table row."""
     if not replica.reachable:
         return ("?", replica.endpoint, *["-"] * 7, "no", replica.problem)
     return (
@@ -78,7 +78,7 @@ def row(replica: ReplicaStatus) -> tuple[str, ...]:
 
 
 def table(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Rows as lines with aligned columns; cells are text, whatever is in them."""
+    """Format rows as aligned lines, escaping control characters."""
     rows = [tuple(map(printable, row)) for row in rows]
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     return ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]

@@ -1,4 +1,4 @@
-"""`synod txn`: a transaction from a JSON document."""
+"""`synod txn`: executes a transaction given as a JSON document."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import IO, Any, Final, Literal, TypeAlias
 import click
 import msgspec
 
-from replica.cli.connecting import connection_options, store_of
-from replica.cli.exits import CONDITION, EXPLANATION, statuses
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import CONDITION, EXIT_STATUS_HELP, exit_on_error
 from replica.kv import operations as kv
 from replica.textfiles import decode_text
 
 DOCUMENT_BYTES_MAX: Final = 8 * kv.OPERATION_BYTES_MAX
-"""What is longer cannot stand for an operation that the store would take: a byte has at most six characters in JSON."""
+"""No longer document can encode a valid transaction, since a byte takes at most six characters in JSON."""
 
 
 class Base64(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -87,14 +87,14 @@ _NAMES = {"conditions": "if", "otherwise": "else"}
 
 
 class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename=_NAMES):
-    """What the command reads."""
+    """The JSON input: conditions, and the operations of each branch."""
 
     then: list[Operation]
     conditions: list[Condition] = []
     otherwise: list[Operation] = []
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @click.argument("document", type=click.File("rb"), default="-")
 @connection_options
 def txn(document: IO[bytes], as_json: bool, **connection: Any) -> None:
@@ -106,13 +106,13 @@ def txn(document: IO[bytes], as_json: bool, **connection: Any) -> None:
      "then": [{"do": "put", "key": "a", "value": "new"}, {"do": "add", "key": "n", "delta": 1}],
      "else": [{"do": "get", "key": "a"}]}
 
-    Conditions compare "value", "version", "create", "mod" or "exists" by "=", "!=", "<" or ">", or demand that nothing
+    Conditions compare "value", "version", "create", "mod" or "exists" by "=", "!=", "<" or ">", or require that nothing
     in an interval changed since a revision. Operations are "put", "get", "range", "delete", "delete_range" and "add".
-    An interval is a "prefix", or "first" and "last". Bytes that are no UTF-8 are given as {"base64": ...}.
+    An interval is a "prefix", or "first" and "last". Bytes that are not UTF-8 are {"base64": ...}.
 
     All of "then" happens if all conditions hold; otherwise all of "else" does, and the exit status is 4.
     """
-    from replica.cli.text import result
+    from replica.cli.encoding import result
 
     try:
         content = document.read(DOCUMENT_BYTES_MAX + 1)
@@ -124,7 +124,7 @@ def txn(document: IO[bytes], as_json: bool, **connection: Any) -> None:
         otherwise = [_operation(operation) for operation in parsed.otherwise]
     except (msgspec.DecodeError, ValueError) as error:
         raise click.UsageError(f"the document: {error}") from None
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
         outcome = store.transaction(conditions, then, otherwise)
     if as_json:
         click.echo(json.dumps(result(outcome)))

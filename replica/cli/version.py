@@ -1,4 +1,4 @@
-"""`synod version`: what is installed, without importing any of it."""
+"""`synod version`: prints the versions of Synod and its main dependencies, without importing them."""
 
 import json
 import platform
@@ -16,7 +16,7 @@ LIBRARIES = ("grpcio", "protobuf", "lmdb", "msgspec", "uvloop")
 @click.command()
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def version(as_json: bool) -> None:
-    """Show the version of Synod and of what it runs on."""
+    """Show the versions of Synod, Python and the main dependencies."""
     facts: dict[str, str | None] = {
         "synod": __version__,
         "python": platform.python_version(),

@@ -38,7 +38,7 @@ from typing import Any, BinaryIO, Final, Literal, TypeAlias
 
 import msgspec
 
-from replica.textfiles import TextFileError, decode_text, has_mark
+from replica.textfiles import TextFileError, decode_text, has_bom
 
 FORMAT: Final = "synod-history"
 VERSION: Final = 1
@@ -453,7 +453,7 @@ def read_history(path: str | PathLike[str]) -> History:
 
 def parse_history(data: bytes) -> History:
     """Parse a history from bytes. Raises `HistoryError`."""
-    if has_mark(data) or (b"\r" in data and b"\n" not in data):
+    if has_bom(data) or (b"\r" in data and b"\n" not in data):
         try:
             data = decode_text(data, "the history").encode()
         except TextFileError as error:

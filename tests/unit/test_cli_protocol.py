@@ -4,8 +4,8 @@ import json
 
 from click.testing import CliRunner
 
-from replica.cli.lines import parts_of
 from replica.cli.protocol import protocol
+from replica.cli.protocol_sizes import parts_of
 
 PROTOCOL = '''"""What it is.
 

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from replica.cli import main
-from replica.cli.watching import COMPACTED
+from replica.cli.coordination import COMPACTED
 from replica.client import LeaseLost, LockLost, Store, connect
 from tests.support.alone import replica_alone
 

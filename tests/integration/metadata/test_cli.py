@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from replica.cli import main
-from replica.cli.runs import drawn
+from replica.cli.md.runs import plot_lines
 from replica.client import connect
 from replica.metadata import Metadata, Point
 from replica.metadata.rendering.graphs import NoGraphviz, dot, svg, tree
@@ -106,10 +106,10 @@ def test_tags_aliases_and_states_are_changed(run: Run) -> None:
 
 def test_a_curve_keeps_its_extremes_and_says_what_it_leaves_out() -> None:
     points = [Point(step, 1e308 if step == 500 else -1e308 if step == 501 else 0.0) for step in range(1000)]
-    lines = drawn([*points, Point(1000, math.nan)])
+    lines = plot_lines([*points, Point(1000, math.nan)])
     assert (lines[0].count("*"), lines[15].count("*")) == (1, 1)
     assert lines[-1] == "1 of 1001 points are not finite, and not drawn"
-    assert drawn([Point(1, math.inf)]) == ["there is no finite value to draw"]
+    assert plot_lines([Point(1, math.inf)]) == ["there is no finite value to draw"]
 
 
 def test_lineage_is_a_tree_or_a_graph(run: Run) -> None:

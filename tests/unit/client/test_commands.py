@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from replica.cli import main
-from replica.cli.text import escaped, jsonable
+from replica.cli.encoding import escape_bytes, jsonable
 from replica.wire.typed import StatusReply
 
 
@@ -207,7 +207,7 @@ def test_the_exit_statuses_are_documented(synod, command):
     [(b"plain", "plain"), ("ü".encode(), "ü"), (b"\n\t\\", "\\n\\t\\\\"), (b"\x00\xff", "\\x00\\xff"), (b"", "")],
 )
 def test_escaping(content, text):
-    assert escaped(content) == text
+    assert escape_bytes(content) == text
 
 
 def test_bytes_in_json_are_text_where_they_can_be():

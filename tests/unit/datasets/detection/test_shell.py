@@ -8,7 +8,8 @@ import queue
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main, stages
+from replica.cli import main
+from replica.cli.datasets import progress
 from replica.client import connect
 from replica.datasets.detection import read_labels, read_table
 from replica.metadata import Metadata
@@ -142,9 +143,9 @@ def test_progress_goes_to_standard_error(folder):
 
 def test_a_long_step_is_reported_without_being_asked_for(monkeypatch):
     lines = queue.Queue()
-    monkeypatch.setattr(stages, "INTERVAL_S", 0.01)
-    monkeypatch.setattr(stages.click, "echo", lambda line, err: lines.put(line))
-    with stages.reporting(None, quiet=False) as report:
+    monkeypatch.setattr(progress, "INTERVAL_S", 0.01)
+    monkeypatch.setattr(progress.click, "echo", lambda line, err: lines.put(line))
+    with progress.progress_reporter(None, quiet=False) as report:
         report("measuring cells", 2, 7)
         while "measuring cells (3 of 7)" not in lines.get():
             pass

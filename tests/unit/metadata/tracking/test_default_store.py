@@ -6,7 +6,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from replica.cli.local import with_local_default
+from replica.cli.local_store import with_local_default
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""What `synod md` changes: tags, aliases, states."""
+"""The `synod md` commands that modify objects: tag, alias, publish, archive and delete."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.exits import EXPLANATION
-from replica.cli.references import (
+from replica.cli.exit_status import EXIT_STATUS_HELP
+from replica.cli.md.common import (
     at_option,
-    builtins_of,
-    metadata_of,
-    on_store,
+    open_metadata,
     print_table,
     ref_argument,
     resolve,
+    store_options,
+    to_builtins,
 )
 from replica.output import json_text, printable
 
@@ -22,20 +22,20 @@ if TYPE_CHECKING:
     from replica.metadata.model import AnyObject
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @ref_argument
 @click.argument("tags", nargs=-1, metavar="[NAME=TEXT]...")
-@click.option("--remove", multiple=True, metavar="NAME", help="Take a tag away; may be repeated.")
-@on_store
+@click.option("--remove", multiple=True, metavar="NAME", help="Remove a tag; repeatable.")
+@store_options
 def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bool, **connection: Any) -> None:
-    """Set tags of an object, and print those that it has. A note is the tag `note`."""
+    """Set or remove an object's tags, then print them. A note is the tag `note`."""
     given: dict[str, str | None] = dict.fromkeys(remove)
     for each in tags:
         name, sign, text = each.partition("=")
         if not sign:
-            raise click.UsageError(f"a tag is set as NAME=TEXT, not as {printable(each)!r}; --remove takes one away")
+            raise click.UsageError(f"a tag is set as NAME=TEXT, not as {printable(each)!r}; use --remove to remove one")
         given[name] = text
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         found = resolve(metadata, ref, metadata.revision())
         if given:
             metadata.tag(found, given)
@@ -46,19 +46,19 @@ def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bo
         print_table(("TAG", "TEXT"), list(now.items()))
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @click.argument("name", required=False)
 @click.argument("ref", required=False)
-@click.option("--remove", is_flag=True, help="Take the alias away.")
+@click.option("--remove", is_flag=True, help="Remove the alias.")
 @at_option
-@on_store
+@store_options
 def alias(*, name: str | None, ref: str | None, remove: bool, at: int | None, as_json: bool, **connection: Any) -> None:
-    """Point the alias NAME at REF, at once for everybody; without REF, print where aliases point."""
+    """Atomically point the alias NAME at REF. Without REF, print aliases and their targets."""
     if remove and (name is None or ref is not None):
         raise click.UsageError("--remove takes the NAME of an alias, and no REF")
     if at is not None and (remove or ref is not None):
-        raise click.UsageError("--at shows how it was, which cannot be changed")
-    with metadata_of(as_json=as_json, **connection) as metadata:
+        raise click.UsageError("--at reads a past revision, and cannot be combined with a change")
+    with open_metadata(as_json=as_json, **connection) as metadata:
         if remove or ref is not None:
             assert name is not None
             metadata.alias(name, None if ref is None else resolve(metadata, ref, metadata.revision()))
@@ -72,44 +72,44 @@ def alias(*, name: str | None, ref: str | None, remove: bool, at: int | None, as
         print_table(("ALIAS", "ID", "OBJECT"), rows)
 
 
-def _said(found: AnyObject, *, as_json: bool) -> None:
+def _print_state(found: AnyObject, *, as_json: bool) -> None:
     click.echo(
-        json_text(builtins_of(found)) if as_json else printable(f"{found.label} is {getattr(found, 'state', '-')}")
+        json_text(to_builtins(found)) if as_json else printable(f"{found.label} is {getattr(found, 'state', '-')}")
     )
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @ref_argument
 @click.option(
     "--bump", type=click.Choice(["schema", "revision", "patch"]), default="revision", show_default=True,
-    help="Which part of the version goes up.",
+    help="Which part of the version to increment.",
 )  # fmt: skip
-@on_store
+@store_options
 def publish(*, ref: str, bump: Any, as_json: bool, **connection: Any) -> None:
-    """Number a draft and make it immutable. `synod md versions NAME` shows the ids of drafts."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    """Give a draft its version number and make it immutable. `synod md versions NAME` lists drafts."""
+    with open_metadata(as_json=as_json, **connection) as metadata:
         found = metadata.publish(resolve(metadata, ref, metadata.revision()), bump=bump)
-    _said(found, as_json=as_json)
+    _print_state(found, as_json=as_json)
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @ref_argument
-@click.option("--undo", is_flag=True, help="Offer an archived one again.")
-@on_store
+@click.option("--undo", is_flag=True, help="Unarchive it.")
+@store_options
 def archive(*, ref: str, undo: bool, as_json: bool, **connection: Any) -> None:
-    """Offer an artifact or a version no longer. What refers to it keeps doing so."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    """Archive an artifact or a version. Existing references to it stay valid."""
+    with open_metadata(as_json=as_json, **connection) as metadata:
         target = resolve(metadata, ref, metadata.revision())
         found = metadata.unarchive(target) if undo else metadata.archive(target)
-    _said(found, as_json=as_json)
+    _print_state(found, as_json=as_json)
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @ref_argument
-@on_store
+@store_options
 def delete(*, ref: str, as_json: bool, **connection: Any) -> None:
-    """Delete a run, artifact or context for good, with its points and tags. Refused while something refers to it."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    """Permanently delete a run, artifact or context, with its metrics and tags. Fails while it is referenced."""
+    with open_metadata(as_json=as_json, **connection) as metadata:
         found = resolve(metadata, ref, metadata.revision())
         metadata.delete(found)
     click.echo(json_text({"deleted": found.id}) if as_json else printable(f"{found.label} is deleted"))

@@ -1,4 +1,4 @@
-"""`synod data`: data sets by version, which cells of a table are wrong, and how well that is found."""
+"""The `synod data` command group, with `check` and `evaluate` for error detection in tables."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 import click
 
 from replica.cli.arguments import NumberRange, OutputPath
-from replica.cli.connecting import connection_options
-from replica.cli.contents import publish, read
-from replica.cli.exits import FAILED, USAGE
-from replica.cli.read_options import read_flags
-from replica.cli.stages import reporting
+from replica.cli.connection import connection_options
+from replica.cli.datasets.progress import progress_reporter
+from replica.cli.datasets.read_options import read_flags
+from replica.cli.datasets.versions import publish, read
+from replica.cli.exit_status import FAILED, USAGE
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def _file_or_url(context: click.Context, parameter: click.Parameter, value: str)
 
 @click.group()
 def data() -> None:
-    """Data sets: published and read by version; which cells of a table are wrong."""
+    """Publish and read data set versions, and find errors in tables."""
 
 
 data.add_command(publish)
@@ -48,8 +48,8 @@ data.add_command(read)
 
 @data.command()
 @click.argument("table", callback=_file_or_url)
-@click.option("--labels", type=_file, help="Rows or cells that somebody looked at.")
-@click.option("--constraints", type=_file, help="Rules that the table should keep, one a line.")
+@click.option("--labels", type=_file, help="Labelled rows or cells.")
+@click.option("--constraints", type=_file, help="Constraints on the table, one per line.")
 @click.option("--html", type=_output, help="Write a page with the worst cells marked in their rows.")
 @click.option("--findings", "findings_path", type=_output, help="Write all cells that are probably wrong, as CSV.")
 @click.option("--questions", "questions_path", type=_output, help="Write the cells to label next, as CSV to fill in.")
@@ -85,9 +85,9 @@ def check(
 ) -> None:
     """Find the wrong cells of TABLE: a file or URL of CSV, Excel, JSON, Parquet or Arrow, compressed or not.
 
-    LABELS teach what is wrong in this table; ten rows help, a hundred help more. Either whole rows as they should be,
-    with their number (1 is the first below the header) in a first column "row", as --rows writes those that help most;
-    or the file that --questions writes, with yes or no in its column "wrong".
+    Labels train the detector; ten rows help, a hundred help more. Give either corrected rows, with their number (1 is
+    the first below the header) in a first column "row", as --rows writes them; or the file that --questions writes,
+    with yes or no in its column "wrong".
 
     A constraint is a line such as "ZipCode -> City": rows with the same zip code have the same city.
     """
@@ -95,7 +95,7 @@ def check(
     for path in (html, findings_path, questions_path, rows_path):
         if path and path.resolve() in inputs:
             raise click.UsageError(f"{path} is read, and would be overwritten: write to another file")
-    with _errors(as_json=as_json), reporting(progress, quiet=as_json) as report:
+    with _errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
         from replica.datasets.content.sources import file_name
         from replica.datasets.detection.annotating import facts
         from replica.datasets.detection.detecting import detect
@@ -129,8 +129,8 @@ def check(
     if dataset:
         _publish(found, dataset, findings_path, as_json=as_json, **connection)
     if as_json:
-        said = facts(found, limit)
-        said["cells"] = [
+        output = facts(found, limit)
+        output["cells"] = [
             {
                 "row": each.row + 1,
                 "column": each.column,
@@ -140,8 +140,8 @@ def check(
             }
             for each in found.worst(limit)
         ]
-        said["dependencies"] = [each.text(read.names) for each in found.dependencies]
-        click.echo(json_text(said))
+        output["dependencies"] = [each.text(read.names) for each in found.dependencies]
+        click.echo(json_text(output))
         return
     wrong = int(found.wrong.sum())
     click.echo(f"{wrong} of {found.wrong.size} cells are probably wrong (probability {found.threshold:.2f} or more)")
@@ -168,18 +168,18 @@ def check(
 @data.command()
 @click.argument("dirty", type=_file)
 @click.argument("clean", type=_file, required=False)
-@click.option("--errors", default="", metavar="KIND,...", help=f"Make the errors: {', '.join(KINDS)}, or all.")
+@click.option("--errors", default="", metavar="KIND,...", help=f"Inject errors: {', '.join(KINDS)}, or all.")
 @click.option(
     "--rate",
     type=NumberRange(0, 0.5),
     default=0.03,
     show_default=True,
-    help="Share of cells that --errors spoils.",
+    help="Share of cells that --errors corrupts.",
 )
 @click.option("--rows", default="100,20,10", show_default=True, metavar="N,...", help="How many rows are labelled.")
 @click.option("--draws", type=click.IntRange(min=1), default=10, show_default=True, help="Draws of rows to label.")
 @click.option("--choose", is_flag=True, help="Label the rows that the detector asks for, instead of drawing them.")
-@click.option("--constraints", type=_file, help="Rules that the table should keep, one a line.")
+@click.option("--constraints", type=_file, help="Constraints on the table, one per line.")
 @click.option("--json", "as_json", is_flag=True, help="Print each draw as a line of JSON.")
 @read_flags()
 def evaluate(
@@ -195,10 +195,10 @@ def evaluate(
     constraints: Path | None,
     as_json: bool,
 ) -> None:
-    """Say how well the errors of DIRTY are found, where CLEAN is the same table without them.
+    """Score error detection on DIRTY against CLEAN, the same table without errors.
 
-    Rows are drawn, labelled whole from CLEAN, and left out of the score. With --errors, one clean table is enough:
-    errors are put into it.
+    Rows are sampled, labelled from CLEAN, and excluded from the score. With --errors, one clean table is enough: errors
+    are injected into it.
     """
     try:
         counts = [int(each) for each in rows.split(",")]
@@ -257,7 +257,7 @@ def _check_row_numbers(table: Table, last_labelled: int) -> None:
 
 @contextmanager
 def _errors(*, as_json: bool) -> Iterator[None]:
-    """Bad input is a line on standard error and status 2; a missing library is named with the extra that has it."""
+    """Turn invalid input into an error line and exit status 2, and a missing library into the name of its extra."""
     from replica.datasets.content import ContentError
     from replica.extras import MissingExtra
     from replica.textfiles import TextFileError
@@ -265,30 +265,30 @@ def _errors(*, as_json: bool) -> Iterator[None]:
     try:
         yield
     except (ContentError, MissingExtra) as error:
-        _refuse(error, str(error), FAILED, as_json=as_json)
+        _fail_with(error, str(error), FAILED, as_json=as_json)
     except ModuleNotFoundError as error:
         if error.name and error.name.partition(".")[0] == "replica":
             raise
-        _refuse(error, f"{error.name} is not installed: pip install 'synod[{EXTRA}]'", FAILED, as_json=as_json)
+        _fail_with(error, f"{error.name} is not installed: pip install 'synod[{EXTRA}]'", FAILED, as_json=as_json)
     except (TextFileError, ValueError) as error:
         if not isinstance(error, TextFileError) and type(error).__name__ != "TableError":
             raise
-        _refuse(error, str(error), USAGE, as_json=as_json)
+        _fail_with(error, str(error), USAGE, as_json=as_json)
 
 
-def _refuse(error: Exception, message: str, status: int, *, as_json: bool) -> NoReturn:
+def _fail_with(error: Exception, message: str, status: int, *, as_json: bool) -> NoReturn:
     facts = {"error": type(error).__name__, "message": message}
     click.echo(json_text(facts) if as_json else f"Error: {printable(message)}", err=True)
     sys.exit(status)
 
 
 def _publish(found: Findings, dataset: str, file: Path | None, *, as_json: bool, **connection: Any) -> None:
-    from replica.cli.connecting import store_of
-    from replica.cli.exits import statuses
-    from replica.cli.local import with_local_default
+    from replica.cli.connection import open_store
+    from replica.cli.exit_status import exit_on_error
+    from replica.cli.local_store import with_local_default
     from replica.datasets.detection.annotating import annotate
 
-    with statuses(as_json=as_json), store_of(**with_local_default(connection)) as store:
+    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection)) as store:
         from replica.metadata import Metadata
 
         metadata = Metadata(store)
@@ -305,7 +305,7 @@ def _rows(cells: Sequence[Finding]) -> list[tuple[str, ...]]:
 
 
 def _write(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """CSV that a spreadsheet opens as it is meant: marked as UTF-8, and no cell a formula."""
+    """Write CSV that is safe for spreadsheets: with a byte-order mark, and with no cell that is a formula."""
     from replica.datasets.detection.reading import as_text
 
     with io.StringIO(newline="") as text:

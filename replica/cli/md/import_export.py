@@ -1,4 +1,4 @@
-"""`synod md export` and `synod md import`."""
+"""`synod md export` and `synod md import`: metadata to and from files, MLflow and ML Metadata."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
-from replica.cli.connecting import connection_options, store_of
-from replica.cli.exits import EXPLANATION, FAILED, fail, statuses
-from replica.cli.local import with_local_default
+from replica.cli.connection import open_store
+from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
+from replica.cli.local_store import with_local_default
+from replica.cli.md.common import at_option, store_options
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -20,18 +21,13 @@ if TYPE_CHECKING:
 
 PARQUET: Final = ".parquet"
 
-_prefix = click.option(
-    "--prefix", default="md/", show_default=True, metavar="TEXT", help="Where the store's keys begin."
-)
 
-
-@click.command("export", epilog=EXPLANATION)
+@click.command("export", epilog=EXIT_STATUS_HELP)
 @click.argument("file", metavar="FILE")
 @click.argument("type", default="-")
 @click.argument("filter", default="")
-@click.option("--at", type=click.IntRange(min=1), metavar="REVISION", help="How it was at this revision.")
-@_prefix
-@connection_options
+@at_option
+@store_options
 def export_command(
     *,
     file: str,
@@ -42,9 +38,10 @@ def export_command(
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Write metadata to FILE: all, or what FILTER holds of (as for `find`), of a TYPE (- for all).
+    """Export all metadata to FILE, or the objects of a TYPE (- for all) that match FILTER.
 
-    JSON Lines, on standard output for -. A FILE that ends in .parquet becomes a folder of Parquet tables.
+    The format is JSON Lines; - writes to standard output. A FILE that ends in .parquet becomes a directory of Parquet
+    tables.
     """
     from replica.metadata import AsyncMetadata
     from replica.metadata.transfer import export, write_lines
@@ -53,7 +50,7 @@ def export_command(
     def records(store: Any) -> AsyncIterator[Record]:
         return export(AsyncMetadata(store, prefix=prefix), None if type == "-" else type, filter, at=at)
 
-    with statuses(as_json=as_json), store_of(**with_local_default(connection)) as store:
+    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection)) as store:
         try:
             if file.endswith(PARQUET):
                 from replica.metadata.transfer.parquet import write_parquet
@@ -65,28 +62,27 @@ def export_command(
                 with exported_to(Path(file)) as scratch, scratch.open("xb") as target:
                     count = store.call(lambda inner: write_lines(records(inner), target))
         except (OSError, ValueError, ModuleNotFoundError) as error:
-            _refuse(error)
+            _fail_with(error)
     if as_json and file != "-":
         click.echo(json_text({"file": file, "records": count}))
     elif file != "-":
-        click.echo(f"{count} records are in {printable(file)}")
+        click.echo(f"{count} records written to {printable(file)}")
 
 
-@click.command("import", epilog=EXPLANATION)
+@click.command("import", epilog=EXIT_STATUS_HELP)
 @click.argument("source", metavar="FILE|mlflow|mlmd")
 @click.argument("place", default="")
-@_prefix
-@connection_options
+@store_options
 def import_command(*, source: str, place: str, prefix: str, as_json: bool, **connection: Any) -> None:
-    """Bring metadata in: from a FILE that `synod md export` wrote, from MLflow, or from ML Metadata.
+    """Import metadata from a FILE that `synod md export` wrote, from MLflow, or from ML Metadata.
 
     \b
     synod md import all.jsonl
-    synod md import mlflow sqlite:///mlflow.db      or the folder mlruns
+    synod md import mlflow sqlite:///mlflow.db      or the directory mlruns
     synod md import mlmd metadata.sqlite
 
-    What was brought before is passed over, so an import that was interrupted can be done again. What both stores
-    know is merged; conflicts are printed and stop nothing.
+    Objects that were imported before are skipped, so an interrupted import can be repeated. Objects in both stores are
+    merged; conflicts are printed and do not stop the import.
     """
     from replica.metadata import AsyncMetadata
     from replica.metadata.transfer import import_records
@@ -94,37 +90,37 @@ def import_command(*, source: str, place: str, prefix: str, as_json: bool, **con
     try:
         records = _records(source, place)
     except ModuleNotFoundError as error:
-        _refuse(error)
-    shows = sys.stderr.isatty()
+        _fail_with(error)
+    interactive = sys.stderr.isatty()
 
     def progress(read: int) -> None:
-        if shows:
+        if interactive:
             click.echo(f"\r{read} records read", nl=False, err=True)
 
-    with statuses(as_json=as_json), store_of(**with_local_default(connection)) as store:
+    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection)) as store:
         try:
-            brought = store.call(
+            report = store.call(
                 lambda inner: import_records(AsyncMetadata(inner, prefix=prefix), records, progress=progress)
             )
         except ValueError as error:
             if getattr(error, "advice", None) is not None:
                 raise
-            _refuse(error)
+            _fail_with(error)
         finally:
-            if shows:
+            if interactive:
                 click.echo(err=True)
     if as_json:
-        counts = {"added": brought.added, "there": brought.there, "left_out": brought.left_out}
-        click.echo(json_text(counts | {"renamed": brought.renamed, "conflicts": brought.conflicts}))
+        counts = {"added": report.added, "there": report.there, "left_out": report.left_out}
+        click.echo(json_text(counts | {"renamed": report.renamed, "conflicts": report.conflicts}))
         return
-    click.echo(f"added: {_counted(brought.added)}")
-    if brought.there:
-        click.echo(f"there already: {_counted(brought.there)}")
-    for what, count in brought.left_out.items():
+    click.echo(f"added: {_counted(report.added)}")
+    if report.there:
+        click.echo(f"there already: {_counted(report.there)}")
+    for what, count in report.left_out.items():
         click.echo(f"left out: {count} × {printable(what)}")
-    for each in brought.renamed:
+    for each in report.renamed:
         click.echo(f"renamed: {printable(each)}")
-    for each in brought.conflicts:
+    for each in report.conflicts:
         click.echo(f"conflict: {printable(each)}")
 
 
@@ -132,13 +128,13 @@ def _records(source: str, place: str) -> Iterator[Record]:
     if source == "mlflow":
         from replica.metadata.transfer.from_mlflow import read_mlflow
 
-        return read_mlflow(_needed(place, "the folder or sqlite:///FILE"))
+        return read_mlflow(_needed(place, "the directory or sqlite:///FILE"))
     if source == "mlmd":
         from replica.metadata.transfer.from_mlmd import read_mlmd
 
         return read_mlmd(Path(_needed(place, "the database's file")))
     if place:
-        raise click.UsageError(f"{source!r} is neither mlflow nor mlmd: a file stands alone")
+        raise click.UsageError(f"{source!r} is neither mlflow nor mlmd: a file takes no second argument")
     if source.endswith(PARQUET):
         from replica.metadata.transfer.parquet import read_parquet
 
@@ -150,7 +146,7 @@ def _records(source: str, place: str) -> Iterator[Record]:
 
 def _needed(place: str, what: str) -> str:
     if not place:
-        raise click.UsageError(f"say where it is: {what}")
+        raise click.UsageError(f"missing argument: {what}")
     return place
 
 
@@ -158,6 +154,6 @@ def _counted(counts: dict[str, int]) -> str:
     return ", ".join(f"{count} {name}" for name, count in sorted(counts.items())) or "nothing"
 
 
-def _refuse(error: Exception) -> NoReturn:
+def _fail_with(error: Exception) -> NoReturn:
     text = f"{error}; pip install 'synod[data]'" if isinstance(error, ModuleNotFoundError) else str(error)
     fail(text, FAILED)

@@ -1,4 +1,4 @@
-"""The flags that say how a table is read, and its warnings on standard error; shared by the `synod data` commands."""
+"""Table-format flags (separator, header, encoding) and warning output, shared by the `synod data` commands."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def read_flags(*, publishing: bool = False) -> Callable[[Callable[..., None]], C
 
         for name, (flag, settings) in reversed(flags.items()):
             default = {} if settings.get("multiple") else {"default": None}
-            click.option(flag, name, **{"help": "By default the file's name says it.", **default, **settings})(run)
+            click.option(flag, name, **{"help": "Default: inferred from the file name.", **default, **settings})(run)
         return run
 
     return decorate

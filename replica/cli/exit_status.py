@@ -1,4 +1,4 @@
-"""Exit statuses of the data commands, and how an error of the client becomes one."""
+"""Exit statuses of the client commands, and the mapping from client errors to them."""
 
 from __future__ import annotations
 
@@ -19,30 +19,30 @@ CONDITION: Final = 4
 NOT_DONE: Final = 5
 UNKNOWN: Final = 6
 
-EXPLANATION: Final = """\b
+EXIT_STATUS_HELP: Final = """\b
 Exit status:
-  0  done
-  1  failed in an unexpected way
-  2  wrong usage, or a request that no store would accept
-  3  there is no such key or lease
+  0  success
+  1  unexpected failure
+  2  usage error, or an invalid request
+  3  no such key or lease
   4  the condition did not hold; nothing was changed
-  5  definitely not done: unavailable, overloaded, refused
-  6  nobody knows whether it was done: read before you try again
+  5  definitely not applied: unavailable, overloaded or rejected
+  6  outcome unknown: read before you retry
 """
-"""For the help of each command."""
+"""The epilog of each command's help."""
 
 
 def fail(why: object, status: int) -> NoReturn:
-    """End the command with a line on standard error."""
+    """Print an error on standard error and exit."""
     click.echo(f"Error: {printable(str(why))}", err=True)
     sys.exit(status)
 
 
 @contextmanager
-def statuses(*, as_json: bool, special: Mapping[type[Exception], int] | None = None) -> Iterator[None]:
-    """Turns an error of the client into a line on standard error (a JSON object with ``as_json``) and a status.
+def exit_on_error(*, as_json: bool, special: Mapping[type[Exception], int] | None = None) -> Iterator[None]:
+    """Turn a client error into a line on standard error (JSON with ``as_json``) and an exit status.
 
-    ``special`` names errors that have a status of their own in a command.
+    ``special`` overrides the status for some error classes.
     """
     from replica.client import SynodError
 
@@ -66,7 +66,7 @@ def statuses(*, as_json: bool, special: Mapping[type[Exception], int] | None = N
 
 
 def status_of(error: Exception) -> int:
-    """The exit status that an error of the client stands for."""
+    """Return the exit status for a client error."""
     from replica.client import (
         ConditionFailed,
         Conflict,

@@ -1,4 +1,4 @@
-"""Progress of a long command, as lines on standard error."""
+"""Progress lines on standard error for `synod data check`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ INTERVAL_S: Final = 5.0
 
 
 @contextmanager
-def reporting(wanted: bool | None, *, quiet: bool) -> Iterator[Callable[[str, int, int], None]]:
+def progress_reporter(wanted: bool | None, *, quiet: bool) -> Iterator[Callable[[str, int, int], None]]:
     """Yield a function that takes the current stage, its steps done, and its steps in all.
 
     A timer prints the current stage, so that a single long step is not silent either.

@@ -1,4 +1,4 @@
-"""The options by which every data command finds the cluster."""
+"""The connection options that all client commands share: endpoints, timeout, TLS and token."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _OPTIONS: Final = (
         default=5.0,
         show_default=True,
         metavar="SECONDS",
-        help="How long to try.",
+        help="How long to retry.",
     ),
     click.option("--json", "as_json", is_flag=True, help="Print JSON, errors included."),
     click.option(
@@ -43,7 +43,7 @@ _OPTIONS: Final = (
         envvar="SYNOD_TLS_AUTHORITY",
         default="",
         metavar="FILE",
-        help="Certificates (PEM) by which replicas are recognised; switches TLS on.",
+        help="CA certificate (PEM) of the replicas; turns TLS on.",
     ),
     click.option(
         "--tls-certificate",
@@ -60,23 +60,23 @@ _OPTIONS: Final = (
         envvar="SYNOD_TOKEN",
         default="",
         metavar="TOKEN",
-        help="Shown to the replicas, where they ask for tokens; the variable keeps it out of the list of processes.",
+        help="Access token, if the cluster requires one. SYNOD_TOKEN keeps it out of the process list.",
     ),
 )
 
 
 def connection_options(command: FC) -> FC:
-    """Adds the options; the command gets ``as_json`` and, through `store_of`, the rest."""
+    """Add the options to a command, which receives ``as_json`` and passes the rest to `open_store`."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
 
 
-def store_of(
+def open_store(
     *, endpoints: str, timeout_s: float, tls_authority: str, tls_certificate: str, tls_key: str, token: str
 ) -> Store:
-    """A store object for these options. Raises `replica.client.InvalidArgument`."""
-    # gRPC tells standard error of every connection that breaks; here what matters is said in one line.
+    """Connect with these options. Raises `replica.client.InvalidArgument`."""
+    # gRPC would log every broken connection to standard error; commands report errors in one line.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from replica.client import connect
 

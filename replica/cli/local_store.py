@@ -1,4 +1,4 @@
-"""Which store the metadata commands and the console use when no endpoints are given."""
+"""Fallback to the local store, for the metadata commands and the console when no endpoints are given."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PROBE_TIMEOUT_S: Final = 0.5
 
 
 def with_local_default(connection: dict[str, Any], *, create: bool = False) -> dict[str, Any]:
-    """Replace default endpoints at which no replica listens by the local store, if it exists or may be created."""
+    """Use the local store if no replica listens at the default endpoints, and it exists or may be created."""
     context = click.get_current_context(silent=True)
     if context is None or context.get_parameter_source("endpoints") is not ParameterSource.DEFAULT:
         return connection
@@ -26,7 +26,7 @@ def with_local_default(connection: dict[str, Any], *, create: bool = False) -> d
     if not _is_listening(connection["endpoints"]):
         return connection | {"endpoints": LOCAL_URL}
     if exists:
-        note = f"Using the cluster at {connection['endpoints']}; for the local store, say --endpoints {LOCAL_URL}"
+        note = f"Using the cluster at {connection['endpoints']}; for the local store, use --endpoints {LOCAL_URL}"
         click.echo(printable(note), err=True)
     return connection
 

@@ -1,4 +1,4 @@
-"""`synod watch`, `synod lease` and `synod lock`: following changes, and living with leases, from the shell."""
+"""The coordination commands: `synod watch`, `synod lease` and `synod lock`."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from replica.cli.arguments import NumberRange
-from replica.cli.connecting import connection_options, store_of
-from replica.cli.exits import EXPLANATION, statuses
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
 
 if TYPE_CHECKING:
     from replica.kv.operations import LeaseDescribed, WatchBatch
@@ -21,11 +21,11 @@ LOST: Final = 7
 """Exit status of `synod lock`: the lock was lost while the command ran."""
 
 COMPACTED: Final = 8
-"""Exit status of `synod watch`: what was to be told has been compacted away."""
+"""Exit status of `synod watch`: the requested revision has been compacted."""
 
 
 @click.command(
-    epilog=EXPLANATION
+    epilog=EXIT_STATUS_HELP
     + f"  {COMPACTED}  the revision has been compacted; the message names the first that has not\n"
     + "A watch that is interrupted (Ctrl-C) exits with 0."
 )
@@ -34,12 +34,12 @@ COMPACTED: Final = 8
 @click.option("--first", metavar="KEY", help="Begin at this key instead of a prefix.")
 @click.option("--last", metavar="KEY", help="End before this key.")
 @click.option(
-    "--revision", type=click.IntRange(min=0), default=0, metavar="N", help="From revision N on; 0: what comes next."
+    "--revision", type=click.IntRange(min=0), default=0, metavar="N", help="Start at revision N; 0: the next one."
 )
-@click.option("--no-puts", is_flag=True, help="Leave out what is written.")
-@click.option("--no-deletes", is_flag=True, help="Leave out what is deleted.")
-@click.option("--previous", is_flag=True, help="Show what each key was before, too.")
-@click.option("--progress", is_flag=True, help="Say now and then how far the watch has come, if nothing changes.")
+@click.option("--no-puts", is_flag=True, help="Omit puts.")
+@click.option("--no-deletes", is_flag=True, help="Omit deletions.")
+@click.option("--previous", is_flag=True, help="Also show each key's previous value.")
+@click.option("--progress", is_flag=True, help="Print the current revision periodically while nothing changes.")
 @click.option("--count", type=click.IntRange(min=1), metavar="N", help="End after N revisions with changes.")
 @connection_options
 def watch(
@@ -59,10 +59,10 @@ def watch(
 ) -> None:
     """Print every change of the keys that begin with PREFIX (all keys without one), as it happens.
 
-    A line each: revision, "put" or "delete", key, value, separated by tabs. With --json, an object for each revision.
+    Each line is revision, "put" or "delete", key, value, separated by tabs. With --json, an object for each revision.
     The first line, on standard error, names the revision at which the watch begins.
     """
-    from replica.cli.text import from_argument
+    from replica.cli.encoding import from_argument
     from replica.client import Compacted
 
     if [key is not None, prefix is not None, first is not None or last is not None].count(True) > 1:
@@ -77,8 +77,8 @@ def watch(
     shown = 0
     try:
         with (
-            statuses(as_json=as_json, special={Compacted: COMPACTED}),
-            store_of(**connection) as store,
+            exit_on_error(as_json=as_json, special={Compacted: COMPACTED}),
+            open_store(**connection) as store,
             store.watch(
                 **ends,
                 revision=revision,
@@ -99,18 +99,18 @@ def watch(
 
 
 def _show(batch: WatchBatch, *, as_json: bool) -> None:
-    from replica.cli.text import escaped, event
+    from replica.cli.encoding import escape_bytes, event
 
     if as_json:
         click.echo(json.dumps({"revision": batch.revision, "events": [event(each) for each in batch.events]}))
     elif not batch.events:
         click.echo(f"{batch.revision}\tprogress")
     for each in () if as_json else batch.events:
-        line = [str(batch.revision), "delete" if each.deleted else "put", escaped(each.key)]
+        line = [str(batch.revision), "delete" if each.deleted else "put", escape_bytes(each.key)]
         if not each.deleted:
-            line.append(escaped(each.value))
+            line.append(escape_bytes(each.value))
         if each.previous is not None:
-            line.append(f"was {escaped(each.previous.value)}")
+            line.append(f"was {escape_bytes(each.previous.value)}")
         click.echo("\t".join(line))
     sys.stdout.flush()
 
@@ -122,30 +122,30 @@ _lease = click.argument("lease", type=click.IntRange(min=1))
 
 @click.group()
 def lease() -> None:
-    """Leases: keys that live as long as somebody keeps them alive."""
+    """Manage leases. A lease's keys are deleted unless a client keeps renewing it."""
 
 
-@lease.command(epilog=EXPLANATION)
+@lease.command(epilog=EXIT_STATUS_HELP)
 @click.argument("ttl", type=NumberRange(min=0, min_open=True), metavar="SECONDS")
 @click.option("--id", "lease", type=click.IntRange(min=1), help="The id; chosen by the store if left out.")
 @connection_options
 def grant(ttl: float, lease: int | None, as_json: bool, **connection: Any) -> None:
-    """Begin a lease that lives for SECONDS after its last renewal, and print its id."""
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    """Create a lease that expires SECONDS after its last renewal, and print its id."""
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
         granted = store.lease(ttl, lease=lease or 0, keep_alive=False)
     click.echo(json.dumps({"lease": granted.id, "ttl_s": granted.ttl_s}) if as_json else granted.id)
 
 
-@lease.command("keep-alive", epilog=EXPLANATION)
+@lease.command("keep-alive", epilog=EXIT_STATUS_HELP)
 @_lease
 @click.option("--once", is_flag=True, help="Renew it once instead of until interrupted.")
 @connection_options
 def keep_alive(lease: int, once: bool, as_json: bool, **connection: Any) -> None:
-    """Renew a LEASE, again and again until it ends or this command is interrupted."""
+    """Renew a LEASE repeatedly, until it ends or this command is interrupted."""
     import time
 
     try:
-        with statuses(as_json=as_json), store_of(**connection) as store:
+        with exit_on_error(as_json=as_json), open_store(**connection) as store:
             while True:
                 renewed = store.renew_lease(lease)
                 facts = {"lease": lease, "ttl_s": renewed.ttl_ms / 1000, "renewal": renewed.renewal}
@@ -157,39 +157,39 @@ def keep_alive(lease: int, once: bool, as_json: bool, **connection: Any) -> None
         return
 
 
-@lease.command(epilog=EXPLANATION)
+@lease.command(epilog=EXIT_STATUS_HELP)
 @_lease
 @connection_options
 def revoke(lease: int, as_json: bool, **connection: Any) -> None:
-    """End a LEASE, and delete its keys."""
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    """Revoke a LEASE and delete its keys."""
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
         revoked = store.revoke_lease(lease)
     facts = {"lease": lease, "revision": revoked.revision, "count": revoked.count}
     click.echo(json.dumps(facts) if as_json else f"removed {revoked.count}")
 
 
-@lease.command("list", epilog=EXPLANATION)
+@lease.command("list", epilog=EXIT_STATUS_HELP)
 @connection_options
 def list_(as_json: bool, **connection: Any) -> None:
-    """Print all leases: id, time to live, what is left of it, keys."""
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    """Print all leases: id, TTL, remaining time and number of keys."""
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
         found = store.leases()
     for each in found:
         _show_lease(each, as_json=as_json)
 
 
-@lease.command(epilog=EXPLANATION)
+@lease.command(epilog=EXIT_STATUS_HELP)
 @_lease
 @connection_options
 def ttl(lease: int, as_json: bool, **connection: Any) -> None:
-    """Print how long a LEASE lives, what is left of it, and its keys."""
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    """Print a LEASE's TTL, remaining time and keys."""
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
         found = store.describe_lease(lease, names=True)
     _show_lease(found, as_json=as_json)
 
 
 def _show_lease(described: LeaseDescribed, *, as_json: bool) -> None:
-    from replica.cli.text import escaped, jsonable
+    from replica.cli.encoding import escape_bytes, jsonable
 
     remaining_s = None if described.remaining_ms is None else described.remaining_ms / 1000
     if as_json:
@@ -206,7 +206,7 @@ def _show_lease(described: LeaseDescribed, *, as_json: bool) -> None:
     left = "?" if remaining_s is None else f"{remaining_s:.1f}"
     click.echo(f"{described.lease}\t{described.ttl_ms / 1000:g} s\t{left} s left\t{described.count} keys")
     for name in described.names:
-        click.echo(f"\t{escaped(name)}")
+        click.echo(f"\t{escape_bytes(name)}")
 
 
 # -------------------------------------------------------------------------------------------------------------- locks
@@ -214,8 +214,8 @@ def _show_lease(described: LeaseDescribed, *, as_json: bool) -> None:
 
 @click.command(
     context_settings={"ignore_unknown_options": True},
-    epilog=EXPLANATION
-    + f"  {LOST}  the lock was lost while COMMAND ran; it was told to end (SIGTERM)\n"
+    epilog=EXIT_STATUS_HELP
+    + f"  {LOST}  the lock was lost while COMMAND ran; it was sent SIGTERM\n"
     + "With a COMMAND, its exit status otherwise.",
 )
 @click.argument("name")
@@ -232,23 +232,23 @@ def lock(
     """Hold the lock NAME while COMMAND runs, or without one until interrupted.
 
     Put "--" before COMMAND. It finds the fencing token in SYNOD_LOCK_TOKEN and the key of the lock in SYNOD_LOCK_KEY;
-    what the lock protects should refuse a token smaller than one that it has seen.
+    the protected resource should reject a token smaller than one that it has seen.
     """
     import os
     import threading
 
-    from replica.cli.text import escaped, from_argument, jsonable
+    from replica.cli.encoding import escape_bytes, from_argument, jsonable
     from replica.client import LeaseLost
 
     status = 0
-    with statuses(as_json=as_json, special={LeaseLost: LOST}), store_of(**connection) as store:
+    with exit_on_error(as_json=as_json, special={LeaseLost: LOST}), open_store(**connection) as store:
         held = store.lock(from_argument(name), ttl_s=ttl_s)
         token = held.acquire(timeout_s=wait_s)
         try:
             if not command:
                 named = from_argument(name)
                 facts = {"lock": jsonable(named), "token": token, "key": jsonable(held.key)}
-                click.echo(json.dumps(facts) if as_json else f"holding {escaped(named)} with token {token}")
+                click.echo(json.dumps(facts) if as_json else f"holding {escape_bytes(named)} with token {token}")
                 sys.stdout.flush()
                 _until_interrupted(held)
                 return
@@ -289,7 +289,7 @@ def _wait(process: subprocess.Popen[bytes]) -> int:
         try:
             status = process.wait()
         except KeyboardInterrupt:
-            # The terminal has interrupted the command as well: how it ends is its business.
+            # Forward the interrupt, and let the command decide how to exit.
             process.send_signal(signal.SIGINT)
             continue
         return status if status >= 0 else 128 - status

@@ -1,4 +1,4 @@
-"""`synod put`, `get`, `delete`, `range`, `add` and `compact`: the store from the shell."""
+"""The key-value commands: `synod put`, `get`, `delete`, `range`, `add` and `compact`."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from replica.cli.connecting import connection_options, store_of
-from replica.cli.exits import EXPLANATION, NOT_FOUND, statuses
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import EXIT_STATUS_HELP, NOT_FOUND, exit_on_error
 
 C = TypeVar("C")
 
@@ -21,21 +21,21 @@ _if_revision = click.option(
     "--if-revision",
     type=click.IntRange(min=0),
     metavar="N",
-    help="Only if the key was last modified at revision N; 0: only if there is none.",
+    help="Only if the key was last modified at revision N; 0: only if it does not exist.",
 )
 _consistency = click.option(
     "--consistency",
     type=click.Choice(CONSISTENCIES),
     default="linearizable",
     show_default=True,
-    help="How the read is served; stale asks any replica for what it has.",
+    help="How the read is served; stale reads any replica's local state.",
 )
 _revision = click.option(
-    "--revision", type=click.IntRange(min=0), default=0, metavar="N", help="As of revision N; 0: now."
+    "--revision", type=click.IntRange(min=0), default=0, metavar="N", help="Read at revision N; 0 means the latest."
 )
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @_key
 @click.argument("value", required=False)
 @click.option(
@@ -51,15 +51,15 @@ def put(
 ) -> None:
     """Set KEY to VALUE.
 
-    Without VALUE, or with "-", the value is all that comes on standard input, byte for byte.
+    Without VALUE, or with "-", the value is read from standard input, byte for byte.
     """
-    from replica.cli.text import from_argument, result
+    from replica.cli.encoding import from_argument, result
     from replica.client.errors import TooLarge
     from replica.kv.operations import VALUE_BYTES_MAX
 
     if path is not None and value is not None:
         raise click.UsageError("give a VALUE or --file, not both")
-    # Of a longer one no more is read than shows that it is too long.
+    # Read one byte past the limit: enough to tell that the value is too long.
     if path is not None:
         with path.open("rb") as file:
             content = file.read(VALUE_BYTES_MAX + 1)
@@ -67,15 +67,15 @@ def put(
         content = sys.stdin.buffer.read(VALUE_BYTES_MAX + 1)
     else:
         content = from_argument(value)
-    with statuses(as_json=as_json):
+    with exit_on_error(as_json=as_json):
         if len(content) > VALUE_BYTES_MAX:
             raise TooLarge(f"a value has at most {VALUE_BYTES_MAX} bytes, and {path or 'standard input'} has more")
-        with store_of(**connection) as store:
+        with open_store(**connection) as store:
             written = store.put(from_argument(key), content, if_revision=if_revision)
     click.echo(json.dumps(result(written)) if as_json else f"revision {written.revision}")
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @_key
 @_revision
 @_consistency
@@ -83,15 +83,15 @@ def put(
 def get(key: str, revision: int, consistency: Any, as_json: bool, **connection: Any) -> None:
     """Print the value of KEY.
 
-    The bytes are written as they are; only on a terminal a newline follows. With --json the value comes with its
-    history, and bytes that are no UTF-8 as {"base64": ...}.
+    The raw bytes are written, with a newline only on a terminal. With --json the output includes revisions, and bytes
+    that are not UTF-8 appear as {"base64": ...}.
     """
-    from replica.cli.text import escaped, from_argument, item
+    from replica.cli.encoding import escape_bytes, from_argument, item
 
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
         found = store.get(from_argument(key), revision=revision, consistency=consistency)
     if found is None:
-        click.echo("null" if as_json else f"no key {escaped(from_argument(key))}", err=not as_json)
+        click.echo("null" if as_json else f"no key {escape_bytes(from_argument(key))}", err=not as_json)
         sys.exit(NOT_FOUND)
     if as_json:
         click.echo(json.dumps(item(found)))
@@ -101,40 +101,40 @@ def get(key: str, revision: int, consistency: Any, as_json: bool, **connection: 
     output.flush()
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @_key
 @click.option("--prefix", is_flag=True, help="Remove every key that begins with KEY.")
 @_if_revision
 @connection_options
 def delete(key: str, prefix: bool, if_revision: int | None, as_json: bool, **connection: Any) -> None:
     """Remove KEY."""
-    from replica.cli.text import escaped, from_argument, result
+    from replica.cli.encoding import escape_bytes, from_argument, result
 
     if prefix and if_revision is not None:
-        raise click.UsageError("--if-revision is about one key, --prefix about many")
+        raise click.UsageError("--if-revision applies to one key, and cannot be combined with --prefix")
     name = from_argument(key)
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
         deleted = store.delete_range(name) if prefix else store.delete(name, if_revision=if_revision)
     if as_json:
         click.echo(json.dumps(result(deleted)))
     elif deleted.count:
         click.echo(f"removed {deleted.count}")
     else:
-        click.echo(f"no key {'that begins with ' if prefix else ''}{escaped(name)}", err=True)
+        click.echo(f"no key {'that begins with ' if prefix else ''}{escape_bytes(name)}", err=True)
     if not deleted.count:
         sys.exit(NOT_FOUND)
 
 
-@click.command("range", epilog=EXPLANATION)
+@click.command("range", epilog=EXIT_STATUS_HELP)
 @click.argument("prefix", required=False)
 @click.option("--first", metavar="KEY", help="Begin at this key instead of a prefix.")
 @click.option("--last", metavar="KEY", help="End before this key.")
 @click.option("--limit", type=click.IntRange(min=0), default=0, metavar="N", help="At most N keys; 0: all.")
 @click.option("--reverse", is_flag=True, help="From the last key to the first.")
-@click.option("--keys-only", is_flag=True, help="Leave the values where they are.")
+@click.option("--keys-only", is_flag=True, help="Do not fetch the values.")
 @click.option("--count", "only_count", is_flag=True, help="Print only how many keys there are.")
 @click.option(
-    "--changed-since", type=click.IntRange(min=0), default=0, metavar="REVISION", help="Only what was written later."
+    "--changed-since", type=click.IntRange(min=0), default=0, metavar="REVISION", help="Only keys written after it."
 )
 @_revision
 @_consistency
@@ -156,16 +156,16 @@ def range_(
 ) -> None:
     """Print the keys that begin with PREFIX (all keys without one), in order.
 
-    A line each: key, tab, value; what is not printable is escaped as in Python. With --json, a JSON object a line.
+    Each line is key, tab, value, with unprintable bytes escaped as in Python. With --json, each is a JSON object.
     """
-    from replica.cli.text import escaped, from_argument, item
+    from replica.cli.encoding import escape_bytes, from_argument, item
 
     ends: dict[str, Any] = {"first": _bytes(first), "last": _bytes(last)}
     if first is None and last is None:
         ends = {"prefix": from_argument(prefix or "")}
     elif prefix is not None:
         raise click.UsageError("give a PREFIX, or --first and --last")
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
         if only_count and not changed_since:
             click.echo(store.count(**ends, revision=revision, consistency=consistency))
             return
@@ -185,37 +185,39 @@ def range_(
             if as_json:
                 click.echo(json.dumps(item(found, keys_only=keys_only)))
             else:
-                click.echo(escaped(found.key) if keys_only else f"{escaped(found.key)}\t{escaped(found.value)}")
+                click.echo(
+                    escape_bytes(found.key) if keys_only else f"{escape_bytes(found.key)}\t{escape_bytes(found.value)}"
+                )
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @_key
 @click.argument("delta", type=int, default=1)
 @connection_options
 def add(key: str, delta: int, as_json: bool, **connection: Any) -> None:
     """Add DELTA (1 if not given) to the decimal integer at KEY and print the sum.
 
-    A key that does not exist counts as 0. A negative DELTA goes behind "--".
+    A key that does not exist counts as 0. A negative DELTA must follow "--".
     """
-    from replica.cli.text import from_argument, result
+    from replica.cli.encoding import from_argument, result
 
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
         added = store.add(from_argument(key), delta)
     click.echo(json.dumps(result(added)) if as_json else added.value)
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @click.argument("revision", type=click.IntRange(min=1))
 @connection_options
 def compact(revision: int, as_json: bool, **connection: Any) -> None:
-    """Forget what was superseded at or before REVISION."""
-    with statuses(as_json=as_json), store_of(**connection) as store:
+    """Discard the versions that were superseded at or before REVISION."""
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
         done = store.compact(revision)
     facts = {"revision": done.revision, "compacted": done.compacted}
     click.echo(json.dumps(facts) if as_json else f"compacted to revision {done.compacted}")
 
 
 def _bytes(argument: str | None) -> bytes | None:
-    from replica.cli.text import from_argument
+    from replica.cli.encoding import from_argument
 
     return None if argument is None else from_argument(argument)

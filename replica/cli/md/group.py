@@ -1,4 +1,4 @@
-"""`synod md`: the metadata store from the shell."""
+"""The `synod md` command group, and its query commands: types, ls, find, show, lineage, history, audit, check."""
 
 from __future__ import annotations
 
@@ -9,27 +9,27 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from replica.cli.changing import alias, archive, delete, publish, tag
-from replica.cli.connecting import store_of
-from replica.cli.exits import EXPLANATION, statuses
-from replica.cli.local import with_local_default
-from replica.cli.references import (
+from replica.cli.connection import open_store
+from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
+from replica.cli.local_store import with_local_default
+from replica.cli.md.common import (
     at_option,
-    builtins_of,
+    extra_exit_statuses,
     kind_option,
     limit_option,
-    metadata_of,
-    on_store,
+    open_metadata,
     print_table,
     ref_argument,
     resolve,
     short,
-    special,
+    store_options,
     time_text,
+    to_builtins,
 )
-from replica.cli.runs import metrics, runs
-from replica.cli.tracking import cancel, download, sync
-from replica.cli.transfer import export_command, import_command
+from replica.cli.md.import_export import export_command, import_command
+from replica.cli.md.runs import metrics, runs
+from replica.cli.md.tracking import cancel, download, sync
+from replica.cli.md.updates import alias, archive, delete, publish, tag
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from replica.metadata.model import AnyObject
 
 FAULTS: Final = 1
-"""Exit status of `synod md check` when a promise is broken."""
+"""Exit status of `synod md check` when an invariant is violated."""
 
 
 @click.group()
@@ -50,16 +50,16 @@ def md() -> None:
     """
 
 
-@md.command(epilog=EXPLANATION)
+@md.command(epilog=EXIT_STATUS_HELP)
 @kind_option
 @at_option
-@on_store
+@store_options
 def types(*, kind: Any, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print the types: kind, name, properties (with * where they are indexed)."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         found = metadata.types(kind=kind, at=at)
     if as_json:
-        click.echo(json_text([builtins_of(each) for each in found]))
+        click.echo(json_text([to_builtins(each) for each in found]))
         return
     rows = [
         (
@@ -72,30 +72,30 @@ def types(*, kind: Any, at: int | None, as_json: bool, **connection: Any) -> Non
     print_table(("KIND", "TYPE", "PROPERTIES"), rows)
 
 
-@md.command("ls", epilog=EXPLANATION)
+@md.command("ls", epilog=EXIT_STATUS_HELP)
 @click.argument("type", required=False)
 @kind_option
 @limit_option
 @at_option
-@on_store
+@store_options
 def list_(*, type: str | None, kind: Any, limit: int, at: int | None, as_json: bool, **connection: Any) -> None:  # noqa: A002
     """Print the newest objects, of a TYPE or of all."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         page = metadata.find(type, kind=kind, order_by="-created", limit=limit, at=at)
     _objects(page.items, as_json=as_json, more=page.next)
 
 
-@md.command(epilog=EXPLANATION)
+@md.command(epilog=EXIT_STATUS_HELP)
 @click.argument("type")
 @click.argument("filter", default="")
 @click.option(
     "--order-by", multiple=True, default=["id"], show_default=True, metavar="FIELD",
-    help="With - before it: greatest first. Again for what decides next.",
+    help="A leading - sorts in descending order. Repeat to break ties.",
 )  # fmt: skip
-@click.option("--page", metavar="TOKEN", help="Go on where a page ended.")
+@click.option("--page", metavar="TOKEN", help="Continue from a page token.")
 @limit_option
 @at_option
-@on_store
+@store_options
 def find(
     *,
     type: str,  # noqa: A002
@@ -107,35 +107,35 @@ def find(
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Print the objects of a TYPE (- for all) of which FILTER holds.
+    """Print the objects of a TYPE (- for all) that match FILTER.
 
     For example: synod md find Model "properties.acc > 0.9 AND context = 'exp7'" --order-by -properties.acc
     or: synod md find Train "metrics.loss < 0.1 AND tags.stage = 'baseline'" --order-by metrics.acc.best
     """
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         order = order_by if len(order_by) > 1 else order_by[0]
         found = metadata.find(None if type == "-" else type, filter, order_by=order, page=page, limit=limit, at=at)
     _objects(found.items, as_json=as_json, more=found.next)
 
 
-@md.command(epilog=EXPLANATION)
+@md.command(epilog=EXIT_STATUS_HELP)
 @ref_argument
 @at_option
-@on_store
+@store_options
 def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print an object with its properties, parameters, edges, contexts, aliases and metrics."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
         found = resolve(metadata, ref, revision)
         edges = metadata.edges(found, at=revision)
         others = {each: metadata.get(each, at=revision) for edge in edges for each in (edge.source, edge.target)}
         aliases = sorted(metadata.aliases(found, at=revision)) if found.kind == "artifact" else []
-        reached = metadata.metric_names(found, at=revision)
+        metric_names = metadata.metric_names(found, at=revision)
         tags = metadata.tags(found, at=revision)
         params = metadata.params(found, at=revision)
     if as_json:
-        facts = {"object": builtins_of(found), "edges": [builtins_of(edge) for edge in edges], "params": params}
-        click.echo(json_text(facts | {"aliases": aliases, "metrics": reached, "tags": tags, "revision": revision}))
+        facts = {"object": to_builtins(found), "edges": [to_builtins(edge) for edge in edges], "params": params}
+        click.echo(json_text(facts | {"aliases": aliases, "metrics": metric_names, "tags": tags, "revision": revision}))
         return
     for name, value in _facts(found):
         click.echo(printable(f"{name:<14}{value}"))
@@ -145,7 +145,7 @@ def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
         click.echo(printable(f"{'tag':<14}{name} = {text}"))
     for each in aliases:
         click.echo(printable(f"{'alias':<14}{each}"))
-    for each in reached:
+    for each in metric_names:
         click.echo(printable(f"{'metric':<14}{each}"))
     for edge in edges:
         other = others[edge.target if edge.source == found.id else edge.source]
@@ -154,18 +154,18 @@ def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
         click.echo(printable(f"{edge.kind:<12}{arrow} {other.label}{role}"))
 
 
-@md.command(epilog=EXPLANATION)
+@md.command(epilog=EXIT_STATUS_HELP)
 @ref_argument
 @click.option(
     "--direction", type=click.Choice(["up", "down", "both"]), default="both", show_default=True,
-    help="What it was made from, what was made of it, or both.",
+    help="Upstream, downstream, or both.",
 )  # fmt: skip
 @click.option("--hops", type=click.IntRange(min=0), default=10, show_default=True, metavar="N", help="At most N edges.")
-@click.option("--stop", default="", metavar="FILTER", help="Do not go beyond what this filter holds of.")
+@click.option("--stop", default="", metavar="FILTER", help="Stop at objects that match this filter.")
 @click.option("--dot", "as_dot", is_flag=True, help="Print a Graphviz graph.")
-@click.option("--svg", "picture", type=click.Path(dir_okay=False), metavar="FILE", help="Draw it (needs Graphviz).")
+@click.option("--svg", "svg_path", type=click.Path(dir_okay=False), metavar="FILE", help="Draw it (needs Graphviz).")
 @at_option
-@on_store
+@store_options
 def lineage(
     *,
     ref: str,
@@ -173,7 +173,7 @@ def lineage(
     hops: int,
     stop: str,
     as_dot: bool,
-    picture: str | None,
+    svg_path: str | None,
     at: int | None,
     as_json: bool,
     **connection: Any,
@@ -181,35 +181,35 @@ def lineage(
     """Print the lineage of an object as a tree."""
     from replica.metadata.rendering.graphs import dot, svg, tree
 
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
         root = resolve(metadata, ref, revision)
         found = metadata.lineage(root, direction=direction, hops=hops, stop=stop, at=revision)
-        if picture is not None:
+        if svg_path is not None:
             drawn = svg(dot(found))
-            with click.open_file(picture, "wb") as file:
+            with click.open_file(svg_path, "wb") as file:
                 file.write(drawn)
     if as_json:
-        facts = builtins_of(found)
+        facts = to_builtins(found)
         click.echo(json_text(facts | {"nodes": list(facts["nodes"].values()), "cut": sorted(found.cut)}))
     elif as_dot:
         click.echo(dot(found), nl=False)
-    elif picture is None:
+    elif svg_path is None:
         for each in tree(found):
             click.echo(printable(each))
 
 
-@md.command(epilog=EXPLANATION)
+@md.command(epilog=EXIT_STATUS_HELP)
 @ref_argument
 @limit_option
-@on_store
+@store_options
 def history(*, ref: str, limit: int, as_json: bool, **connection: Any) -> None:
-    """Print the states of an object, the newest first, with what each changed."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    """Print an object's states, newest first, with what changed in each."""
+    with open_metadata(as_json=as_json, **connection) as metadata:
         revision = metadata.revision()
         found = metadata.history(resolve(metadata, ref, revision), limit=limit, at=revision)
     if as_json:
-        click.echo(json_text(builtins_of(found)))
+        click.echo(json_text(to_builtins(found)))
         return
     states = list(found.states)
     rows = []
@@ -220,17 +220,17 @@ def history(*, ref: str, limit: int, as_json: bool, **connection: Any) -> None:
         click.echo("earlier states have been compacted, or lie beyond the limit", err=True)
 
 
-@md.command(epilog=EXPLANATION)
+@md.command(epilog=EXIT_STATUS_HELP)
 @click.argument("name", required=False)
 @at_option
-@on_store
+@store_options
 def versions(*, name: str | None, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print the versions of a model, data set, annotation, split or package; without NAME, all of those."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         if name is None:
             assets = metadata.assets(at=at)
             if as_json:
-                click.echo(json_text([builtins_of(each) for each in assets]))
+                click.echo(json_text([to_builtins(each) for each in assets]))
             else:
                 rows = [(each.kind, each.name, each.last or "-", str(each.count)) for each in assets]
                 print_table(("KIND", "NAME", "LATEST", "VERSIONS"), rows)
@@ -238,39 +238,44 @@ def versions(*, name: str | None, at: int | None, as_json: bool, **connection: A
         revision = at or metadata.revision()
         found = [*metadata.versions(name, at=revision), *metadata.drafts(name, at=revision)]
     if as_json:
-        click.echo(json_text([builtins_of(each) for each in found]))
+        click.echo(json_text([to_builtins(each) for each in found]))
         return
     print_table(("VERSION", "STATE", "ID", "TIME", "URI", "DIGEST"), [_version(each) for each in found])
 
 
-@md.command(epilog=EXPLANATION)
+@md.command(epilog=EXIT_STATUS_HELP)
 @click.argument("ref", required=False)
 @click.option("--since", type=click.IntRange(min=0), default=0, metavar="REVISION", help="From this revision on.")
-@on_store
+@store_options
 def audit(*, ref: str | None, since: int, as_json: bool, **connection: Any) -> None:
-    """Print who did what, in the order in which it took effect; about one object, or all."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    """Print the audit log in commit order, for one object or for all."""
+    with open_metadata(as_json=as_json, **connection) as metadata:
         identity = None if ref is None else resolve(metadata, ref, metadata.revision()).id
         for each in metadata.audit(identity, since=since):
             if as_json:
-                click.echo(json_text(builtins_of(each)))
+                click.echo(json_text(to_builtins(each)))
             else:
                 objects = " ".join(map(str, each.objects))
                 fields = (str(each.revision), time_text(each.time_ms), each.actor, each.action, objects)
                 click.echo("\t".join(map(printable, fields)))
 
 
-@md.command(epilog=EXPLANATION + f"  {FAULTS}  (of this command) a promise is broken; each place is printed\n")
+@md.command(
+    epilog=EXIT_STATUS_HELP + f"  {FAULTS}  (this command) an invariant is violated; each violation is printed\n"
+)
 @at_option
-@on_store
+@store_options
 def check(*, at: int | None, prefix: str, as_json: bool, **connection: Any) -> None:
-    """Walk the whole store: dangling edges, stale index entries, names borne twice, gaps in versions, and more."""
+    """Check the store's consistency: dangling edges, stale index entries, duplicate names, version gaps and more."""
     from replica.metadata.check import check as walk
 
-    with statuses(as_json=as_json, special=special()), store_of(**with_local_default(connection)) as store:
+    with (
+        exit_on_error(as_json=as_json, special=extra_exit_statuses()),
+        open_store(**with_local_default(connection)) as store,
+    ):
         report = store.call(lambda inner: walk(inner, prefix=prefix, at=at))
     if as_json:
-        click.echo(json_text(builtins_of(report)))
+        click.echo(json_text(to_builtins(report)))
     else:
         for fault in report.faults:
             click.echo(printable(fault))
@@ -279,12 +284,12 @@ def check(*, at: int | None, prefix: str, as_json: bool, **connection: Any) -> N
         sys.exit(FAULTS)
 
 
-# ------------------------------------------------------------------------------------------------------------- inside
+# -------------------------------------------------------------------------------------------------------------- helpers
 
 
 def _objects(found: Sequence[AnyObject], *, as_json: bool, more: str | None) -> None:
     if as_json:
-        click.echo(json_text({"items": [builtins_of(each) for each in found], "next": more}))
+        click.echo(json_text({"items": [to_builtins(each) for each in found], "next": more}))
         return
     rows = [
         (
@@ -303,10 +308,10 @@ def _objects(found: Sequence[AnyObject], *, as_json: bool, more: str | None) -> 
 
 
 def _facts(found: AnyObject) -> Iterator[tuple[str, str]]:
-    hidden = {"properties", "custom", "create_time_ms", "update_time_ms", "asset"}
+    omitted = {"properties", "custom", "create_time_ms", "update_time_ms", "asset"}
     for name in found.__struct_fields__:
         value = getattr(found, name)
-        if name not in hidden and value not in {None, ""}:
+        if name not in omitted and value not in {None, ""}:
             yield name, str(value)
     yield "create time", time_text(found.create_time_ms)
     yield "update time", time_text(found.update_time_ms)
@@ -318,7 +323,7 @@ def _facts(found: AnyObject) -> Iterator[tuple[str, str]]:
 def _changes(before: AnyObject | None, after: AnyObject, complete: bool) -> str:
     if before is None:
         return "created" if complete else "(unknown)"
-    old, new = builtins_of(before), builtins_of(after)
+    old, new = to_builtins(before), to_builtins(after)
     quiet = {"revision", "update_time_ms"}
     names = [name for name in new.keys() | old.keys() if name not in quiet and new.get(name) != old.get(name)]
     return ", ".join(f"{name}: {short(old.get(name))} → {short(new.get(name))}" for name in sorted(names)) or "-"

@@ -1,4 +1,4 @@
-"""What the commands of `synod md` share: the store, what a REF names, and how things are printed."""
+"""Shared options and helpers of the `synod md` commands: opening the store, resolving a REF, printing tables."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.decorators import FC
 
-from replica.cli.connecting import connection_options, store_of
-from replica.cli.exits import NOT_FOUND, statuses
-from replica.cli.local import with_local_default
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import NOT_FOUND, exit_on_error
+from replica.cli.local_store import with_local_default
 from replica.cli.status import table
 
 if TYPE_CHECKING:
@@ -23,63 +23,64 @@ if TYPE_CHECKING:
 VALUE_CHARACTERS_MAX: Final = 40
 
 prefix_option = click.option(
-    "--prefix", default="md/", show_default=True, metavar="TEXT", help="Where the store's keys begin."
+    "--prefix", default="md/", show_default=True, metavar="TEXT", help="Key prefix of the metadata."
 )
-at_option = click.option(
-    "--at", type=click.IntRange(min=1), metavar="REVISION", help="Show how it was at this revision."
-)
-kind_option = click.option("--kind", type=click.Choice(["artifact", "execution", "context"]), help="Only these.")
+at_option = click.option("--at", type=click.IntRange(min=1), metavar="REVISION", help="Read at this revision.")
+kind_option = click.option("--kind", type=click.Choice(["artifact", "execution", "context"]), help="Only this kind.")
 limit_option = click.option(
     "--limit", type=click.IntRange(min=1, max=10_000), default=50, show_default=True, metavar="N", help="At most N."
 )
 ref_argument = click.argument("ref")
 
 
-def on_store(command: FC) -> FC:
-    """The options that say where the store is."""
+def store_options(command: FC) -> FC:
+    """Add the connection options and `--prefix` to a command."""
     return connection_options(prefix_option(command))
 
 
 @contextmanager
-def metadata_of(*, prefix: str, as_json: bool, **connection: Any) -> Iterator[Metadata]:
-    """The store, with errors turned into statuses."""
-    with statuses(as_json=as_json, special=special()), store_of(**with_local_default(connection)) as store:
+def open_metadata(*, prefix: str, as_json: bool, **connection: Any) -> Iterator[Metadata]:
+    """Open the metadata store, turning errors into exit statuses."""
+    with (
+        exit_on_error(as_json=as_json, special=extra_exit_statuses()),
+        open_store(**with_local_default(connection)) as store,
+    ):
         from replica.metadata import Metadata
 
         yield Metadata(store, prefix=prefix)
 
 
-def special() -> dict[type[Exception], int]:
-    """Exit statuses of errors that the client does not have."""
+def extra_exit_statuses() -> dict[type[Exception], int]:
+    """Return the exit statuses of the metadata store's own errors."""
     from replica.metadata import NotFound
 
     return {NotFound: NOT_FOUND}
 
 
 def resolve(metadata: Metadata, ref: str, revision: int) -> AnyObject:
-    """What a REF names."""
+    """Look up the object that a REF names."""
     return metadata.lookup(ref, at=revision)
 
 
-def builtins_of(value: Any) -> Any:
-    """A struct as JSON has it."""
+def to_builtins(value: Any) -> Any:
+    """Convert a struct for JSON output."""
     import msgspec
 
     return msgspec.to_builtins(value, str_keys=True)
 
 
 def print_table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    """Rows below headings."""
+    """Print rows under headings."""
     for each in table([tuple(headings), *(tuple(row) for row in rows)]):
         click.echo(each)
 
 
 def short(value: Any) -> str:
-    """A value in a cell."""
+    """Format a value, truncated to fit a table cell."""
     text = value if isinstance(value, str) else json.dumps(value)
     return text if len(text) <= VALUE_CHARACTERS_MAX else text[: VALUE_CHARACTERS_MAX - 1] + "…"
 
 
 def time_text(time_ms: int) -> str:
-    """A time in UTC."""
+    """Format a time in UTC."""
     return datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S") if time_ms else "-"

@@ -1,4 +1,4 @@
-"""`synod md runs` and `synod md metrics`: what runs reached, as tables and curves in the terminal."""
+"""`synod md runs` and `synod md metrics`: run tables and metric curves in the terminal."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from replica.cli.exits import EXPLANATION
-from replica.cli.references import (
+from replica.cli.exit_status import EXIT_STATUS_HELP
+from replica.cli.md.common import (
     at_option,
-    builtins_of,
     limit_option,
-    metadata_of,
-    on_store,
+    open_metadata,
     print_table,
     ref_argument,
     resolve,
     short,
+    store_options,
     time_text,
+    to_builtins,
 )
 from replica.output import json_text, printable
 
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
     from replica.metadata import MetricSummary, Point
 
 METRICS_SHOWN: Final = 6
-"""Columns of metrics, unless somebody chooses: those that most of the runs have."""
+"""Default number of metric columns; the most common metrics are shown."""
 
 PLOT_WIDTH: Final = 72
 PLOT_HEIGHT: Final = 16
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @click.argument("type", default="-")
 @click.argument("filter", default="")
 @click.option(
@@ -45,7 +45,7 @@ PLOT_HEIGHT: Final = 16
 @click.option("-m", "--metric", "metrics", multiple=True, metavar="NAME", help="Show this metric; may be repeated.")
 @limit_option
 @at_option
-@on_store
+@store_options
 def runs(
     *,
     type: str,  # noqa: A002
@@ -57,23 +57,23 @@ def runs(
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Print runs with their metrics (the last values) and tags: of a TYPE (- for all), of which FILTER holds."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    """Print the runs of a TYPE (- for all) that match FILTER, with their last metric values and tags."""
+    with open_metadata(as_json=as_json, **connection) as metadata:
         order = order_by if len(order_by) > 1 else order_by[0]
         found = metadata.find(
             None if type == "-" else type, filter, kind="execution", order_by=order, limit=limit, at=at
         )
-        reached = metadata.summaries(found.items, names=metrics or None, at=at)
+        summaries = metadata.summaries(found.items, names=metrics or None, at=at)
         tags = {each.id: metadata.tags(each, at=found.revision) for each in found}
     if as_json:
         rows = [
-            builtins_of(each) | {"metrics": builtins_of(reached[each.id]), "tags": tags[each.id]}
+            to_builtins(each) | {"metrics": to_builtins(summaries[each.id]), "tags": tags[each.id]}
             for each in found.items
         ]
         click.echo(json_text({"items": rows, "next": found.next}))
         return
     common = [
-        name for name, _ in Counter(name for some in reached.values() for name in some).most_common(METRICS_SHOWN)
+        name for name, _ in Counter(name for some in summaries.values() for name in some).most_common(METRICS_SHOWN)
     ]
     columns = list(metrics) or common
     print_table(
@@ -85,7 +85,7 @@ def runs(
                 each.name or "-",
                 getattr(each, "state", "-"),
                 time_text(each.create_time_ms),
-                *(f"{reached[each.id][name].last:.6g}" if name in reached[each.id] else "-" for name in columns),
+                *(f"{summaries[each.id][name].last:.6g}" if name in summaries[each.id] else "-" for name in columns),
                 " ".join(f"{name}={short(text)}" for name, text in tags[each.id].items()) or "-",
             )
             for each in found
@@ -95,34 +95,34 @@ def runs(
         click.echo("there are more: raise --limit, or narrow the filter", err=True)
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @ref_argument
 @click.argument("name", required=False)
 @click.option("--plot", is_flag=True, help="Draw the curve.")
 @at_option
-@on_store
+@store_options
 def metrics(*, ref: str, name: str | None, plot: bool, at: int | None, as_json: bool, **connection: Any) -> None:
-    """Print what the metrics of a run came to, or every point of the metric NAME."""
+    """Print a summary of a run's metrics, or every point of the metric NAME."""
     if plot and name is None:
         raise click.UsageError("--plot draws one metric: name it")
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         found = resolve(metadata, ref, at or metadata.revision())
-        reached = metadata.summaries([found], at=at)[found.id] if name is None else {}
+        summaries = metadata.summaries([found], at=at)[found.id] if name is None else {}
         points = [] if name is None else list(metadata.metric(found, name, at=at))
     if name is None:
-        _print_reached(reached, as_json=as_json)
+        _print_summaries(summaries, as_json=as_json)
     elif as_json:
         click.echo(json_text([{"step": each.step, "value": each.value, "time_ms": each.time_ms} for each in points]))
     elif plot:
-        for line in drawn(points):
+        for line in plot_lines(points):
             click.echo(printable(line))
     else:
         print_table(("STEP", "VALUE", "TIME"), [(str(each.step), repr(each.value), _moment(each)) for each in points])
 
 
-def _print_reached(reached: Mapping[str, MetricSummary], *, as_json: bool) -> None:
+def _print_summaries(summaries: Mapping[str, MetricSummary], *, as_json: bool) -> None:
     if as_json:
-        click.echo(json_text(builtins_of(reached)))
+        click.echo(json_text(to_builtins(summaries)))
         return
     rows = [
         (
@@ -132,7 +132,7 @@ def _print_reached(reached: Mapping[str, MetricSummary], *, as_json: bool) -> No
             *_extreme(each.min, each.min_step),
             *_extreme(each.max, each.max_step),
         )
-        for metric, each in reached.items()
+        for metric, each in summaries.items()
     ]
     print_table(("METRIC", "LAST", "STEP", "MIN", "AT", "MAX", "AT"), rows)
 
@@ -147,8 +147,8 @@ def _moment(point: Point) -> str:
     return datetime.fromtimestamp(point.time_ms / 1000, UTC).isoformat(sep=" ", timespec="milliseconds")[:-6]
 
 
-def drawn(points: Sequence[Point]) -> list[str]:
-    """A curve in lines of text. Of the points that share a column the lowest and the highest are drawn, too."""
+def plot_lines(points: Sequence[Point]) -> list[str]:
+    """Plot a curve as lines of text. Every finite point is drawn, so extremes stay visible."""
     finite = [each for each in points if math.isfinite(each.value)]
     if not finite:
         return ["there is no finite value to draw"]

@@ -1,4 +1,4 @@
-"""Keys and values on the command line and in JSON: bytes in, bytes out, whatever they are.
+"""Lossless encoding of binary keys and values for the command line, plain output and JSON.
 
 - On the command line a key or a value is the argument's bytes.
 - On a line of plain output, what is not printable is escaped as in Python (``\\n``, ``\\x00``, and ``\\\\`` for a
@@ -19,12 +19,12 @@ _SHORT: Final = {"\n": "\\n", "\r": "\\r", "\t": "\\t", "\\": "\\\\"}
 
 
 def from_argument(argument: str) -> bytes:
-    """The bytes that were typed, valid UTF-8 or not."""
+    """Return an argument's raw bytes, valid UTF-8 or not."""
     return os.fsencode(argument)
 
 
-def escaped(content: bytes) -> str:
-    """One printable line that stands for ``content`` and nothing else."""
+def escape_bytes(content: bytes) -> str:
+    """Encode bytes unambiguously as one printable line."""
     text = content.decode("utf-8", "surrogateescape")
     return "".join(_character(character) for character in text)
 
@@ -38,7 +38,7 @@ def _character(character: str) -> str:
 
 
 def jsonable(content: bytes) -> str | dict[str, str]:
-    """``content`` as it stands in JSON."""
+    """Encode bytes for JSON."""
     try:
         return content.decode()
     except UnicodeDecodeError:
@@ -46,7 +46,7 @@ def jsonable(content: bytes) -> str | dict[str, str]:
 
 
 def item(key_value: KeyValue, *, keys_only: bool = False) -> dict[str, Any]:
-    """A key with its value and history as it stands in JSON."""
+    """Encode a key with its value and revisions for JSON."""
     facts: dict[str, Any] = {"key": jsonable(key_value.key)}
     if not keys_only:
         facts["value"] = jsonable(key_value.value)
@@ -60,17 +60,17 @@ def item(key_value: KeyValue, *, keys_only: bool = False) -> dict[str, Any]:
     return facts
 
 
-def event(happened: WatchEvent) -> dict[str, Any]:
-    """What a watch is told of a key as it stands in JSON."""
-    facts: dict[str, Any] = {"event": "delete" if happened.deleted else "put"}
-    facts |= {"key": jsonable(happened.key)} if happened.deleted else item(happened.item)
-    if happened.previous is not None:
-        facts["previous"] = item(happened.previous)
+def event(change: WatchEvent) -> dict[str, Any]:
+    """Encode a watch event for JSON."""
+    facts: dict[str, Any] = {"event": "delete" if change.deleted else "put"}
+    facts |= {"key": jsonable(change.key)} if change.deleted else item(change.item)
+    if change.previous is not None:
+        facts["previous"] = item(change.previous)
     return facts
 
 
 def result(answer: Any) -> dict[str, Any]:
-    """A result of the store as it stands in JSON."""
+    """Encode an operation's result for JSON."""
     from replica.kv import operations as kv
 
     facts: dict[str, Any] = {"revision": answer.revision}

@@ -1,4 +1,4 @@
-"""`synod md sync`, `synod md cancel` and `synod md download`."""
+"""`synod md sync`, `cancel` and `download`: upload spooled runs, cancel a run, and fetch a model or file."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from replica.cli.connecting import connection_options, store_of
-from replica.cli.exits import EXPLANATION, FAILED, NOT_DONE, fail
-from replica.cli.references import builtins_of, metadata_of, on_store, print_table, ref_argument
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_DONE, fail
+from replica.cli.md.common import open_metadata, print_table, ref_argument, store_options, to_builtins
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.metadata.tracking.recovery import SpooledRun
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @click.argument("directories", nargs=-1, type=click.Path(exists=True, file_okay=False, path_type=Path))
 @click.option("--list", "only_list", is_flag=True, help="Print what is in the spool, and upload nothing.")
 @click.option("--discard", is_flag=True, help="Delete the DIRECTORIES' runs instead of uploading them.")
@@ -70,7 +70,7 @@ def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any])
     problem = "a store in memory ends with its process; name another with --endpoints"
     try:
         if connection["endpoints"] != "memory:":
-            with store_of(**connection) as store:
+            with open_store(**connection) as store:
                 store.call(upload_all)
     except SynodError as error:
         problem = f"{connection['endpoints']}: {error.reason}"
@@ -105,28 +105,28 @@ def _report(runs: Sequence[SpooledRun], *, as_json: bool) -> None:
             click.echo(printable(f"{run.directory.name}: {problem}"), err=True)
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @ref_argument
-@on_store
+@store_options
 def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
     """End a run as CANCELED. Its process goes on, but can neither reclaim the run nor publish its outputs."""
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         found = metadata.cancel(metadata.lookup(ref))
-    click.echo(json_text(builtins_of(found)) if as_json else printable(f"{found.label} is {found.state}"))
+    click.echo(json_text(to_builtins(found)) if as_json else printable(f"{found.label} is {found.state}"))
 
 
-@click.command(epilog=EXPLANATION)
+@click.command(epilog=EXIT_STATUS_HELP)
 @ref_argument
 @click.argument("name", required=False)
 @click.option("--to", "target", type=click.Path(file_okay=False), metavar="DIRECTORY", help="By default, the cache.")
-@on_store
+@store_options
 def download(*, ref: str, name: str | None, target: str | None, as_json: bool, **connection: Any) -> None:
     """Download a model or data set (classifier@production), or the file NAME of a run, and print its path."""
     from replica.datasets.content import ContentError
     from replica.metadata.tracking.files import fetch_files
     from replica.metadata.tracking.fluent import find_artifact
 
-    with metadata_of(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, **connection) as metadata:
         artifact = find_artifact(metadata, ref, name)
     try:
         path = fetch_files(artifact, target, None)

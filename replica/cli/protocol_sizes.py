@@ -1,7 +1,6 @@
-"""How much code each protocol of this tree takes, and which parts of the others' it shares.
+"""Line counts and dependencies of the built-in protocols, for `synod protocol --lines`.
 
-Lines are counted as they are read by Python: without comments, docstrings and blank lines. Planted mistakes are left
-out, since they are for tests.
+Comments, docstrings, blank lines and the `planted` modules are not counted.
 """
 
 from __future__ import annotations
@@ -15,25 +14,25 @@ import msgspec
 
 PACKAGE: Final = "replica.consensus"
 CONTRACT: Final = "interface"
-"""What everybody uses, and is not worth naming."""
+"""Used by every protocol, and therefore not listed."""
 
 
 class Part(msgspec.Struct):
-    """A package or module of the protocols' folder."""
+    """A package or module directly under `replica.consensus`."""
 
     name: str
     protocols: list[str]
-    """Which protocols it is; none for a part that several share."""
+    """The protocols that it implements; empty for a shared part."""
     lines: int = 0
     uses: set[str] = set()
     used_by: list[str] = []
 
 
-def parts_of(folder: Path, references: dict[str, str]) -> list[Part]:
-    """The parts in ``folder``, by name; ``references`` are its protocols, as `replica.consensus.registry` has them."""
+def parts_of(directory: Path, references: dict[str, str]) -> list[Part]:
+    """Measure the parts in ``directory``. ``references`` maps protocol names to ``MODULE:ATTRIBUTE``."""
     parts: dict[str, Part] = {}
-    for path in sorted(folder.rglob("*.py")):
-        place = path.relative_to(folder)
+    for path in sorted(directory.rglob("*.py")):
+        place = path.relative_to(directory)
         name = place.parts[0].removesuffix(".py")
         if place.name == "planted.py" or name == "__init__":
             continue
@@ -50,7 +49,7 @@ def parts_of(folder: Path, references: dict[str, str]) -> list[Part]:
 
 
 def _lines(tree: ast.Module) -> set[int]:
-    """The lines on which there is any code."""
+    """Return the numbers of the lines that contain code."""
     found: set[int] = set()
     pending: list[ast.AST] = [tree]
     while pending:
@@ -64,7 +63,7 @@ def _lines(tree: ast.Module) -> set[int]:
 
 
 def _imported(tree: ast.Module, *, depth: int) -> Iterator[str]:
-    """The parts of the folder that a module imports which lies so deep in it."""
+    """Yield the parts that a module imports; ``depth`` is its depth below the package."""
     for node in ast.walk(tree):
         if not isinstance(node, ast.ImportFrom):
             continue

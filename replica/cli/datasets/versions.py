@@ -1,4 +1,4 @@
-"""`synod data publish` and `synod data read`: the data of versions, from the shell."""
+"""`synod data publish` and `synod data read`: publish and read data set versions."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from typing import Any, Final
 import click
 
 from replica.cli.arguments import OutputPath
-from replica.cli.connecting import connection_options, store_of
-from replica.cli.exits import FAILED, statuses
-from replica.cli.local import with_local_default
-from replica.cli.read_options import printing_warnings, read_flags
+from replica.cli.connection import connection_options, open_store
+from replica.cli.datasets.read_options import printing_warnings, read_flags
+from replica.cli.exit_status import FAILED, exit_on_error
+from replica.cli.local_store import with_local_default
 from replica.extras import extra
 from replica.output import json_text, printable
 
@@ -25,7 +25,7 @@ FORMATS: Final = ("csv", "jsonl", "parquet")
 
 @contextmanager
 def _errors(*, as_json: bool) -> Iterator[None]:
-    """What is wrong with data is a line on standard error."""
+    """Turn a `ContentError` into a line on standard error and exit status 1."""
     with extra("data", "numpy", "pyarrow"):
         from replica.datasets.content import ContentError
 
@@ -41,9 +41,9 @@ def _errors(*, as_json: bool) -> Iterator[None]:
 @click.argument("name")
 @click.argument("data")
 @click.option("--kind", type=click.Choice(KINDS), default="dataset", show_default=True)
-@click.option("--of", "parts", multiple=True, metavar="NAME@VERSION", help="What it is made of, or about; repeatable.")
-@click.option("--uri", default="", help="Where the data are to be; by default they stay where they are.")
-@click.option("--key", multiple=True, metavar="COLUMN", help="The column that says which entity a row is about.")
+@click.option("--of", "parts", multiple=True, metavar="NAME@VERSION", help="A version it is based on; repeatable.")
+@click.option("--uri", default="", help="Copy the data here; by default they stay in place.")
+@click.option("--key", multiple=True, metavar="COLUMN", help="A column of the rows' primary key.")
 @click.option("--bump", type=click.Choice(["schema", "revision", "patch"]), default="revision", show_default=True)
 @connection_options
 @read_flags(publishing=True)
@@ -62,10 +62,14 @@ def publish(
 ) -> None:
     """Publish DATA, a file, a directory or a URI, as the next version of NAME.
 
-    The data are digested, and whoever reads the version gets what was published or an error. How a table is read
-    is detected, with a warning for each guess; the flags override that, and are stored with the version.
+    The data are checksummed, so a reader gets exactly what was published, or an error. A table's format is detected,
+    with a warning for each guess; the flags override that, and are stored with the version.
     """
-    with _errors(as_json=as_json), statuses(as_json=as_json), store_of(**with_local_default(connection)) as store:
+    with (
+        _errors(as_json=as_json),
+        exit_on_error(as_json=as_json),
+        open_store(**with_local_default(connection)) as store,
+    ):
         from replica.metadata import Metadata
 
         metadata = Metadata(store)
@@ -82,7 +86,9 @@ def publish(
 @click.argument("version", metavar="NAME@VERSION")
 @click.option("--columns", default="", metavar="NAME,...", help="Only these columns.")
 @click.option("--output", type=OutputPath(), help=f"Write {', '.join(FORMATS)} instead.")
-@click.option("--limit", type=click.IntRange(min=0), metavar="N", help=f"So many rows; {ROWS_SHOWN} are printed.")
+@click.option(
+    "--limit", type=click.IntRange(min=0), metavar="N", help=f"At most N rows; default {ROWS_SHOWN} when printing."
+)
 @click.option("--split", metavar="NAME", help="The split to read, such as train.")
 @connection_options
 @printing_warnings
@@ -98,13 +104,13 @@ def read(
 ) -> None:
     """Print the rows of a published version, or write all of them to a file.
 
-    The data are compared with what was published, and kept on this machine for the next time. Of a version that is
-    no table, the files are listed.
+    The data are verified against the published checksums and cached on this machine. If the version is not a table,
+    its files are listed.
     """
     if output is not None and output.suffix.lower()[1:] not in FORMATS:
         raise click.BadParameter(f"a file that ends with .{', .'.join(FORMATS)}", param_hint="--output")
-    with _errors(as_json=as_json), statuses(as_json=as_json):
-        with store_of(**with_local_default(connection)) as store:
+    with _errors(as_json=as_json), exit_on_error(as_json=as_json):
+        with open_store(**with_local_default(connection)) as store:
             from replica.metadata import Metadata
 
             data = Metadata(store).open(version)
@@ -120,7 +126,7 @@ def read(
     rows = table.to_pylist()
     if as_json:
         for row in rows:
-            click.echo(json_text(_plain(row)))
+            click.echo(json_text(_jsonable(row)))
         return
     from replica.cli.status import table as aligned
 
@@ -129,7 +135,7 @@ def read(
 
 
 def _first(data: Any, names: list[str] | None, limit: int | None) -> Any:
-    """The first rows as a table; no more is read than they need."""
+    """Return the first ``limit`` rows, reading no more than needed."""
     import pyarrow as pa
 
     if limit is None:
@@ -164,13 +170,13 @@ def _write(table: Any, path: Path) -> None:
         case _:
             with path.open("w", encoding="utf-8") as file:
                 for batch in table.to_batches(max_chunksize=10_000):
-                    file.writelines(f"{json_text(_plain(row))}\n" for row in batch.to_pylist())
+                    file.writelines(f"{json_text(_jsonable(row))}\n" for row in batch.to_pylist())
 
 
-def _plain(value: Any) -> Any:
-    """As JSON has it; dates and the like as text."""
+def _jsonable(value: Any) -> Any:
+    """Convert a value for JSON; dates and other types become strings."""
     if isinstance(value, dict):
-        return {name: _plain(each) for name, each in value.items()}
+        return {name: _jsonable(each) for name, each in value.items()}
     if isinstance(value, list):
-        return [_plain(each) for each in value]
+        return [_jsonable(each) for each in value]
     return value if value is None or isinstance(value, bool | int | float | str) else str(value)

@@ -1,0 +1,1 @@
+"""The `synod data` commands for data sets."""

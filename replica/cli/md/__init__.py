@@ -1,0 +1,1 @@
+"""The `synod md` commands for the metadata store."""
