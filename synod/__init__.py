@@ -137,12 +137,12 @@ __all__ = [
 ]
 
 _MODULES = ("replica.client", "replica.metadata", "replica.datasets.content")
-_SHORT_WAY = frozenset({"start_run", "set_alias", "download", "connect", "connect_async"})
+_FLUENT = frozenset({"start_run", "set_alias", "download", "connect", "connect_async"})
 
 
 def __getattr__(name: str) -> Any:
     if name in __all__:
-        for module in ("replica.metadata.tracking.fluent",) if name in _SHORT_WAY else _MODULES:
+        for module in ("replica.metadata.tracking.fluent",) if name in _FLUENT else _MODULES:
             if (found := getattr(import_module(module), name, None)) is not None:
                 globals()[name] = found
                 return found

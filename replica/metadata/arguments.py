@@ -1,7 +1,6 @@
-"""Arguments as programs bring them: converted to what is stored, or refused where they are given.
+"""Validation and conversion of API arguments; the metadata counterpart of `replica.client.arguments`.
 
-What is refused at the end of a run takes the run's record along, so whatever can be known to be wrong is found out by
-the call that brings it. See `replica.client.arguments`, on which this stands.
+An error at the end of a run would lose the run's result, so each call rejects invalid input as early as it can.
 """
 
 from __future__ import annotations
@@ -22,13 +21,13 @@ from replica.metadata.model import Ref
 T = TypeVar("T")
 
 JSON_DEPTH_MAX: Final = 500
-"""Lists and objects within each other: what is stored must be readable from deep within a program, too."""
+"""Maximum nesting of a JSON value, which must still be decodable when the call stack is deep."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def as_int(value: object, what: str, *, least: int = 0, most: int = REVISION_MAX) -> int:
-    """A whole number of any type, between two bounds. Raises `InvalidValue`."""
+    """Return an integer of any integer type that lies within the bounds. Raises `InvalidValue`."""
     try:
         return arguments.as_int(value, what, least=least, most=most)
     except InvalidArgument as error:
@@ -36,18 +35,18 @@ def as_int(value: object, what: str, *, least: int = 0, most: int = REVISION_MAX
 
 
 def id_of(ref: Ref) -> int:
-    """The id that a call names. Raises `InvalidValue`."""
+    """Return the id of an object, or the id itself. Raises `InvalidValue`."""
     identity = ref if isinstance(ref, int) or hasattr(ref, "__index__") else getattr(ref, "id", None)
     try:
         return as_int(identity, "an id", least=1)
     except InvalidValue:
-        raise InvalidValue(f"an object or its id is needed, not a value of type {type(ref).__name__}") from None
+        raise InvalidValue(f"expected an object or its id, not a value of type {type(ref).__name__}") from None
 
 
 def as_tuple(value: Iterable[T], what: str) -> tuple[T, ...]:
-    """Things one after the other. Raises `InvalidValue`."""
+    """Return an iterable, other than a string, as a tuple. Raises `InvalidValue`."""
     if isinstance(value, str | bytes):
-        raise InvalidValue(f"{what} are a list, not text")
+        raise InvalidValue(f"{what} must be a list, not a string")
     try:
         return arguments.as_tuple(value, what)
     except InvalidArgument as error:
@@ -55,56 +54,56 @@ def as_tuple(value: Iterable[T], what: str) -> tuple[T, ...]:
 
 
 def as_dict(value: Mapping[str, T] | None, what: str) -> dict[str, T]:
-    """Things by name; None stands for none. Raises `InvalidValue`."""
+    """Return a mapping as a dict, and None as an empty one. Raises `InvalidValue`."""
     if value is None:
         return {}
     if not isinstance(value, Mapping):
-        raise InvalidValue(f"{what} are given by name, as a dict, not as {type(value).__name__}")
+        raise InvalidValue(f"{what} must be a dict, not {type(value).__name__}")
     return dict(value)
 
 
 def as_text(what: str, value: object) -> str:
-    """Text that can be stored. Raises `InvalidValue`."""
+    """Return a string that UTF-8 can encode. Raises `InvalidValue`."""
     if not isinstance(value, str):
-        raise InvalidValue(f"{what} is text, not {type(value).__name__}")
+        raise InvalidValue(f"{what} must be a string, not {type(value).__name__}")
     try:
         value.encode()
     except UnicodeEncodeError:
-        raise InvalidValue(f"{what} has half a character in it, which UTF-8 cannot carry: {value[:80]!a}") from None
+        raise InvalidValue(f"{what} contains a lone surrogate, which UTF-8 cannot encode: {value[:80]!a}") from None
     return str.__str__(value)
 
 
 def one_of(value: T, what: str, known: Iterable[str]) -> T:
-    """One of the known words. Raises `InvalidValue`."""
+    """Return ``value`` if it is one of the known strings. Raises `InvalidValue`."""
     if not isinstance(value, str) or value not in known:
         given = repr(value) if isinstance(value, str) else f"a value of type {type(value).__name__}"
-        raise InvalidValue(f"{what} is one of {', '.join(known)}, not {given}")
+        raise InvalidValue(f"{what} must be one of {', '.join(known)}, not {given}")
     return value
 
 
 def storable_text(value: object) -> str:
-    """Any text, with what UTF-8 cannot carry written out as in Python. For what is told and must not fail."""
+    """Convert any value to a string, escaping what UTF-8 cannot encode. For messages, which must not fail."""
     return str(value).encode("utf-8", "backslashreplace").decode()
 
 
 def to_json_value(value: Any) -> Any:
-    """``value`` as JSON has it, if it can be stored. Raises `TypeError`, `ValueError` and `OverflowError`, with why."""
+    """Return ``value`` after a round trip through JSON. Raises `TypeError` or `ValueError` with the reason."""
     try:
-        made = json.loads(json.dumps(value, default=_json_default))
-        if _is_deeper(made, JSON_DEPTH_MAX):
+        converted = json.loads(json.dumps(value, default=_json_default))
+        if _is_deeper(converted, JSON_DEPTH_MAX):
             raise ValueError(f"it is nested more than {JSON_DEPTH_MAX} deep")
-        _encode(made)
+        _encode(converted)
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
     except UnicodeEncodeError:
-        raise ValueError("it has half a character in it") from None
+        raise ValueError("it contains a lone surrogate") from None
     except OverflowError:
-        raise ValueError("it has a number beyond 64 bits in it") from None
-    return made
+        raise ValueError("it contains an integer beyond 64 bits") from None
+    return converted
 
 
 def to_builtin(value: Any) -> Any:
-    """A NumPy scalar as the Python value that it holds, and a path as text."""
+    """Convert a NumPy scalar to a Python value, and a path to a string."""
     item = getattr(value, "item", None)
     if item is not None and getattr(value, "ndim", None) == 0:
         return item()
@@ -112,26 +111,26 @@ def to_builtin(value: Any) -> Any:
 
 
 def path_to_text(value: Any) -> Any:
-    """A path as text; any other value unchanged."""
+    """Convert a path to a string, and return any other value unchanged."""
     return os.fsdecode(value) if isinstance(value, os.PathLike) else value
 
 
 def _json_default(value: Any) -> Any:
-    made = to_builtin(value)
-    if made is value:
-        raise TypeError(f"it has a {type(value).__name__} in it")
-    return made
+    converted = to_builtin(value)
+    if converted is value:
+        raise TypeError(f"it contains a {type(value).__name__}")
+    return converted
 
 
 def _is_deeper(value: Any, depth: int) -> bool:
-    front = [value]
+    level = [value]
     for _ in range(depth):
-        front = [
+        level = [
             inner
-            for each in front
+            for each in level
             if isinstance(each, dict | list)
             for inner in (each.values() if isinstance(each, dict) else each)
         ]
-        if not front:
+        if not level:
             return False
     return True

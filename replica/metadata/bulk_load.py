@@ -1,10 +1,10 @@
-"""Loading: very many objects and edges, as many to a transaction as it takes, with little memory.
+"""Bulk loading: batches many object and edge creations into each transaction, in bounded memory.
 
-`Load` has the methods of the store that create things, and answers at once with ids that are already certain; what it
-was told is held until it fills a transaction, and some transactions are on their way at once. Each is a unit like any
-other, so every promise holds after each of them: what differs is only that objects share one.
+`Load` has the ``put_*`` methods of the store, and returns final ids at once. It buffers calls until they fill a
+transaction, and keeps several transactions in flight. Each is an ordinary transaction, so all invariants hold after
+each commit.
 
-An edge may join what was told before it, acknowledged or not: a transaction waits for those that it builds upon.
+An edge may refer to an object that is not committed yet: its transaction waits for the one that creates the object.
 """
 
 from __future__ import annotations
@@ -27,28 +27,28 @@ from replica.metadata.storage.codec import encode_object
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 IN_FLIGHT: Final = 8
-"""Transactions on their way at once."""
+"""Maximum number of transactions in flight."""
 
 BYTES_MAX: Final = 512 << 10
-"""Content of objects in one transaction, unless a single one is larger."""
+"""Encoded size of the objects in one transaction, unless a single object is larger."""
 
 _FIXED_OPERATIONS: Final = 4
-"""The layout, the audit record, its absence, and the question for it."""
+"""The layout condition, and the audit record's write, condition and failure read."""
 
 
 class _PendingWrite(msgspec.Struct, frozen=True):
-    """One thing to do, and what it adds to a transaction."""
+    """A buffered call, and what it adds to a transaction."""
 
     build: Callable[[TransactionBuilder], Awaitable[None]]
     conditions: frozenset[tuple[str, int | str]]
     writes: int
     size: int
     creates: int
-    """The id of what comes to be; 0 for an edge."""
+    """The id of the new object; 0 for an edge."""
     requires: tuple[int, ...]
-    """Ids that must be there."""
+    """Ids that must exist."""
     claims: tuple[bytes, ...] = ()
-    """Keys that must not be there."""
+    """Keys that must not exist."""
 
 
 _Puts = Puts[int, int, int]
@@ -56,11 +56,11 @@ _Puts = Puts[int, int, int]
 
 @facade
 class Load:
-    """Things on their way into the store; made by `AsyncMetadata.load`, for one task at a time.
+    """A bulk load, created by `AsyncMetadata.load`. For one task at a time.
 
-    Each call is all or nothing, and calls take effect in their order where one builds on another. An error of one
-    refuses those that share its transaction, is raised by a later call or at the end of the block, and ends the load;
-    what was acknowledged before stays, and `acknowledged` counts it.
+    Each call is atomic, and commits after the calls that it depends on. An error rejects all calls in the same
+    transaction and ends the load; a later call or the end of the block raises it. Earlier commits stay, and
+    `acknowledged` counts them.
     """
 
     def __init__(self, store: BackendOwner) -> None:
@@ -74,11 +74,11 @@ class Load:
         self._operations = _FIXED_OPERATIONS
         self._size = 0
         self._creators: dict[int, asyncio.Task[None]] = {}
-        """For each object that is not acknowledged yet, the transaction that brings it."""
+        """The transaction that creates each uncommitted object."""
         self._in_flight: set[asyncio.Task[None]] = set()
         self._error: BaseException | None = None
         self.acknowledged = 0
-        """Calls that have taken effect for certain."""
+        """The number of calls known to be committed."""
 
     put_artifact = delegate("_puts", _Puts.put_artifact)
     put_execution = delegate("_puts", _Puts.put_execution)
@@ -89,7 +89,7 @@ class Load:
     associate = delegate("_puts", _Puts.associate)
 
     async def flush(self) -> None:
-        """Send what is held, and wait until everything is acknowledged."""
+        """Send the buffered calls and wait until everything is committed."""
         await self._send()
         while self._in_flight:
             await self._wait_for_one()
@@ -105,39 +105,42 @@ class Load:
         await self.finish(error)
 
     async def finish(self, error: BaseException | None) -> None:
-        """Leave the block: everything is acknowledged; after an error, what is held is not sent any more."""
+        """End the load as leaving its block does: flush, or after an error discard the buffered calls."""
         if error is None and self._error is None:
             await self.flush()
             return
         self._batch = []
-        # What is on its way may take effect whether or not anybody waits, so its end is waited for.
+        # Transactions in flight may commit in any case, so wait for their outcome.
         await asyncio.gather(*self._in_flight, return_exceptions=True)
         self._in_flight = set()
         if error is None:
             self._raise_error()
 
     async def _put_object(
-        self, make: Any, kind: Kind, type_name: str, places: Sequence[tuple[EdgeKind, int]], **fields: Any
+        self, make: Any, kind: Kind, type_name: str, links: Sequence[tuple[EdgeKind, int]], **fields: Any
     ) -> int:
         typedef = await self._types.type_in(TransactionBuilder(self._db, reading=False), kind, type_name)
         serial = await self._db.serial()
         try:
             created: AnyObject = new_object(make, typedef, serial, **fields)
         except UnknownProperty:
-            # Others may have declared it since this object saw the type.
+            # The cached type may be stale.
             typedef = await self._types.learn_type(kind, type_name)
             created = new_object(make, typedef, serial, **fields)
-        for _, place in places:
-            await self._types.expect_kind(place, "context")
+        for _, context in links:
+            await self._types.expect_kind(context, "context")
 
         async def build(txn: TransactionBuilder) -> None:
             # The type may have gained an index since.
             now = await self._types.type_in(txn, kind, type_name)
             await self._writer.create(txn, now, created)
-            for edge, place in places:
-                await self._writer.link(txn, edge, created.id, place)
+            for edge, context in links:
+                await self._writer.link(txn, edge, created.id, context)
 
-        conditions: set[tuple[str, int | str]] = {("type", typedef.number), *(("object", place) for _, place in places)}
+        conditions: set[tuple[str, int | str]] = {
+            ("type", typedef.number),
+            *(("object", context) for _, context in links),
+        }
         names: list[tuple[str, int | str]] = []
         claims: list[bytes] = []
         if created.name is not None:
@@ -150,10 +153,10 @@ class Load:
             _PendingWrite(
                 build=build,
                 conditions=frozenset(conditions.union(names)),
-                writes=1 + len(names) + len(typedef.index) + len(typedef.building) + 2 * len(places),
+                writes=1 + len(names) + len(typedef.index) + len(typedef.building) + 2 * len(links),
                 size=len(encode_object(created)),
                 creates=created.id,
-                requires=tuple(place for _, place in places),
+                requires=tuple(context for _, context in links),
                 claims=tuple(claims),
             )
         )
@@ -169,7 +172,9 @@ class Load:
             txn.touched |= {source: None, target: None}
 
         conditions: list[tuple[str, int | str]] = [("object", source), ("object", target)]
-        conditions += [("tomb", each) for each, of in zip((source, target), kinds, strict=True) if of == "artifact"]
+        conditions += [
+            ("tombstone", each) for each, end in zip((source, target), kinds, strict=True) if end == "artifact"
+        ]
         await self._add(
             _PendingWrite(
                 build=build,
@@ -190,13 +195,13 @@ class Load:
         self._batch.append(item)
         self._conditions |= item.conditions
         if item.creates:
-            # What joins it within the same transaction needs no condition.
-            self._conditions |= {("object", item.creates), ("tomb", item.creates)}
+            # An edge to it in the same transaction needs no condition.
+            self._conditions |= {("object", item.creates), ("tombstone", item.creates)}
         self._operations += more
         self._size += item.size
 
     async def _send(self) -> None:
-        """Put what is held on its way."""
+        """Start a transaction for the buffered calls."""
         if not self._batch:
             return
         while len(self._in_flight) >= IN_FLIGHT:
@@ -233,7 +238,7 @@ class Load:
         except UnitTooLarge:
             if len(items) == 1:
                 raise
-            # A type has gained an index since they were counted.
+            # A type has gained an index since the operations were counted.
             await self._commit(items[: len(items) // 2])
             await self._commit(items[len(items) // 2 :])
             return
@@ -242,7 +247,6 @@ class Load:
             self._creators.pop(item.creates, None)
 
     async def _wait_for_one(self) -> None:
-        """Wait until a transaction has ended."""
         done, self._in_flight = await asyncio.wait(self._in_flight, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
             error = asyncio.CancelledError() if task.cancelled() else task.exception()

@@ -1,10 +1,9 @@
-"""A checker that walks everything and believes nothing: ``python -m replica.metadata.check ENDPOINTS``.
+"""Consistency checker for a metadata store: ``python -m replica.metadata.check ENDPOINTS [PREFIX]``.
 
-It reads the whole store at one revision and reports each place where a promise is broken: an edge without its other end
-or without a node, a name, external id or index entry that is missing or stale, a name that two objects bear, an id that
-was given twice, versions that do not follow each other, aliases, drafts and running marks that point nowhere, metrics
-without an owner, what cannot be read at all. It is written from the layout as the package documents it, apart from the
-code that writes; it holds the ids and edges in memory, not the objects.
+It reads the whole store at one revision and reports every broken invariant: one-sided or dangling edges; missing, stale
+or duplicate names, external ids and index entries; duplicate ids; gaps in version numbers; dangling aliases, drafts and
+run markers; metrics without an owner; undecodable values. It is written from the documented layout, independently of
+the code that writes. It keeps ids and edges in memory, but not objects.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET,
 from replica.output import printable
 
 FAULTS_MAX: Final = 1000
-"""Faults that are kept; more are counted."""
+"""Faults whose descriptions are kept; the rest are only counted."""
 
 _KINDS_AT_ENDS: Final = {
     "input": ({"artifact"}, {"execution"}),
@@ -54,12 +53,12 @@ _KINDS_AT_ENDS: Final = {
 
 
 class Report(msgspec.Struct):
-    """What the checker found: ``faults`` in words, and how much there was to look at."""
+    """The result of a check: descriptions of the ``faults``, and counts of what was checked."""
 
     revision: int
     faults: list[str] = []
     count: int = 0
-    """Faults, those not kept included."""
+    """The number of faults, including those without a description."""
     types: int = 0
     objects: int = 0
     edges: int = 0
@@ -73,7 +72,7 @@ class Report(msgspec.Struct):
     tags: int = 0
 
     def add(self, text: str) -> None:
-        """A fault."""
+        """Record a fault."""
         self.count += 1
         if len(self.faults) < FAULTS_MAX:
             self.faults.append(text)
@@ -88,13 +87,9 @@ class Report(msgspec.Struct):
 
 
 async def check(
-    store: AsyncStore,
-    *,
-    prefix: str = PREFIX,
-    at: int | None = None,
-    present: Iterable[int] = (),
+    store: AsyncStore, *, prefix: str = PREFIX, at: int | None = None, present: Iterable[int] = ()
 ) -> Report:
-    """Walk everything at one revision. ``present`` are ids of objects that must be there, as acknowledged."""
+    """Check the whole store at one revision. ``present`` lists ids that must exist, such as acknowledged writes."""
     db = Database(store, prefix=prefix)
     return await _Checker(db, Report(await db.at(at))).run_checks(present)
 
@@ -106,13 +101,12 @@ class _Checker:
         self.report = report
         self.types: dict[int, TypeDef] = {}
         self.expected: set[bytes] = set()
-        """Keys that objects demand, to be crossed out one by one."""
+        """Keys that the objects require; each is removed when it is found."""
         self.objects: dict[int, str] = {}
-        """Every object's state, or kind."""
+        """The kind of each object."""
         self.published: dict[int, tuple[int, str]] = {}
-        self.running: set[int] = set()
         self.staged: set[bytes] = set()
-        """Keys of outputs that are not published yet: they may be there or not."""
+        """Keys of unpublished outputs, which may or may not exist."""
 
     async def run_checks(self, present: Iterable[int]) -> Report:
         self.staged = await staged_keys(self.db, self.report.revision)
@@ -122,8 +116,8 @@ class _Checker:
         await self._visit_all(self.keys.externals, self._expected_key("external id", "names"))
         await self._visit_all(self.keys.indexes, self._expected_key("index entry", "entries"))
         await self._visit_all(self.keys.drafts, self._expected_key("draft", ""))
-        await self._visit_all(self.keys.running, self._expected_key("running mark", ""))
-        await self._visit_all(self.keys.tombstones, self._expected_key("tomb", ""))
+        await self._visit_all(self.keys.running, self._expected_key("run marker", ""))
+        await self._visit_all(self.keys.tombstones, self._expected_key("tombstone", ""))
         await self._edges()
         await self._assets()
         for key in self.expected:
@@ -133,7 +127,7 @@ class _Checker:
         await self._visit_all(self.keys.audit, self._record)
         for identity in present:
             if identity not in self.objects:
-                self.report.add(f"object {identity} was acknowledged and is not there")
+                self.report.add(f"object {identity} was acknowledged but does not exist")
         return self.report
 
     async def _visit_all(self, prefix: bytes, visit: Callable[[KeyValue], None]) -> None:
@@ -152,14 +146,14 @@ class _Checker:
         if typedef.number in self.types:
             self.report.add(f"types {typedef.name!r} and {self.types[typedef.number].name!r} have the same number")
         if item.key != self.keys.type(typedef.kind, typedef.name):
-            self.report.add(f"type {typedef.name!r} stands at {item.key!r}")
+            self.report.add(f"type {typedef.name!r} is stored at {item.key!r}")
         self.types[typedef.number] = typedef
 
     def _object(self, item: KeyValue) -> None:
         found = decode_object(item)
         self.report.objects += 1
         if item.key != self.keys.object(found.id):
-            self.report.add(f"object {found.id} stands at {item.key!r}")
+            self.report.add(f"object {found.id} is stored at {item.key!r}")
         typedef = self.types.get(type_number(found.id))
         if typedef is None or typedef.name != found.type or typedef.kind != found.kind:
             self.report.add(
@@ -174,13 +168,13 @@ class _Checker:
             self._expect(self.keys.name_entry(typedef, found.name, found.id), f"the name of {found.label}")
         if found.external_id is not None:
             self._expect(self.keys.external(found.external_id), f"the external id of {found.label}")
-        self._entries(typedef, found)
+        self._expect_index_entries(typedef, found)
         if isinstance(found, Artifact):
-            self._states(found)
+            self._check_state(found)
         if isinstance(found, Execution) and found.state == RUNNING:
             self.expected.add(self.keys.run_markers(found.id)[0])
 
-    def _entries(self, typedef: TypeDef, found: AnyObject) -> None:
+    def _expect_index_entries(self, typedef: TypeDef, found: AnyObject) -> None:
         if isinstance(found, Artifact) and found.state == PURGED:
             return
         for field in typedef.index:
@@ -190,13 +184,13 @@ class _Checker:
             if value is not None:
                 self.expected.add(self.keys.index_entry(typedef.number, field, value, found.id))
 
-    def _states(self, found: Artifact) -> None:
+    def _check_state(self, found: Artifact) -> None:
         if found.state == PURGED:
             self.expected.add(self.keys.tombstone(found.id))
             if found.uri or found.properties or found.custom:
                 self.report.add(f"{found.label} was purged and has content")
         if not found.asset and found.state == DRAFT:
-            self.report.add(f"{found.label} is a draft of nothing")
+            self.report.add(f"{found.label} is a draft without an asset")
         if found.asset and found.state == LIVE:
             self.report.add(f"{found.label} is a version and {LIVE}")
         if found.asset and found.state == DRAFT:
@@ -206,7 +200,7 @@ class _Checker:
 
     def _expect(self, key: bytes, what: str) -> None:
         if key in self.expected:
-            self.report.add(f"{what} is borne twice")
+            self.report.add(f"{what} is used twice")
         self.expected.add(key)
 
     def _expected_key(self, what: str, counter: str) -> Callable[[KeyValue], None]:
@@ -216,14 +210,14 @@ class _Checker:
             if item.key in self.expected:
                 self.expected.discard(item.key)
                 if item.key.startswith((self.keys.names, self.keys.externals)) and int(item.value) not in self.objects:
-                    self.report.add(f"{what} {item.key!r} leads to {item.value!r}, which is not there")
+                    self.report.add(f"{what} {item.key!r} leads to {item.value!r}, which does not exist")
             elif not self._building(item.key):
-                self.report.add(f"{what} {item.key!r} is stale: nothing demands it")
+                self.report.add(f"{what} {item.key!r} is stale: no object requires it")
 
         return visit
 
     def _building(self, key: bytes) -> bool:
-        """An entry of an index that is being filled may be there or not."""
+        """Return True for an entry of an index that is being backfilled, which may or may not exist."""
         return any(
             key.startswith(self.keys.index(typedef.number, field))
             for typedef in self.types.values()
@@ -242,11 +236,11 @@ class _Checker:
             if code == ALIAS:
                 targets.add((here, item.value))
                 if item.key != self.keys.alias_at(here, item.value.decode()):
-                    self.report.add(f"alias {item.value!r} stands at {item.key!r}")
+                    self.report.add(f"alias {item.value!r} is stored at {item.key!r}")
                 return
             edge = decode_edge(here, code, trailing_id(item.key), item.value)
             if edge is None or len(item.key) != begin + 18:
-                self.report.add(f"{item.key!r} is no edge")
+                self.report.add(f"{item.key!r} is not an edge")
                 return
             ends = forward if code in KIND_AT_SOURCE else back
             assert code in KIND_AT_SOURCE or code in KIND_AT_TARGET
@@ -256,12 +250,12 @@ class _Checker:
         self.report.edges = len(forward)
         for edge, role in forward.items():
             if edge not in back:
-                self.report.add(f"edge {edge} has no other end")
+                self.report.add(f"edge {edge} is missing at its target")
             elif back[edge] != role:
                 self.report.add(f"the ends of edge {edge} have different roles")
         for edge in back:
             if edge not in forward:
-                self.report.add(f"edge {edge} has no beginning")
+                self.report.add(f"edge {edge} is missing at its source")
         for source, target, kind in forward.keys() | back.keys():
             for identity, kinds in zip((source, target), _KINDS_AT_ENDS[kind], strict=True):
                 if self.objects.get(identity) not in kinds:
@@ -270,7 +264,7 @@ class _Checker:
         await self._aliases(targets)
 
     def _cycles(self, parents: set[tuple[int, int]]) -> None:
-        """Take away contexts without parents until none is left; what remains is a cycle."""
+        """Detect cycles by topological sort: repeatedly remove the contexts that have no parents."""
         above: dict[int, set[int]] = {}
         below: dict[int, set[int]] = {}
         for child, parent in parents:
@@ -294,13 +288,13 @@ class _Checker:
             self.report.aliases += 1
             found = pointing.pop(item.key, None)
             if found is None or found[0] != int(item.value):
-                self.report.add(f"alias {item.key!r} points at {item.value!r}, which does not know of it")
+                self.report.add(f"alias {item.key!r} points at {item.value!r}, which has no back reference")
             elif found[0] not in self.objects:
-                self.report.add(f"alias {item.key!r} points at {item.value!r}, which is not there")
+                self.report.add(f"alias {item.key!r} points at {item.value!r}, which does not exist")
 
         await self._visit_all(self.keys.aliases, visit)
         if len(targets) != self.report.aliases or pointing:
-            self.report.add(f"objects know of aliases that are gone: {sorted(pointing)[:10]}")
+            self.report.add(f"objects have back references to missing aliases: {sorted(pointing)[:10]}")
 
     async def _assets(self) -> None:
         assets: dict[int, Asset] = {}
@@ -310,11 +304,11 @@ class _Checker:
         def asset(item: KeyValue) -> None:
             found = msgspec.msgpack.decode(item.value, type=Asset)
             if found.id in assets or item.key != self.keys.asset(found.id):
-                self.report.add(f"asset {found.name!r} stands at {item.key!r}")
+                self.report.add(f"asset {found.name!r} is stored at {item.key!r}")
             assets[found.id] = found
             name = self.keys.asset_name(found.name)
             if name in names:
-                self.report.add(f"the asset name {found.name!r} is borne twice")
+                self.report.add(f"the asset name {found.name!r} is used twice")
             names.add(name)
 
         def name(item: KeyValue) -> None:
@@ -329,7 +323,7 @@ class _Checker:
             identity = int(item.value)
             of, text = self.published.pop(identity, (0, ""))
             if parsed is None or (of, Version.parse_stored(text)) != (int(owner, 16), parsed):
-                self.report.add(f"version {item.key!r} leads to {identity}, which is another")
+                self.report.add(f"version {item.key!r} leads to {identity}, which is a different version")
             if parsed is not None:
                 numbered.setdefault(int(owner, 16), []).append((parsed, identity))
 
@@ -341,11 +335,11 @@ class _Checker:
         for identity in self.published:
             self.report.add(f"object {identity} is a version that its asset does not list")
         for identity in numbered.keys() - assets.keys():
-            self.report.add(f"there are versions of asset {identity}, which is not there")
+            self.report.add(f"there are versions of asset {identity}, which does not exist")
         for each in assets.values():
-            self._contiguous(each, numbered.get(each.id, []))
+            self._check_numbering(each, numbered.get(each.id, []))
 
-    def _contiguous(self, asset: Asset, versions: list[tuple[Version, int]]) -> None:
+    def _check_numbering(self, asset: Asset, versions: list[tuple[Version, int]]) -> None:
         before: Version | None = None
         for version, _ in versions:
             follows = (
@@ -365,7 +359,7 @@ class _Checker:
             self.report.add(f"asset {asset.name!r} says {asset.last!r} of {asset.count}, there are {len(versions)}")
 
     async def _metrics(self) -> None:
-        """Every summary must say what the points come to."""
+        """Check that every summary matches its points."""
         revision = self.report.revision
         item = await self.db.get_key(self.keys.summarised, revision)
         unfinished = await self._unfinished()
@@ -385,7 +379,7 @@ class _Checker:
             low, high = min(values, default=None), max(values, key=lambda each: (each[0], -each[1]), default=None)
             actual = (last, step, *(low or (None, 0)), *(high or (None, 0)))
             if len(summaries) != 1 or str(msgspec.structs.astuple(summaries[0])) != str(actual):
-                self.report.add(f"the summary of {metric!r} says {summaries}, and its points come to {actual}")
+                self.report.add(f"the summary of {metric!r} says {summaries}, but its points give {actual}")
 
         begin = len(self.keys.metrics)
         async for page in self.db.scan_prefix(self.keys.metrics, revision):
@@ -408,13 +402,15 @@ class _Checker:
         await compare()
 
     async def _unfinished(self) -> set[int]:
-        """Objects whose points somebody is taking away, or was when it died: `reap` or the next turn finishes that."""
+        """Return the objects whose points are being removed. `reap` or the next resume finishes an interrupted
+        removal.
+        """
         fences = await self.db.read_prefix(self.keys.fences, self.report.revision)
         deleted = await self.db.read_ids(self.keys.deletions, self.report.revision)
         return {*deleted, *(trailing_id(item.key) for item in fences if item.value)}
 
     async def _values(self) -> None:
-        """Tags and figures of metrics must stand in their indexes. Figures may stand there that hold no longer."""
+        """Check the index entries of tags and metric statistics. Stale entries of statistics are allowed."""
         unfinished = await self._unfinished()
         expected: set[bytes] = set()
         tags: set[bytes] = set()
@@ -437,7 +433,7 @@ class _Checker:
         def entry(item: KeyValue) -> None:
             self.report.entries += 1
             if not trailing_id(item.key) and item.key not in tags and item.key not in expected:
-                self.report.add(f"index entry {item.key!r} is stale: nothing demands it")
+                self.report.add(f"index entry {item.key!r} is stale: no object requires it")
             expected.discard(item.key)
             tags.discard(item.key)
 
@@ -458,11 +454,11 @@ class _Checker:
         self.report.records += 1
         hint = item.key[len(self.keys.audit) :][:16]
         if not hint < hexadecimal(item.create_revision) or item.version != 1:
-            self.report.add(f"audit record {item.key!r} was changed, or knows the future")
+            self.report.add(f"audit record {item.key!r} was modified, or its hint is not before its commit")
 
 
 def main(arguments: list[str]) -> int:
-    """``ENDPOINTS [PREFIX]``; returns the exit status: 0 whole, 1 faults, 5 could not be read."""
+    """Run the checker, and return the exit status: 0 if consistent, 1 for faults, 5 if the store is unreadable."""
     if not 1 <= len(arguments) <= 2:
         sys.stderr.write("usage: python -m replica.metadata.check ENDPOINTS [PREFIX]\n")
         return 2

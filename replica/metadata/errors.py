@@ -1,9 +1,8 @@
-"""What the metadata store refuses, and why.
+"""Errors of the metadata store.
 
-All of these are `replica.client.NotCommitted`: nothing was changed, not even in part, since every change is one
-transaction of the store. What the client itself raises (`Unavailable`, `MaybeCommitted` when a majority was lost after
-a transaction had been sent) passes through as it is, and says the same three things: what happened, whether it may have
-taken effect, what to do.
+Each is a `replica.client.NotCommitted`: a write is one transaction, so nothing was changed. The client's own errors
+pass through, such as `Unavailable`, or `MaybeCommitted` if the quorum was lost after a transaction was sent. Every
+error says what happened, whether it may have taken effect, and what to do.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ class MetadataError(NotCommitted):
 
 
 class InvalidValue(MetadataError, InvalidArgument):
-    """A name, a value or an argument makes no sense as it stands."""
+    """A name, value or argument is invalid."""
 
     advice = "correct the argument"
 
@@ -34,24 +33,24 @@ class UnknownProperty(InvalidValue):
 
 
 class WrongValue(InvalidValue):
-    """A value is not of the type that its property has."""
+    """A value does not match the declared type of its property."""
 
     advice = "give a value of the declared type"
 
 
 class TypeConflict(MetadataError):
-    """A type was to change otherwise than by additions."""
+    """A type definition tried to change an existing property."""
 
-    advice = "properties can be added and never removed or given another type: define a new type instead"
+    advice = "properties can be added, but not removed or given another type: define a new type instead"
 
 
 class FilterError(InvalidValue):
-    """A filter cannot be understood; ``position`` counts its characters from 0."""
+    """A filter or sort order is invalid. ``position`` is the character offset of the problem, from 0."""
 
     advice = "correct the filter"
 
     def __init__(self, text: str, source: str = "", position: int = -1) -> None:
-        # What is pickled comes back with the finished text alone, and the rest as attributes.
+        # Unpickling passes only the formatted message, and restores the attributes afterwards.
         super().__init__(text if position < 0 else f"{text} at position {position} of {source!r}")
         self.source = source
         self.position = position
@@ -64,23 +63,23 @@ class NotFound(MetadataError):
 
 
 class AlreadyExists(MetadataError):
-    """The name, or the external id, is taken; ``id`` is whose it is."""
+    """The name or external id is taken by the object with the id ``id``."""
 
-    advice = "use the object that is there, or choose another name"
+    advice = "use the existing object, or choose another name"
 
-    def __init__(self, text: str, id: int = 0) -> None:  # noqa: A002 - the word for it
+    def __init__(self, text: str, id: int = 0) -> None:
         super().__init__(text)
         self.id = id
 
 
 class WrongState(MetadataError):
-    """The object's state does not allow that."""
+    """The operation is not allowed in the object's current state."""
 
-    advice = "look at its state; published means immutable: draft a new version instead"
+    advice = "check its state; a published version is immutable, so draft a new one instead"
 
 
 class Referenced(MetadataError):
-    """What was to be purged is referenced; ``by`` names some of what refers to it."""
+    """The object cannot be purged or deleted, because the objects or aliases in ``by`` refer to it."""
 
     advice = "purge what refers to it, or move the aliases, first"
 
@@ -92,13 +91,13 @@ class Referenced(MetadataError):
 class CyclicParent(MetadataError):
     """A context would become its own ancestor."""
 
-    advice = "parents form no cycle: leave one of the links out"
+    advice = "remove one of the parent links that form the cycle"
 
 
 class AliasMoved(MetadataError, Conflict):
-    """An alias does not point where the caller thought; ``current`` is where it points (None: nowhere)."""
+    """An alias does not point at the expected artifact. ``current`` is its target, or None if it is unset."""
 
-    advice = "resolve the alias again and decide anew"
+    advice = "resolve the alias again and retry"
 
     def __init__(self, text: str, current: int | None = None) -> None:
         super().__init__(text)
@@ -106,37 +105,37 @@ class AliasMoved(MetadataError, Conflict):
 
 
 class StaleRevision(MetadataError, Compacted):
-    """The revision asked for, or that a page token was for, has been compacted."""
+    """The requested revision, or that of a page token, has been compacted."""
 
-    advice = "begin again at a later revision, or without one"
+    advice = "start again at a later revision, or without one"
 
 
 class RunLost(MetadataError, LeaseLost):
-    """The execution is not running any more: its lease ended, or somebody ended it. Its outputs were not published."""
+    """The run's lease expired, or another process ended or resumed it. Its outputs were not published."""
 
     advice = "continue it with md.resume(id), or run it again as a new execution"
 
 
 class UnitTooLarge(MetadataError, TooLarge):
-    """More changes than one transaction of the store takes."""
+    """A write exceeds the size limit of one transaction."""
 
     advice = "publish less at once: fewer outputs, inputs or indexed properties"
 
 
 class NeedsTotalOrder(MetadataError, Unsupported):
-    """The cluster's protocol has no one order over all keys, which referential integrity needs."""
+    """The cluster's protocol has no total order over all keys, which referential integrity needs."""
 
     advice = "run the metadata store on a protocol with a total order, such as multipaxos or raft"
 
 
 class MissingLibrary(MetadataError, ImportError):
-    """A library is needed that is not installed; the text says how to install it."""
+    """An optional library is not installed; the message says how to install it."""
 
-    advice = "install what it names"
+    advice = "install the missing library"
 
 
 class WrongLayout(MetadataError):
-    """The keys under this prefix were laid out by another version of this package."""
+    """The keys under this prefix were written in the layout of another release."""
 
     advice = "use the version of this package that wrote them, or another prefix"
 
@@ -144,6 +143,11 @@ class WrongLayout(MetadataError):
 def missing_object(identity: int) -> NotFound:
     """Return the error for an id that no object has."""
     return NotFound(f"there is no object {identity}")
+
+
+def resumed_elsewhere(identity: int) -> RunLost:
+    """Return the error for a write with a stale fencing token."""
+    return RunLost(f"execution {identity} was resumed by another process, and continues there")
 
 
 def referenced(label: str, by: list[str], shown_max: int = 5) -> Referenced:

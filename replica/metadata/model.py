@@ -1,10 +1,10 @@
-"""What the store keeps: types, artifacts, executions, contexts, the edges between them, assets and their versions.
+"""The data model: types, artifacts, executions, contexts, edges, assets and versions.
 
-The vocabulary is that of ML Metadata (artifact, execution, context, event, attribution, association) and of the data
-platform for machine learning (dataset, annotation, split, package, versions ``schema.revision.patch``). Objects are
-frozen: what one holds is how the object was at ``revision``; to change it is to ask the store, which answers a new one.
+The terms come from ML Metadata (artifact, execution, context, event, attribution, association) and from the Data
+Platform for Machine Learning (dataset, annotation, split, package, versions ``schema.revision.patch``). Objects are
+immutable snapshots as of their ``revision``; an update returns a new object.
 
-Times are informative: the clock of whoever wrote, in milliseconds since 1970. Order comes from revisions alone.
+Timestamps are the writer's wall clock in milliseconds since 1970, and are informational. Only revisions define order.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ AssetKind: TypeAlias = Literal["dataset", "annotation", "split", "package", "mod
 ASSET_KINDS: Final[tuple[AssetKind, ...]] = ("dataset", "annotation", "split", "package", "model")
 
 RESERVED: Final = "synod."
-"""Types whose names begin so belong to this package."""
+"""The prefix of the names of built-in types."""
 
 VERSION_TYPES: Final = frozenset(RESERVED + kind for kind in ASSET_KINDS)
-"""Types of the versions of assets."""
+"""The types of asset versions."""
 
 EXPERIMENT: Final = RESERVED + "experiment"
-"""The type of contexts that a run names by text."""
+"""The type of a context that a run specifies by name."""
 
 RUN_TYPE: Final = RESERVED + "run"
 """The type of the executions that `start_run` creates."""
@@ -50,7 +50,7 @@ DRAFT: Final = "DRAFT"
 PUBLISHED: Final = "PUBLISHED"
 ARCHIVED: Final = "ARCHIVED"
 PURGED: Final = "PURGED"
-"""States of an artifact. ``LIVE`` is one that is no version of anything."""
+"""Artifact states. ``LIVE`` is for artifacts that are not versions of an asset."""
 
 RUNNING: Final = "RUNNING"
 COMPLETE: Final = "COMPLETE"
@@ -59,30 +59,30 @@ CANCELED: Final = "CANCELED"
 """States of an execution."""
 
 LEASE_ENDED: Final = "its lease ended while it was running"
-"""The error of an execution whose program died."""
+"""The stored error of an execution whose process died. It is part of the format: reclaiming compares it."""
 
 
 NAME_BYTES_MAX: Final = 1024
-"""A name, an external id or an alias, in bytes of UTF-8; those beyond `keys.PLAIN_BYTES_MAX` are hashed in keys."""
+"""Maximum UTF-8 size of a name, external id or alias."""
 
 OBJECT_BYTES_MAX: Final = 256 << 10
-"""An object with its properties, encoded, in bytes."""
+"""Maximum encoded size of an object with its properties."""
 
 TYPES_MAX: Final = (1 << 13) - 1
-"""Types of one store: ids stay below 2**53, which JSON carries exactly."""
+"""Maximum number of types, which keeps ids below 2**53 and so exact in JSON."""
 
 SERIAL_BITS: Final = 40
-"""An id is ``type number << SERIAL_BITS | serial number``, so objects of a type are one interval of keys."""
+"""An id is ``type number << SERIAL_BITS | serial number``, so the objects of a type form one key range."""
 
 
 Best: TypeAlias = Literal["min", "max"]
-"""Which values of a metric are the better ones: the smallest or the greatest."""
+"""Whether the smallest or the greatest value of a metric is the best."""
 
 BESTS: Final[tuple[Best, ...]] = ("min", "max")
 
 
 class TypeDef(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A type of objects: ``properties`` maps names to value types, ``index`` names those that find can look up."""
+    """An object type. ``properties`` maps names to value types, and ``index`` lists the indexed fields."""
 
     name: str
     kind: Kind
@@ -90,16 +90,16 @@ class TypeDef(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     properties: dict[str, ValueType] = {}
     index: tuple[str, ...] = ()
     building: tuple[str, ...] = ()
-    """Indexes that are being filled: those who write keep them, those who read do not trust them yet."""
+    """Indexes that are being backfilled: writers maintain them, and readers do not use them yet."""
     description: str = ""
     metrics: dict[str, Best] = {}
-    """Which value of a metric is its best, for those of which that was said."""
+    """The direction of each metric that has declared one."""
     revision: int = 0
-    """Where it was last changed; not stored."""
+    """The revision of the last change; not stored."""
 
 
 class Object(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Base of what has an id, a type, perhaps a name, and properties."""
+    """The fields common to artifacts, executions and contexts."""
 
     id: int
     type: str
@@ -107,7 +107,7 @@ class Object(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     external_id: str | None = None
     properties: dict[str, Any] = {}
     custom: dict[str, Any] = {}
-    """Free properties: any JSON value, undeclared and not indexed."""
+    """Custom properties: any JSON values, neither declared nor indexed."""
     create_time_ms: int = 0
     update_time_ms: int = 0
     created: int = 0
@@ -117,7 +117,7 @@ class Object(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def label(self) -> str:
-        """For people: ``Type:name`` or ``Type:id``. `AsyncMetadata.lookup` accepts it."""
+        """``Type:name`` or ``Type:id``, for display. `AsyncMetadata.lookup` accepts it."""
         return f"{self.type}:{self.name if self.name is not None else self.id}"
 
     def __repr__(self) -> str:
@@ -126,51 +126,51 @@ class Object(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Artifact(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="k", tag="a"):
-    """Something that is made and used: a data set, a model, a report. Its bytes are at ``uri``, elsewhere."""
+    """An input or output of executions, such as a data set, model or report. Its files are at ``uri``."""
 
     uri: str = ""
     digest: str = ""
     state: str = LIVE
     asset: int = 0
-    """The asset that this is a version of; 0: of none."""
+    """The id of the asset that this is a version of, or 0."""
     version: str = ""
     """``schema.revision.patch`` once published; for a model, 1, 2, 3 and so on."""
 
     @property
     def kind(self) -> Kind:
-        """Which of the three kinds."""
+        """Always ``"artifact"``."""
         return "artifact"
 
 
 class Execution(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="k", tag="e"):
-    """Something that ran: it takes artifacts and makes artifacts."""
+    """A run or pipeline step, which consumes and produces artifacts."""
 
     state: str = COMPLETE
     error: str = ""
-    """Why it failed."""
+    """The reason why it failed."""
 
     @property
     def kind(self) -> Kind:
-        """Which of the three kinds."""
+        """Always ``"execution"``."""
         return "execution"
 
 
 class Context(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="k", tag="c"):
-    """What groups artifacts and executions: an experiment, a project. Contexts may have parents."""
+    """A group of artifacts and executions, such as an experiment or a project. Contexts may have parents."""
 
     @property
     def kind(self) -> Kind:
-        """Which of the three kinds."""
+        """Always ``"context"``."""
         return "context"
 
 
 AnyObject: TypeAlias = Artifact | Execution | Context
 Ref = Artifact | Execution | Context | int
-"""How an object is named in a call: by itself or by its id."""
+"""An object or its id."""
 
 
 class Asset(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A named thing that has versions; ``last`` is its newest published version (empty: none yet)."""
+    """A named series of versions. ``last`` is the newest published version, or empty if there is none."""
 
     id: int
     name: str
@@ -186,22 +186,25 @@ EdgeKind: TypeAlias = Literal["input", "output", "dependency", "member", "parent
 
 
 class Edge(msgspec.Struct, frozen=True, kw_only=True):
-    """A directed edge.
+    """A directed edge. The first three kinds point downstream and form the lineage graph.
 
-    ``input``: artifact to execution; ``output``: execution to artifact; ``dependency``: a version to what was made of
-    it. These three run downstream and are the lineage. ``member``: an artifact (attribution) or an execution
-    (association) to its context; ``parent``: a context to its parent; ``part``: an execution to the one that it is a
-    part of."""
+    - ``input``: from an artifact to the execution that used it.
+    - ``output``: from an execution to the artifact that it produced.
+    - ``dependency``: from an artifact to a version derived from it.
+    - ``member``: from an artifact (attribution) or execution (association) to its context.
+    - ``parent``: from a context to its parent.
+    - ``part``: from an execution to its parent run.
+    """
 
     source: int
     target: int
     kind: EdgeKind
     role: str = ""
-    """What the artifact was to the execution: ``train``, ``weights``."""
+    """The artifact's role in the execution, such as ``train`` or ``weights``."""
 
 
 class Version(msgspec.Struct, frozen=True, order=True, array_like=True):
-    """``schema.revision.patch``."""
+    """A version number, ``schema.revision.patch``."""
 
     schema: int
     revision: int
@@ -209,7 +212,7 @@ class Version(msgspec.Struct, frozen=True, order=True, array_like=True):
 
     @classmethod
     def parse(cls, text: str) -> Version | None:
-        """The version that ``text`` stands for; None when it stands for none."""
+        """Parse a version, or return None if ``text`` is not one."""
         parts = text.split(".")
         if len(parts) != 3 or not all(part.isascii() and part.isdecimal() and len(part) <= 9 for part in parts):
             return None
@@ -217,15 +220,15 @@ class Version(msgspec.Struct, frozen=True, order=True, array_like=True):
 
     @classmethod
     def parse_stored(cls, text: str) -> Version | None:
-        """As `parse`, and a model's version ``N``, which is stored as ``N.0.0``."""
+        """Like `parse`, but also accept a model's version ``N``, which is stored as ``N.0.0``."""
         return cls.parse(text) or cls.parse(f"{text}.0.0")
 
     def text(self, kind: AssetKind) -> str:
-        """The version as an asset of that kind shows it."""
+        """Format the version for an asset of the given kind."""
         return str(self.schema) if kind == "model" else str(self)
 
     def next(self, bump: Bump) -> Version:
-        """The version that follows, when that part changes."""
+        """Return the next version, with the given component incremented."""
         match bump:
             case "schema":
                 return Version(self.schema + 1, 0, 0)
@@ -250,8 +253,10 @@ class Point(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MetricSummary(msgspec.Struct, frozen=True, kw_only=True):
-    """What the points of a metric come to. The last one is that of the highest step; NaN is neither smallest nor
-    greatest, and where there is nothing else these are None."""
+    """The last, smallest and greatest value of a metric, each with its step.
+
+    The last value is that of the highest step. ``min`` and ``max`` ignore NaN, and are None if every value is NaN.
+    """
 
     last: float
     step: int
@@ -262,7 +267,7 @@ class MetricSummary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Who did what: one record for each transaction, written in it."""
+    """An entry of the audit log. Each transaction writes one, atomically with its changes."""
 
     action: str
     actor: str
@@ -270,7 +275,7 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     time_ms: int = 0
     attempt: int = 0
     revision: int = 0
-    """Where it took effect: the order of the trail. Not stored in the record."""
+    """The commit revision, which orders the log; not stored."""
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
@@ -282,10 +287,10 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def created(self) -> bool:
-        """It is new."""
+        """True if the object was created rather than updated."""
         return self.before is None
 
 
 def now_ms() -> int:
-    """For people to read; nothing is ordered by it."""
+    """Return the wall-clock time in milliseconds."""
     return time.time_ns() // 1_000_000

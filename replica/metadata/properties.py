@@ -1,4 +1,4 @@
-"""Property values: which Python values a declared type takes, and how a declaration is written."""
+"""Validation of property declarations, property values and indexed fields."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from replica.metadata.storage.keys import validate_text
 
 PROPERTY_NAME_BYTES_MAX: Final = 128
 PROPERTIES_MAX: Final = 256
-"""Declared properties of a type, and free ones of an object."""
+"""Maximum number of declared properties of a type, and of custom properties of an object."""
 
 INT_MAX: Final = (1 << 63) - 1
 
@@ -30,24 +30,19 @@ _NAMES: Final = frozenset(_BY_PYTHON.values())
 INDEXABLE: Final[frozenset[ValueType]] = frozenset({"int", "float", "str", "bool"})
 
 INDEXABLE_ATTRIBUTES: Final = frozenset({"uri", "digest"})
-"""Attributes of artifacts that a type may have indexed."""
+"""Artifact attributes that a type may index."""
 
 
 def validate_declarations(properties: Mapping[str, Any] | None) -> dict[str, ValueType]:
-    """Property types as they are stored, from ``int``, ``"int"`` and their like. Raises `InvalidValue`."""
+    """Normalize declarations such as ``int`` and ``"int"`` to value types. Raises `InvalidValue`."""
     found: dict[str, ValueType] = {}
     for name, given in as_dict(properties, "properties").items():
         validate_text("a property's name", name, PROPERTY_NAME_BYTES_MAX)
-        kind = (
-            given
-            if isinstance(given, str) and given in _NAMES
-            else _BY_PYTHON.get(given)
-            if isinstance(given, type)
-            else None
-        )
+        named = given if isinstance(given, str) and given in _NAMES else None
+        kind = _BY_PYTHON.get(given) if isinstance(given, type) else named
         if kind is None:
             known = ", ".join(sorted(_NAMES))
-            raise InvalidValue(f"property {name!r} is declared as {given!r}; there are: {known}")
+            raise InvalidValue(f"property {name!r} is declared as {given!r}; expected one of: {known}")
         found[name] = kind
     if len(found) > PROPERTIES_MAX:
         raise InvalidValue(f"a type declares at most {PROPERTIES_MAX} properties, not {len(found)}")
@@ -55,7 +50,7 @@ def validate_declarations(properties: Mapping[str, Any] | None) -> dict[str, Val
 
 
 def validate_properties(typedef: TypeDef, properties: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Values of declared properties; None stands for "none". Raises `UnknownProperty` and `WrongValue`."""
+    """Check values against a type; None means absent. Raises `UnknownProperty` and `WrongValue`."""
     return {name: _validate_value(typedef, name, value) for name, value in as_dict(properties, "properties").items()}
 
 
@@ -63,7 +58,7 @@ def _validate_value(typedef: TypeDef, name: str, value: Any) -> Any:
     kind = typedef.properties.get(name)
     if kind is None:
         known = ", ".join(sorted(typedef.properties))
-        raise UnknownProperty(f"type {typedef.name!r} has no property {name!r} (there are: {known or 'none'})")
+        raise UnknownProperty(f"type {typedef.name!r} has no property {name!r} (available: {known or 'none'})")
     if value is None:
         return None
     value = to_builtin(value)
@@ -78,7 +73,7 @@ def _validate_value(typedef: TypeDef, name: str, value: Any) -> Any:
             try:
                 return float(value)
             except OverflowError:
-                raise WrongValue(f"property {name!r} of {typedef.name!r} is beyond what a float can hold") from None
+                raise WrongValue(f"property {name!r} of {typedef.name!r} is too large for a float") from None
         case "str" if isinstance(value, str):
             try:
                 return as_text(f"property {name!r} of {typedef.name!r}", value)
@@ -90,19 +85,19 @@ def _validate_value(typedef: TypeDef, name: str, value: Any) -> Any:
 
 
 def validate_json(name: str, value: Any) -> Any:
-    """A value that JSON can carry. Raises `WrongValue`."""
+    """Return a property's value as JSON. Raises `WrongValue`."""
     try:
         return to_json_value(to_builtin(value))
     except (TypeError, ValueError) as error:
-        raise WrongValue(f"property {name!r} takes what JSON can carry: {error}") from None
+        raise WrongValue(f"property {name!r} must be a JSON value: {error}") from None
 
 
 def validate_custom(custom: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Values of free properties. Raises `InvalidValue`."""
-    custom = as_dict(custom, "free properties")
+    """Check custom properties and convert them to JSON. Raises `InvalidValue`."""
+    custom = as_dict(custom, "custom properties")
     if len(custom) > PROPERTIES_MAX:
         raise InvalidValue(
-            f"an object has at most {PROPERTIES_MAX} free properties, not {len(custom)}; a run takes more as params="
+            f"an object has at most {PROPERTIES_MAX} custom properties, not {len(custom)}; for a run, use params="
         )
     for name in custom:
         validate_text("a property's name", name, PROPERTY_NAME_BYTES_MAX)
@@ -110,29 +105,27 @@ def validate_custom(custom: Mapping[str, Any] | None) -> dict[str, Any]:
 
 
 def merge_properties(before: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """The properties after a change: None takes one away."""
+    """Apply changes to properties; None removes one."""
     return {name: value for name, value in {**before, **changes}.items() if value is not None or name not in changes}
 
 
 def validate_index(typedef: TypeDef, index: tuple[str, ...]) -> tuple[str, ...]:
-    """The indexed fields of a type. Raises `InvalidValue`."""
+    """Check the indexed fields of a type and drop duplicates. Raises `InvalidValue`."""
     for field in index:
         if field in typedef.properties:
             if typedef.properties[field] not in INDEXABLE:
                 raise InvalidValue(f"property {field!r} is {typedef.properties[field]}, which cannot be indexed")
         elif not (typedef.kind == "artifact" and field in INDEXABLE_ATTRIBUTES):
             raise InvalidValue(
-                f"{field!r} cannot be indexed: it is no property of {typedef.name!r}"
+                f"{field!r} cannot be indexed: it is not a property of {typedef.name!r}"
                 + (f", nor one of {', '.join(sorted(INDEXABLE_ATTRIBUTES))}" if typedef.kind == "artifact" else "")
             )
     return tuple(dict.fromkeys(index))
 
 
 def is_nan(value: Any) -> bool:
-    """Not a number: it compares with nothing."""
     return isinstance(value, float) and math.isnan(value)
 
 
 def validate_name(what: str, name: object) -> str:
-    """A name of an object. Raises `InvalidValue`."""
     return validate_text(what, name, NAME_BYTES_MAX)

@@ -1,4 +1,4 @@
-"""What the store answers with more than one object: pages, lineage, history, metrics. Each shows itself as a table."""
+"""Result types of queries: pages, lineage graphs, histories and metrics. Notebooks display each as a table."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Page(msgspec.Struct, frozen=True, kw_only=True):
-    """What a find answers: objects in order, all as of ``revision``; ``next`` asks for the page behind them."""
+    """One page of `find` results, as of ``revision``. ``next`` is the token for the following page, or None."""
 
     items: tuple[AnyObject, ...]
     revision: int
@@ -37,15 +37,15 @@ class Page(msgspec.Struct, frozen=True, kw_only=True):
         return f"<Page of {len(self.items)} at revision {self.revision}{more}>"
 
     def to_pandas(self) -> pd.DataFrame:
-        """The objects, by id, with a column for each property."""
-        return tables.to_frame(_rows_of(self.items))
+        """Return a DataFrame indexed by id, with a column for each property."""
+        return tables.to_frame(_object_rows(self.items))
 
     def _repr_html_(self) -> str:
-        return tables.html_table(_rows_of(self.items))
+        return tables.html_table(_object_rows(self.items))
 
 
 class Lineage(msgspec.Struct, frozen=True, kw_only=True):
-    """A part of the lineage graph, as of ``revision``. ``cut`` holds the nodes beyond which there is more."""
+    """A lineage subgraph, as of ``revision``. ``cut`` holds the nodes at which a limit stopped the traversal."""
 
     root: int
     direction: str
@@ -61,7 +61,7 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def to_pandas(self) -> pd.DataFrame:
-        """The edges, with what they join."""
+        """Return a DataFrame with a row for each edge."""
         return tables.to_frame(self._rows(), index=None)
 
     def _repr_html_(self) -> str:
@@ -82,7 +82,7 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class History(msgspec.Struct, frozen=True, kw_only=True):
-    """States of one object, the newest first; ``complete`` is false when older ones have been compacted."""
+    """The states of one object, newest first. ``complete`` is False if older ones were compacted or left out."""
 
     states: tuple[AnyObject, ...]
     complete: bool
@@ -92,18 +92,20 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         return f"<History of {len(self.states)} states{older}>"
 
     def to_pandas(self) -> pd.DataFrame:
-        """The states, by the revisions that brought them."""
-        return tables.to_frame(_rows_of(self.states), index="revision")
+        """Return a DataFrame indexed by revision."""
+        return tables.to_frame(_object_rows(self.states), index="revision")
 
     def _repr_html_(self) -> str:
-        return tables.html_table(_rows_of(self.states))
+        return tables.html_table(_object_rows(self.states))
 
 
 class Summaries(dict[int, dict[str, MetricSummary]]):
-    """What metrics came to, by object and name."""
+    """Metric summaries, by object id and metric name."""
 
     def to_pandas(self) -> pd.DataFrame:
-        """A row for each object; ``NAME`` is the last value, and there are ``NAME.step``, ``.min`` and ``.max``."""
+        """Return a DataFrame by id, with the columns ``NAME`` (the last value), ``NAME.step``, ``.min`` and
+        ``.max``.
+        """
         return tables.to_frame(_metric_rows(self))
 
     def _repr_html_(self) -> str:
@@ -119,10 +121,10 @@ class Curve(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Curves(list[Curve]):
-    """Metrics of some objects, point by point."""
+    """The metric curves of several objects."""
 
     def to_pandas(self) -> pd.DataFrame:
-        """A row for each point."""
+        """Return a DataFrame with a row for each point."""
         return tables.to_frame(self._rows(), index=None)
 
     def _repr_html_(self) -> str:
@@ -142,8 +144,7 @@ class Curves(list[Curve]):
         ]
 
 
-def _rows_of(objects: Iterable[AnyObject]) -> list[tables.Row]:
-    """What a table says of objects."""
+def _object_rows(objects: Iterable[AnyObject]) -> list[tables.Row]:
     return [
         {
             "id": each.id,
@@ -160,11 +161,10 @@ def _rows_of(objects: Iterable[AnyObject]) -> list[tables.Row]:
 
 
 def _metric_rows(summaries: Mapping[int, Mapping[str, MetricSummary]]) -> list[tables.Row]:
-    """What a table says of metrics: ``NAME`` for the last value, and the other figures by name."""
     rows: list[tables.Row] = []
-    for identity, some in summaries.items():
+    for identity, metrics in summaries.items():
         row: dict[str, Any] = {"id": identity}
-        for name, each in some.items():
+        for name, each in metrics.items():
             row |= {name: each.last, f"{name}.step": each.step, f"{name}.min": each.min, f"{name}.max": each.max}
         rows.append(row)
     return rows

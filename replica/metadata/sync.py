@@ -1,4 +1,4 @@
-"""The synchronous face: the same methods, waited for. They run on the thread of the `Store` that is given."""
+"""`Metadata`, the blocking API. Each call runs the `AsyncMetadata` method on the event loop thread of its `Store`."""
 
 from __future__ import annotations
 
@@ -28,12 +28,10 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 ITERATOR_BATCH: Final = 256
-"""Items that an iterator takes from the store's thread at once."""
+"""Items that an iterator fetches from the event loop thread at once."""
 
 
-def _blocking(
-    method: Callable[Concatenate[AsyncMetadata, P], Awaitable[R]],
-) -> Callable[Concatenate[Metadata, P], R]:
+def _blocking(method: Callable[Concatenate[AsyncMetadata, P], Awaitable[R]]) -> Callable[Concatenate[Metadata, P], R]:
     @functools.wraps(method)
     def call(self: Metadata, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return self.store.call(lambda store: method(self._inner(store), *args, **kwargs))
@@ -48,7 +46,7 @@ def _blocking_iterator(
     def call(self: Metadata, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
         source: list[AsyncIterator[T]] = []
 
-        async def some(store: AsyncStore) -> list[T]:
+        async def next_batch(store: AsyncStore) -> list[T]:
             if not source:
                 source.append(method(self._inner(store), *args, **kwargs))
             items: list[T] = []
@@ -58,7 +56,7 @@ def _blocking_iterator(
                     break
             return items
 
-        while items := self.store.call(some):
+        while items := self.store.call(next_batch):
             yield from items
             if len(items) < ITERATOR_BATCH:
                 return
@@ -76,17 +74,17 @@ def _blocking_run(method: Callable[Concatenate[AsyncMetadata, P], Run]) -> Calla
 
 @facade
 class Metadata:
-    """A metadata store on a cluster: ``Metadata(connect(url))``. Methods are those of `AsyncMetadata`."""
+    """A metadata store on a cluster: ``Metadata(connect(url))``. The blocking counterpart of `AsyncMetadata`."""
 
     def __init__(self, store: Store, *, prefix: str = PREFIX, actor: str | None = None) -> None:
         self.store = store
         self._prefix = prefix
         self._actor = actor
         self._async: AsyncMetadata | None = None
-        Keys(prefix)  # one that makes no sense is refused where it is given
+        Keys(prefix)  # reject an invalid prefix now rather than at the first call
 
     def _inner(self, store: AsyncStore) -> AsyncMetadata:
-        """The asynchronous twin on the store's loop; made anew where the store was, as after a fork."""
+        """Return the asyncio API for the store's event loop. It is recreated when that store is, as after a fork."""
         if self._async is None or self._async.store is not store:
             self._async = AsyncMetadata(store, prefix=self._prefix, actor=self._actor)
         return self._async
@@ -181,7 +179,7 @@ class Metadata:
         """See `AsyncMetadata.load`: ``with md.load() as load``."""
         return SyncLoad(self)
 
-    def watch(self, type: str | None = None, *, kind: Kind | None = None, revision: int = 0) -> SyncChanges:  # noqa: A002
+    def watch(self, type: str | None = None, *, kind: Kind | None = None, revision: int = 0) -> SyncChanges:
         """See `AsyncMetadata.watch`: ``for change in md.watch("Model")``."""
         changes = self.store.call(lambda store: self._inner(store).watch(type, kind=kind, revision=revision))
         return SyncChanges(self.store, changes)
@@ -190,23 +188,23 @@ class Metadata:
 def _blocking_load(method: Callable[Concatenate[Load, P], Awaitable[R]]) -> Callable[Concatenate[SyncLoad, P], R]:
     @functools.wraps(method)
     def call(self: SyncLoad, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return self._metadata.store.call(lambda _store: method(self._begun, *args, **kwargs))
+        return self._metadata.store.call(lambda _store: method(self._started, *args, **kwargs))
 
     return call
 
 
 @facade
 class SyncLoad:
-    """Things on their way into the store; made by `Metadata.load`. See `Load`."""
+    """A bulk load, created by `Metadata.load`. See `Load`."""
 
     def __init__(self, metadata: Metadata) -> None:
         self._metadata = metadata
         self._load: Load | None = None
 
     @property
-    def _begun(self) -> Load:
+    def _started(self) -> Load:
         if self._load is None:
-            raise WrongState("the load has not begun: it does with its block")
+            raise WrongState("the load has not started; use it in a with block")
         return self._load
 
     put_artifact = _blocking_load(Load.put_artifact)
@@ -221,23 +219,20 @@ class SyncLoad:
     @property
     def acknowledged(self) -> int:
         """See `Load.acknowledged`."""
-        return self._begun.acknowledged
+        return self._started.acknowledged
 
     def __enter__(self) -> Self:
-        async def begin(store: AsyncStore) -> Load:
-            return await self._metadata._inner(store).load().__aenter__()
-
-        self._load = self._metadata.store.call(begin)
+        self._load = self._metadata.store.call(lambda store: self._metadata._inner(store).load().__aenter__())
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._metadata.store.call(lambda _store: self._begun.finish(error))
+        self._metadata.store.call(lambda _store: self._started.finish(error))
 
 
 class SyncChanges:
-    """A watch of objects; made by `Metadata.watch`. For one thread at a time."""
+    """A watch of objects, created by `Metadata.watch`. For one thread at a time."""
 
     def __init__(self, store: Store, changes: Changes) -> None:
         self._store = store
@@ -249,7 +244,7 @@ class SyncChanges:
         return self._changes.revision
 
     def next(self, *, timeout_s: float | None = None) -> Change:
-        """The next change, once there is one. Raises `TimeoutError` when there is none within ``timeout_s``."""
+        """Wait for the next change. Raises `TimeoutError` if there is none within ``timeout_s``."""
 
         async def wait(_store: AsyncStore) -> Change:
             async with asyncio.timeout(timeout_s):
@@ -264,7 +259,7 @@ class SyncChanges:
         return self.next()
 
     def close(self) -> None:
-        """Hear no more."""
+        """Stop watching."""
 
         async def close(_store: AsyncStore) -> None:
             self._changes.close()
@@ -281,5 +276,5 @@ class SyncChanges:
 
 
 def _rebuild(kind: type[Metadata], store: Store, prefix: str, actor: str | None) -> Metadata:
-    """What a pickled one is made of."""
+    """Unpickle a `Metadata`. Pickles name this function, so it must not move."""
     return kind(store, prefix=prefix, actor=actor)

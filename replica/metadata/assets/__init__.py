@@ -1,0 +1,1 @@
+"""Versioned assets (data sets, annotations, splits, packages, models), their aliases and their files."""

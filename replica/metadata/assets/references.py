@@ -1,4 +1,4 @@
-"""References to objects as they are printed: ``Type:name``, ``Type:id``, an id, and the console's ``#number``."""
+"""Resolve printed references to objects: ``Type:name``, ``Type:id``, an id, or the console's ``#number``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _NUMBER: Final = re.compile(r"#?([0-9]{1,18})")
 
 
 async def find_reference(reader: ObjectReader, types: list[TypeDef], text: str, revision: int) -> AnyObject | None:
-    """The object that ``text`` refers to at a revision, or None."""
+    """Return the object that ``text`` refers to at a revision, or None."""
     types = sorted(types, key=lambda each: each.number)
     if found := await _by_number(reader, types, text, revision):
         return found
@@ -34,7 +34,7 @@ async def find_reference(reader: ObjectReader, types: list[TypeDef], text: str, 
 
 
 async def _by_number(reader: ObjectReader, types: list[TypeDef], text: str, revision: int) -> AnyObject | None:
-    """The object with an id, or with a serial number, which is unique across all types."""
+    """Return the object with an id, or with a serial number, which is unique across all types."""
     match = _NUMBER.fullmatch(text)
     if match is None:
         return None

@@ -1,13 +1,12 @@
-"""Datasets, annotations, splits, packages and models: assets with versions, from draft to purge.
+"""The life cycle of versioned assets (draft, publish, archive, purge) and their aliases.
 
-An *asset* is a name and a kind. Its *versions* are artifacts, so that executions take them and lineage goes through
-them. A version begins as a draft, which can be changed as any artifact; publishing numbers it ``schema.revision.patch``
-behind the version before, and from then on it cannot change. Archived ones are no longer offered; purged ones have lost
-their content, and keep id, name, digest and edges, so that what was made of them still has a past.
+An *asset* is a name and a kind: dataset, annotation, split, package or model. Its *versions* are artifacts, so they
+take part in lineage. A version starts as a mutable draft. Publishing gives it the next number,
+``schema.revision.patch`` or for models 1, 2, 3, and makes it immutable. ``latest`` skips archived versions. A purged
+version loses its content but keeps its id, name, digest and edges, which preserves lineage.
 
-Publishing compares the asset's record, so versions are numbered without gaps however many publish at once. Whatever
-refers to a version writes its edge at the version, and purging compares those edges, so nothing can come to refer to
-what is being purged. Models are numbered 1, 2, 3.
+Publishing compares the asset's record, so concurrent publishers get numbers without gaps. Every reference to a version
+writes an edge at that version, and purging compares those edges, so no reference can appear during a purge.
 """
 
 from __future__ import annotations
@@ -20,15 +19,9 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.kv.operations import prefix_end
-from replica.metadata.arguments import as_text, as_tuple, id_of, one_of, path_to_text
+from replica.metadata.arguments import as_tuple, id_of, one_of
 from replica.metadata.assets.references import find_reference
-from replica.metadata.errors import (
-    AliasMoved,
-    InvalidValue,
-    NotFound,
-    WrongState,
-    referenced,
-)
+from replica.metadata.errors import AliasMoved, InvalidValue, NotFound, WrongState, referenced
 from replica.metadata.model import (
     ARCHIVED,
     ASSET_KINDS,
@@ -40,7 +33,6 @@ from replica.metadata.model import (
     PURGED,
     RESERVED,
     RUNNING,
-    SERIAL_BITS,
     AnyObject,
     Artifact,
     Asset,
@@ -48,14 +40,12 @@ from replica.metadata.model import (
     Bump,
     Execution,
     Ref,
-    TypeDef,
     Version,
     now_ms,
 )
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.objects.writer import ObjectWriter
-from replica.metadata.properties import validate_custom, validate_declarations
+from replica.metadata.objects.writer import ObjectWriter, new_object
 from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import ALIAS, trailing_id, validate_text
@@ -63,7 +53,7 @@ from replica.metadata.storage.transaction import TransactionBuilder
 
 LATEST: Final = "latest"
 VERSIONS_PER_READ: Final = 16
-"""Versions that are looked at together for the latest."""
+"""Versions read at once while searching for the latest."""
 
 _assets = msgspec.msgpack.Decoder(Asset)
 
@@ -87,17 +77,8 @@ class AssetStore:
         digest: str = "",
         properties: Mapping[str, Any] | None = None,
     ) -> Artifact:
-        """Begin a new version of an asset, which comes to be with its first draft.
-
-        Args:
-            of: what it is made of: versions (or other artifacts) that it depends on.
-            properties: any JSON values; `find` takes them as ``properties.NAME`` without a declaration.
-
-        Raises:
-            InvalidValue: the asset is of another kind.
-            NotFound, WrongState: something in ``of`` is not there, or was purged.
-        """
-        parts = [id_of(each) for each in as_tuple(of, "what it is made of")]
+        """Create a draft without writing any files. See `ContentStore.draft`."""
+        dependencies = [id_of(each) for each in as_tuple(of, "the dependencies in of=")]
         validate_asset_name(kind, name)
         type_name = await self.version_type(kind)
         serials = await self._db.serial(), await self._db.serial()
@@ -105,16 +86,16 @@ class AssetStore:
         async def build(txn: TransactionBuilder) -> Artifact:
             asset = await self.ensure_asset(txn, kind, name, serials[0])
             return await self.write_draft(
-                txn, type_name, asset, serials[1], parts, uri=uri, digest=digest, properties=properties
+                txn, type_name, asset, serials[1], dependencies, uri=uri, digest=digest, properties=properties
             )
 
         return await self._db.transact("draft", build, reading=True)
 
     async def publish(self, draft: Ref, *, bump: Bump = "revision") -> Artifact:
-        """Number a draft and make it immutable. The first version of an asset is 1.0.0.
+        """Give a draft the next version number and make it immutable. An asset's first version is 1.0.0.
 
         Raises:
-            WrongState: it is no draft (any more), or depends on something that is not published.
+            WrongState: it is not a draft, or depends on an unpublished version.
         """
         identity = id_of(draft)
         _validate_bump(bump)
@@ -122,77 +103,73 @@ class AssetStore:
         async def build(txn: TransactionBuilder) -> Artifact:
             before = await self._writer.read_for_update(txn, identity)
             if not isinstance(before, Artifact) or not before.asset:
-                raise WrongState(f"{before.label} is no version of an asset: draft one")
+                raise WrongState(f"{before.label} is not a version of an asset; create one with draft()")
             if before.state != DRAFT:
-                raise WrongState(f"{before.label} is {before.state} already")
+                raise WrongState(f"{before.label} is already {before.state}")
             item = await txn.get(self._keys.asset(before.asset))
             assert item is not None
             for edge in await txn.get_prefix(self._keys.edges_of(identity, b"ud")):
-                await self._publishable(txn, trailing_id(edge.key))
+                await self._require_publishable(txn, trailing_id(edge.key))
             return await self.write_version(txn, before, _assets.decode(item.value), bump)
 
         return await self._db.transact("publish", build, reading=True)
 
     async def package(
-        self,
-        name: str,
-        of: Iterable[Ref],
-        *,
-        bump: Bump = "revision",
-        properties: Mapping[str, Any] | None = None,
+        self, name: str, of: Iterable[Ref], *, bump: Bump = "revision", properties: Mapping[str, Any] | None = None
     ) -> Artifact:
-        """Publish a package: what a training pins, as one version. All of ``of`` must be published."""
-        parts = [id_of(each) for each in as_tuple(of, "what it is made of")]
+        """Publish a package: one version that pins all inputs of a training. Everything in ``of`` must be published."""
+        dependencies = [id_of(each) for each in as_tuple(of, "the dependencies in of=")]
         validate_asset_name("package", name)
         _validate_bump(bump)
         type_name = await self.version_type("package")
         serials = await self._db.serial(), await self._db.serial()
 
         async def build(txn: TransactionBuilder) -> Artifact:
-            for part in parts:
-                await self._publishable(txn, part)
+            for dependency in dependencies:
+                await self._require_publishable(txn, dependency)
             asset = await self.ensure_asset(txn, "package", name, serials[0])
-            created = await self.write_draft(txn, type_name, asset, serials[1], parts, properties=properties)
+            created = await self.write_draft(txn, type_name, asset, serials[1], dependencies, properties=properties)
             return await self.write_version(txn, created, asset, bump)
 
         return await self._db.transact("publish package", build, reading=True)
 
     async def archive(self, ref: Ref) -> Artifact:
-        """Offer an artifact no longer. A version must be published. What refers to it keeps doing so."""
+        """Archive a live artifact or a published version. Existing references to it remain valid."""
         identity = id_of(ref)
 
         async def build(txn: TransactionBuilder) -> Artifact:
-            before = await self._artifact_in(txn, identity)
+            before = await self._read_artifact(txn, identity)
             if before.state not in {LIVE, PUBLISHED}:
-                raise WrongState(f"{before.label} is {before.state}; what is archived was {LIVE} or {PUBLISHED}")
-            return await self._to_state(txn, before, ARCHIVED)
+                raise WrongState(
+                    f"{before.label} is {before.state}; only {LIVE} or {PUBLISHED} artifacts can be archived"
+                )
+            return await self._set_state(txn, before, ARCHIVED)
 
         return await self._db.transact("archive", build, reading=True)
 
     async def unarchive(self, ref: Ref) -> Artifact:
-        """Offer an archived artifact again, as what it was."""
+        """Return an archived artifact to its previous state."""
         identity = id_of(ref)
 
         async def build(txn: TransactionBuilder) -> Artifact:
-            before = await self._artifact_in(txn, identity)
+            before = await self._read_artifact(txn, identity)
             if before.state != ARCHIVED:
                 raise WrongState(f"{before.label} is {before.state}, not {ARCHIVED}")
-            return await self._to_state(txn, before, PUBLISHED if before.asset else LIVE)
+            return await self._set_state(txn, before, PUBLISHED if before.asset else LIVE)
 
         return await self._db.transact("unarchive", build, reading=True)
 
     async def purge(self, ref: Ref) -> Artifact:
-        """Take away what an archived artifact, or a draft, holds. Its id, name, digest and past edges remain.
+        """Clear the URI and properties of an archived artifact or a draft. Its id, name, digest and edges remain.
 
         Raises:
             WrongState: it is neither archived nor a draft.
-            Referenced: something that is not purged depends on it, an alias points at it, or a running execution
-                uses it.
+            Referenced: an unpurged version depends on it, an alias points at it, or a running execution uses it.
         """
         identity = id_of(ref)
 
         async def build(txn: TransactionBuilder) -> Artifact:
-            before = await self._artifact_in(txn, identity)
+            before = await self._read_artifact(txn, identity)
             if before.state not in {ARCHIVED, DRAFT}:
                 raise WrongState(f"{before.label} is {before.state}; archive it first")
             by = await self._references(txn, identity)
@@ -202,19 +179,19 @@ class AssetStore:
             if before.state == DRAFT:
                 txn.delete(self._keys.draft(before.asset, identity))
             emptied = msgspec.structs.replace(before, uri="", properties={}, custom={})
-            return await self._to_state(txn, before, PURGED, emptied)
+            return await self._set_state(txn, before, PURGED, emptied)
 
         return await self._db.transact("purge", build, reading=True)
 
     async def alias(self, alias: str, ref: Ref | None, *, if_current: Ref | EllipsisType | None = ...) -> None:
-        """Point an alias at an artifact (None: take it away), at once for everybody.
+        """Atomically point an alias at an artifact, or remove it if ``ref`` is None.
 
         Args:
-            if_current: only if it points there now (None: nowhere). Left out: wherever it points.
+            if_current: compare-and-swap: the expected current target, or None if the alias must be unset.
 
         Raises:
-            AliasMoved: it does not point at ``if_current``.
-            WrongState: the artifact was purged, or is a draft.
+            AliasMoved: the alias does not point at ``if_current``.
+            WrongState: the artifact is purged or a draft.
         """
         validate_alias(alias)
         key = self._keys.alias(alias)
@@ -227,7 +204,7 @@ class AssetStore:
                 if current != expected:
                     raise AliasMoved(f"the alias {alias!r} points at {current}, not at {expected}", current)
             if ref is not None:
-                target = await self._artifact_in(txn, id_of(ref))
+                target = await self._read_artifact(txn, id_of(ref))
                 if target.type == RESERVED + "model" and alias.rpartition("@")[2].isdecimal() and "@" in alias:
                     raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
                 if target.state in {PURGED, DRAFT}:
@@ -250,13 +227,10 @@ class AssetStore:
             txn.touched[target] = None
 
     async def resolve(self, text: str, *, at: int | None = None) -> Artifact:
-        """The artifact that a text names: an alias, ``name@latest``, ``name@1.2.3``, ``name`` (its latest), or
-        a reference as `lookup` takes it, such as ``Model:first``.
+        """Return the artifact for an alias, ``name@latest``, ``name@1.2.3``, ``name``, or a `lookup` reference.
 
-        The latest is the newest version that is published: archived and purged ones are there by their numbers alone.
-
-        Raises:
-            NotFound: nothing is called so, or none of its versions is published.
+        ``name`` alone means the latest, which is the newest version in state ``PUBLISHED``. Archived and purged
+        versions are resolved only by number. Raises `NotFound` if nothing matches or no version is published.
         """
         found = await self.lookup(text, at=at)
         if not isinstance(found, Artifact):
@@ -264,19 +238,17 @@ class AssetStore:
         return found
 
     async def lookup(self, text: str, *, at: int | None = None) -> AnyObject:
-        """The object that a text names: what `resolve` takes, ``Type:name``, ``Type:id``, an id, or ``#number``.
+        """Like `resolve` for any object; also accepts ``Type:name``, ``Type:id``, an id and ``#number``.
 
-        Raises:
-            NotFound: nothing is called so.
+        Raises `NotFound` if nothing matches.
         """
         validate_text("a name", text, 2 * NAME_BYTES_MAX)
         revision = await self._db.at(at)
-        (item,) = await self._db.fetch_all([self._keys.alias(text)], revision)
-        identity = None if item is None else int(item.value)
+        identity = await self._id_at(self._keys.alias(text), revision)
         if identity is None:
-            name, _, tail = text.rpartition("@")
-            name, tail = (name, tail) if name else (text, LATEST)
-            identity = await self._version_id(name, tail, revision)
+            name, _, suffix = text.rpartition("@")
+            name, suffix = (name, suffix) if name else (text, LATEST)
+            identity = await self._version_id(name, suffix, revision)
         (found,) = await self._reader.objects_at([identity], revision) if identity else (None,)
         found = found or await find_reference(self._reader, await self._types.types_at(revision), text, revision)
         if found is None:
@@ -284,8 +256,8 @@ class AssetStore:
         return found
 
     async def _hint(self, text: str, revision: int) -> str:
-        """What there is instead, where the part before ``@`` names an asset."""
-        name, _, tail = text.rpartition("@")
+        """Suggest the newest version if the part before ``@`` names an asset."""
+        name, _, suffix = text.rpartition("@")
         try:
             asset = await self.asset(name, at=revision) if name else None
         except NotFound:
@@ -293,11 +265,11 @@ class AssetStore:
         if asset is None or not asset.last:
             return ""
         newest = f"{name}@{asset.last}"
-        command = "" if Version.parse_stored(tail) else f"; to set the alias: synod md alias {text} {newest}"
+        command = "" if Version.parse_stored(suffix) else f"; to set the alias: synod md alias {text} {newest}"
         return f"; the newest version is {newest}{command}"
 
     async def aliases(self, ref: Ref | None = None, *, at: int | None = None) -> dict[str, int]:
-        """All aliases, or those that point at an artifact, with the ids that they point at."""
+        """Return all aliases, or those of one artifact, with the ids of their targets."""
         revision = await self._db.at(at)
         if ref is not None:
             identity = id_of(ref)
@@ -310,52 +282,52 @@ class AssetStore:
         return found
 
     async def assets(self, *, kind: AssetKind | None = None, at: int | None = None) -> list[Asset]:
-        """All assets, by name."""
-        revision, kind = await self._db.at(at), None if kind is None else one_of(kind, "an asset", ASSET_KINDS)
+        """Return all assets, sorted by name."""
+        revision, kind = (
+            await self._db.at(at),
+            None if kind is None else one_of(kind, "the kind of an asset", ASSET_KINDS),
+        )
         found = [_decode_asset(item) for item in await self._db.read_prefix(self._keys.assets, revision)]
         return sorted((each for each in found if kind in {None, each.kind}), key=lambda each: each.name)
 
     async def asset(self, name: str, *, at: int | None = None) -> Asset:
-        """An asset by its name. Raises `NotFound`."""
+        """Return an asset by name. Raises `NotFound`."""
         revision = await self._db.at(at)
-        (item,) = await self._db.fetch_all([self._keys.asset_name(name)], revision)
-        if item is not None:
-            (item,) = await self._db.fetch_all([self._keys.asset(int(item.value))], revision)
+        identity = await self._id_at(self._keys.asset_name(name), revision)
+        item = None if identity is None else await self._db.get_key(self._keys.asset(identity), revision)
         if item is None:
             raise NotFound(f"no asset is called {name!r} at revision {revision}")
         return _decode_asset(item)
 
     async def versions(self, name: str, *, at: int | None = None) -> list[Artifact]:
-        """The published versions of an asset, the oldest first; archived and purged ones are among them."""
+        """Return the numbered versions of an asset, oldest first, including archived and purged ones."""
         revision = await self._db.at(at)
-        return await self._artifacts(self._keys.version_list((await self.asset(name, at=revision)).id), revision)
+        prefix = self._keys.version_list((await self.asset(name, at=revision)).id)
+        ids = [int(item.value) for item in await self._db.read_prefix(prefix, revision)]
+        return [each for each in await self._reader.objects_at(ids, revision) if isinstance(each, Artifact)]
 
     async def drafts(self, name: str, *, at: int | None = None) -> list[Artifact]:
-        """The drafts of an asset."""
+        """Return the drafts of an asset."""
         revision = await self._db.at(at)
         asset = await self.asset(name, at=revision)
         ids = await self._db.read_ids(self._keys.drafts_of(asset.id), revision)
         return [each for each in await self._reader.objects_at(ids, revision) if isinstance(each, Artifact)]
 
-    async def _artifacts(self, prefix: bytes, revision: int) -> list[Artifact]:
-        ids = [int(item.value) for item in await self._db.read_prefix(prefix, revision)]
-        return [each for each in await self._reader.objects_at(ids, revision) if isinstance(each, Artifact)]
-
-    async def _version_id(self, name: str, tail: str, revision: int) -> int | None:
-        (item,) = await self._db.fetch_all([self._keys.asset_name(name)], revision)
-        if item is None:
-            return None
-        asset = int(item.value)
-        if tail == LATEST:
-            return await self._latest(name, asset, revision)
-        version = Version.parse_stored(tail)
-        if version is None:
-            return None
-        (item,) = await self._db.fetch_all([self._keys.version(asset, version)], revision)
+    async def _id_at(self, key: bytes, revision: int) -> int | None:
+        item = await self._db.get_key(key, revision)
         return None if item is None else int(item.value)
 
+    async def _version_id(self, name: str, suffix: str, revision: int) -> int | None:
+        asset = await self._id_at(self._keys.asset_name(name), revision)
+        if asset is None:
+            return None
+        if suffix == LATEST:
+            return await self._latest(name, asset, revision)
+        version = Version.parse_stored(suffix)
+        return None if version is None else await self._id_at(self._keys.version(asset, version), revision)
+
     async def _latest(self, name: str, asset: int, revision: int) -> int:
-        """The newest version that is offered. Raises `NotFound`."""
+        """Return the id of the newest published version. Raises `NotFound`."""
         prefix = self._keys.version_list(asset)
         async for page in self._db.scan(prefix, prefix_end(prefix), revision, reverse=True, page=VERSIONS_PER_READ):
             for found in await self._reader.objects_at([int(item.value) for item in page], revision):
@@ -364,16 +336,15 @@ class AssetStore:
         raise NotFound(f"{name!r} has no published version at revision {revision}")
 
     async def version_type(self, kind: AssetKind) -> str:
-        """The type of an asset's versions; defined with the first of them."""
-        one_of(kind, "an asset", ASSET_KINDS)
+        """Return the name of the type of an asset's versions, and define it on first use."""
+        one_of(kind, "the kind of an asset", ASSET_KINDS)
         name = RESERVED + kind
         if self._types.known_type("artifact", name) is None:
-            described = f"versions of a {kind}"
-            await self._types.define(name, validate_declarations({}), (), "artifact", described)
+            await self._types.define(name, {}, (), "artifact", f"versions of a {kind}")
         return name
 
     async def ensure_asset(self, txn: TransactionBuilder, kind: AssetKind, name: str, serial: int) -> Asset:
-        """The asset, created if it is not there; unchanged until the unit takes effect."""
+        """Read or create an asset, and require that it is unchanged at commit."""
         item = await txn.get(self._keys.asset_name(name))
         if item is None:
             asset = Asset(id=serial, name=name, kind=kind)
@@ -394,39 +365,28 @@ class AssetStore:
         type_name: str,
         asset: Asset,
         serial: int,
-        parts: list[int],
+        dependencies: list[int],
         *,
         uri: str = "",
         digest: str = "",
         properties: Mapping[str, Any] | None,
         external_id: str | None = None,
     ) -> Artifact:
-        typedef: TypeDef = await self._types.type_in(txn, "artifact", type_name)
-        time_ms = now_ms()
-        own = validate_custom(properties)
-        created = Artifact(
-            id=typedef.number << SERIAL_BITS | serial,
-            type=typedef.name,
-            name=f"{asset.name}@draft-{serial}",
-            external_id=external_id,
-            properties=own,
-            custom=own,
-            create_time_ms=time_ms,
-            update_time_ms=time_ms,
-            uri=as_text("uri", path_to_text(uri)),
-            digest=as_text("digest", digest),
-            state=DRAFT,
-            asset=asset.id,
+        typedef = await self._types.type_in(txn, "artifact", type_name)
+        created = new_object(
+            Artifact, typedef, serial, custom=properties, uri=uri, digest=digest, state=DRAFT, asset=asset.id
         )
+        name = f"{asset.name}@draft-{serial}"
+        created = msgspec.structs.replace(created, name=name, external_id=external_id, properties=created.custom)
         await self._writer.create(txn, typedef, created)
         txn.put(self._keys.draft(asset.id, created.id))
-        for part in parts:
-            await self._types.expect_kind(part, "artifact")
-            await self._writer.link(txn, "dependency", part, created.id)
+        for dependency in dependencies:
+            await self._types.expect_kind(dependency, "artifact")
+            await self._writer.link(txn, "dependency", dependency, created.id)
         return created
 
     async def write_version(self, txn: TransactionBuilder, before: Artifact, asset: Asset, bump: Bump) -> Artifact:
-        """Publish: number the version, and say so wherever it is told."""
+        """Add the publication of a draft to a transaction: its number, name and the asset's record."""
         version = next_version(asset, bump)
         number = version.text(asset.kind)
         name = f"{asset.name}@{number}"
@@ -444,19 +404,19 @@ class AssetStore:
         txn.put(self._keys.asset(asset.id), encode(newer))
         return after
 
-    async def _publishable(self, txn: TransactionBuilder, identity: int) -> None:
-        """Raises `WrongState` unless a published version may depend on the artifact."""
-        part = await self._artifact_in(txn, identity)
-        if part.state not in {LIVE, PUBLISHED}:
-            raise WrongState(f"a published version cannot depend on {part.label}, which is {part.state}")
+    async def _require_publishable(self, txn: TransactionBuilder, identity: int) -> None:
+        """Raise `WrongState` unless a published version may depend on the artifact."""
+        dependency = await self._read_artifact(txn, identity)
+        if dependency.state not in {LIVE, PUBLISHED}:
+            raise WrongState(f"a published version cannot depend on {dependency.label}, which is {dependency.state}")
 
-    async def _artifact_in(self, txn: TransactionBuilder, identity: int) -> Artifact:
+    async def _read_artifact(self, txn: TransactionBuilder, identity: int) -> Artifact:
         found = await self._writer.read_for_update(txn, identity)
         if not isinstance(found, Artifact):
-            raise InvalidValue(f"{found.label} is no artifact")
+            raise InvalidValue(f"{found.label} is not an artifact")
         return found
 
-    async def _to_state(
+    async def _set_state(
         self, txn: TransactionBuilder, before: Artifact, state: str, emptied: Artifact | None = None
     ) -> Artifact:
         typedef = await self._types.type_in(txn, "artifact", before.type)
@@ -465,11 +425,11 @@ class AssetStore:
         return after
 
     async def _references(self, txn: TransactionBuilder, identity: int) -> list[str]:
-        """What refers to an artifact; whatever is added meanwhile stops the unit."""
+        """Describe the references to an artifact. One that is added concurrently makes the transaction conflict."""
         aliases = await txn.get_prefix(self._keys.edges_of(identity, ALIAS))
         by = [f"alias {item.value.decode()!r}" for item in aliases]
         for item in await txn.get_prefix(self._keys.edges_of(identity, b"dd")):
-            # Purged is for ever: such a dependant need not be held still.
+            # Purging is irreversible, so a purged dependant needs no condition.
             stored = await txn.peek(self._keys.object(trailing_id(item.key)))
             assert stored is not None
             other = decode_object(stored)
@@ -478,15 +438,15 @@ class AssetStore:
         for item in await txn.get_prefix(self._keys.edges_of(identity, b"di")):
             found = await txn.peek(self._keys.object(trailing_id(item.key)))
             assert found is not None
-            user = decode_object(found)
-            living = await txn.peek(self._keys.run_markers(user.id)[1])
-            if isinstance(user, Execution) and user.state == RUNNING and living is not None:
-                by.append(user.label)
+            consumer = decode_object(found)
+            liveness = await txn.peek(self._keys.run_markers(consumer.id)[1])
+            if isinstance(consumer, Execution) and consumer.state == RUNNING and liveness is not None:
+                by.append(consumer.label)
         return by
 
 
 def next_version(asset: Asset, bump: Bump) -> Version:
-    """The version that an asset's next publication gets."""
+    """Return the number of an asset's next version."""
     last = Version.parse_stored(asset.last)
     return FIRST_VERSION if last is None else last.next("schema" if asset.kind == "model" else bump)
 
@@ -496,18 +456,18 @@ def _decode_asset(item: KeyValue) -> Asset:
 
 
 def validate_asset_name(kind: str, name: str) -> None:
-    one_of(kind, "an asset", ASSET_KINDS)
+    one_of(kind, "the kind of an asset", ASSET_KINDS)
     validate_text(f"the name of a {kind}", name, NAME_BYTES_MAX - 64)
     if "@" in name:
-        raise InvalidValue(f"the name of a {kind} has no @, which separates versions: {name!r}")
+        raise InvalidValue(f"the name of a {kind} must not contain @, which separates versions: {name!r}")
 
 
 def validate_alias(alias: str) -> None:
     validate_text("an alias", alias, NAME_BYTES_MAX)
-    name, _, tail = alias.rpartition("@")
-    if name and (tail == LATEST or Version.parse(tail) is not None):
+    name, _, suffix = alias.rpartition("@")
+    if name and (suffix == LATEST or Version.parse(suffix) is not None):
         raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
 
 
 def _validate_bump(bump: str) -> None:
-    one_of(bump, "what a version bumps", ("schema", "revision", "patch"))
+    one_of(bump, "bump", ("schema", "revision", "patch"))

@@ -1,1 +1,1 @@
-"""Complete examples on real data; they need the extra ``examples``."""
+"""Runnable examples of the metadata store. `digits` needs the extra ``examples``."""

@@ -1,16 +1,13 @@
-"""Handwritten digits, from raw data to production: ``python -m replica.metadata.examples.digits ENDPOINTS [--dot]``.
+"""Example: digits, from raw data to production. ``python -m replica.metadata.examples.digits ENDPOINTS [--dot]``
 
-The data is scikit-learn's bundled set of 1797 images of 8 × 8 pixels. What an ordinary project does is done once:
+It uses scikit-learn's 1797 images of 8 × 8 pixels, and follows the steps of a typical project:
 
-1. The images and their labels become a dataset and an annotation, a split says which are for training and which for
-   tests, and a package pins all three. Their digests are those of the bytes.
-2. Several models are trained on the package, as runs of one experiment, with their learning curves as metrics. One of
-   the trainings fails, and that is all that is left of it.
-3. The best model is found and becomes ``digits-production``, by comparison with what was there before.
-4. The lineage of that model leads back to the bytes.
+1. Publish the images as a dataset, the labels as an annotation and a train/test split, and pin all three in a package.
+2. Train several models on the package, as runs of one experiment with learning curves. One run fails.
+3. Point ``digits-production`` at the best model, if it beats the current one.
+4. Trace the lineage of that model back to the data.
 
-``memory:`` instead of ENDPOINTS keeps everything in this process. Running it again on the same store makes new versions
-and a new experiment.
+With ``memory:`` as ENDPOINTS the store is in this process. Running it again adds new versions and a new experiment.
 """
 
 from __future__ import annotations
@@ -34,19 +31,19 @@ with extra("examples"):
 PRODUCTION = "digits-production"
 EPOCHS = 5
 RATES = (1e-5, 1e-4, 1e-2)
-REFUSED = -1.0
-"""A rate that scikit-learn refuses."""
+INVALID_RATE = -1.0
+"""A regularization strength that scikit-learn rejects."""
 
 Array = np.ndarray[Any, Any]
 
 
 def digest(array: Array) -> str:
-    """The digest of an array's bytes."""
+    """Return the digest of an array's bytes."""
     return "sha256:" + hashlib.sha256(np.ascontiguousarray(array).tobytes()).hexdigest()
 
 
 def define_types(md: Metadata) -> None:
-    """The types of this project; saying them again changes nothing."""
+    """Define the project's types. Repeating this changes nothing."""
     md.define_type(
         "DigitModel",
         properties={"accuracy": float, "alpha": float, "epochs": int},
@@ -57,18 +54,18 @@ def define_types(md: Metadata) -> None:
 
 
 def publish_data(md: Metadata, images: Array, labels: Array) -> Artifact:
-    """Dataset, annotation, split and package; returns the package."""
+    """Publish the dataset, annotation and split, and return the package that pins them."""
     source = "sklearn:digits"
     shape = {"rows": len(images), "columns": images.shape[1]}
     data = md.publish(md.draft("dataset", "digits", uri=source, digest=digest(images), properties=shape))
-    marks = md.publish(md.draft("annotation", "digits-labels", of=[data], uri=source, digest=digest(labels)))
+    annotation = md.publish(md.draft("annotation", "digits-labels", of=[data], uri=source, digest=digest(labels)))
     rule = {"test_share": 0.25, "seed": 7}
     split = md.publish(md.draft("split", "digits-split", of=[data], properties=rule), bump="patch")
-    return md.package("digits-train", [data, marks, split])
+    return md.package("digits-train", [data, annotation, split])
 
 
 def train(md: Metadata, package: Artifact, experiment: str, alpha: float, arrays: list[Array]) -> None:
-    """One training, tracked."""
+    """Train one model as a tracked run."""
     train_x, test_x, train_y, test_y = arrays
     settings = {"alpha": alpha}
     with md.execution("TrainDigits", inputs={"data": package}, context=experiment, properties=settings) as run:
@@ -88,7 +85,7 @@ def train(md: Metadata, package: Artifact, experiment: str, alpha: float, arrays
 
 
 def promote(md: Metadata, experiment: str) -> Artifact:
-    """Put the best model of the experiment into production, if it is better than what is there; returns what is."""
+    """Promote the experiment's best model if it beats the one in production, and return the one in production."""
     best = md.find("DigitModel", f"context = '{experiment}'", order_by="-properties.accuracy", limit=1)[0]
     try:
         current: Artifact | None = md.resolve(PRODUCTION)
@@ -100,7 +97,7 @@ def promote(md: Metadata, experiment: str) -> Artifact:
 
 
 def project(md: Metadata) -> Lineage:
-    """All of it; returns the lineage of the model in production."""
+    """Run all steps, and return the lineage of the model in production."""
     define_types(md)
     digits = load_digits()
     package = publish_data(md, digits.data, digits.target)
@@ -108,14 +105,14 @@ def project(md: Metadata) -> Lineage:
     experiment = f"digits {package.version}"
     for alpha in RATES:
         train(md, package, experiment, alpha, arrays)
-    # What fails is not hidden: the execution is FAILED, with the reason, and has made nothing.
+    # A failure is recorded too: the execution is FAILED, with the reason, and has no outputs.
     with suppress(ValueError):
-        train(md, package, experiment, REFUSED, arrays)
+        train(md, package, experiment, INVALID_RATE, arrays)
     return md.lineage(promote(md, experiment), direction="up")
 
 
 def main(arguments: list[str]) -> int:
-    """``ENDPOINTS [--dot]``; returns the exit status."""
+    """Run the example and return the exit status."""
     if not 1 <= len(arguments) <= 2:
         sys.stderr.write("usage: python -m replica.metadata.examples.digits ENDPOINTS [--dot]\n")
         return 2

@@ -1,11 +1,11 @@
-"""What the points of a metric come to: the last, the smallest and the greatest, each with its step.
+"""Metric summaries: the last, smallest and greatest value of each metric, with their steps.
 
-Whoever appends points writes a summary of all that it has appended, in the same transaction and under a key of its own.
-So writers never conflict, and the summary of a metric is put together from those of its writers when somebody asks.
-Each writer also keeps its figures in an index by value. That may hold more than is true of the metric as a whole (the
-greatest value of one writer need not be the greatest of all), never less; whoever uses it looks at the summaries.
+Each writer updates a summary of its own points in the transaction that appends them, under its own key. Writers
+therefore never conflict, and a read merges their summaries. Each writer also indexes its statistics by value. That
+index may have extra entries (one writer's maximum need not be the overall maximum) but never lacks one, so queries
+recheck the summaries.
 
-NaN is never the smallest nor the greatest. Of points with the same step the last is the one that took effect last.
+The minimum and maximum ignore NaN. Of points with the same step, the last to commit is the last value.
 """
 
 from __future__ import annotations
@@ -22,30 +22,27 @@ from replica.metadata.arguments import as_tuple, id_of
 from replica.metadata.errors import StaleRevision
 from replica.metadata.model import MetricSummary, Point, Ref
 from replica.metadata.results import Summaries
-from replica.metadata.storage.codec import encode
+from replica.metadata.storage.codec import decode_points, encode
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import trailing_id
 
 INDEXED_STATISTICS: Final = ("last", "min", "max")
-"""What of a summary stands in an index."""
 
 BACKFILL_WRITER: Final = (1 << 64) - 1
-"""The writer of summaries of points that were there before there were any."""
+"""The writer number of summaries that are backfilled in a store of layout 1."""
 
 BACKFILL_BATCH: Final = 30
-"""Metrics whose summaries are written in one transaction when those of an old store are."""
-
-_points = msgspec.msgpack.Decoder(list[Point])
+"""Summaries written by one backfill transaction."""
 
 
 class WriterSummary(msgspec.Struct, frozen=True, array_like=True):
-    """The summary of one writer, as it is stored."""
+    """The stored summary of one writer's points of a metric."""
 
     name: str
     step: int
     last: float
     revision: int = 0
-    """Where the last point took effect; 0: with this summary."""
+    """The commit revision of the last point; 0 if it is that of this summary."""
     min: float | None = None
     min_step: int = 0
     max: float | None = None
@@ -56,7 +53,7 @@ _summaries = msgspec.msgpack.Decoder(WriterSummary)
 
 
 def summarize(name: str, points: Sequence[Point]) -> WriterSummary:
-    """The summary of points in the order of steps."""
+    """Summarize points that are sorted by step."""
     last = points[-1]
     values = [(each.value, each.step) for each in points if not math.isnan(each.value)]
     if not values:
@@ -67,7 +64,7 @@ def summarize(name: str, points: Sequence[Point]) -> WriterSummary:
 
 
 def merge_summaries(first: WriterSummary, second: WriterSummary) -> WriterSummary:
-    """Two summaries of one metric as one. Of equal last steps the point that took effect later is the last."""
+    """Merge two summaries of a metric. If their last steps are equal, the later commit wins."""
     latest = max(second, first, key=lambda each: (each.step, each.revision or math.inf))
     low = min(_present(first.min, first.min_step, second.min, second.min_step), default=(None, 0))
     high = min(
@@ -82,9 +79,8 @@ def _present(first: float | None, first_step: int, second: float | None, second_
     return [(value, step) for value, step in ((first, first_step), (second, second_step)) if value is not None]
 
 
-def statistic_index(of: str, name: str) -> str:
-    """What the index of a figure of a metric is called."""
-    return f"{of}:{name}"
+def statistic_index(statistic: str, name: str) -> str:
+    return f"{statistic}:{name}"
 
 
 class SummaryStore:
@@ -96,7 +92,7 @@ class SummaryStore:
         """The revision since which every point is summarized; 0 while unknown."""
 
     def index_entries(self, owner: int, writer: int, of: WriterSummary | None) -> dict[bytes, None]:
-        """What the indexes hold for one writer's summary."""
+        """Return the index keys of one writer's summary."""
         if of is None:
             return {}
         values = {"last": of.last, "min": of.min, "max": of.max}
@@ -113,17 +109,15 @@ class SummaryStore:
     async def summaries(
         self, refs: Iterable[Ref], *, names: Iterable[str] | None = None, at: int | None = None
     ) -> Summaries:
-        """The metrics of many objects, each with its last, smallest and greatest value; by id and by name.
-
-        Args:
-            names: only these metrics.
+        """Return the last, smallest and greatest value of each metric of many objects; with ``names``, only of
+        those.
         """
         ids = [id_of(each) for each in as_tuple(refs, "objects")]
         only = None if names is None else as_tuple(names, "metrics")
         return await self.summaries_at(ids, only, await self.with_summaries(await self._db.at(at), at))
 
     async def summaries_at(self, ids: Sequence[int], names: Iterable[str] | None, revision: int) -> Summaries:
-        """As `summaries`, for ids and a revision at which there are summaries."""
+        """Like `summaries`, for ids and a revision at which summaries exist."""
         chosen: list[str | None] = [None] if names is None else [*names]
         prefixes = [self._keys.summaries_of(each, name) for each in ids for name in chosen]
         read = iter(await self._db.fetch_prefixes(prefixes, revision))
@@ -135,13 +129,11 @@ class SummaryStore:
         return found
 
     async def with_summaries(self, revision: int, at: int | None) -> int:
-        """A revision at which all points are summarised: this one, or a newer one unless ``at`` demands it.
+        """Return a revision at which all points are summarized: ``revision``, or a newer one if ``at`` is None.
 
-        In a store of an earlier release they are not. Then they are read once and summarised, whoever asks first.
-        Programs of earlier releases, which would append points without a summary, are refused from then on.
-
-        Raises:
-            StaleRevision: at that revision they were not.
+        In a store of layout 1, the first such call upgrades the layout and backfills the summaries. The upgrade locks
+        out earlier releases, which would append points without one. Raises `StaleRevision` if ``at`` precedes the
+        backfill.
         """
         if not self._complete_since:
             key = self._keys.summarised
@@ -156,13 +148,11 @@ class SummaryStore:
             return revision
         if at is None:
             return await self._db.revision()
-        since = (
-            f"revision {self._complete_since} on" if self._complete_since else "the next question about the present on"
-        )
-        raise StaleRevision(f"the metrics of this store can be asked about from {since}", self._complete_since)
+        since = f"revision {self._complete_since}" if self._complete_since else "the next query without at="
+        raise StaleRevision(f"metric summaries are available from {since} on", self._complete_since)
 
     async def _backfill(self, revision: int) -> None:
-        """Read all points, and write what they come to."""
+        """Read all points and write their summaries."""
         done: list[tuple[int, WriterSummary]] = []
         owner, metric = 0, b""
         summary: WriterSummary | None = None
@@ -179,8 +169,8 @@ class SummaryStore:
                     metric, summary = here, None
                     owner = int(here[begin : begin + 16], 16)
                 if metric[begin + 17 : begin + 18] == b"#":
-                    continue  # names so long came with summaries
-                new = summarize(metric[begin + 18 :].decode(), _points.decode(item.value))
+                    continue  # hashed names were introduced together with summaries
+                new = summarize(metric[begin + 18 :].decode(), decode_points(item.value))
                 new = msgspec.structs.replace(new, revision=item.create_revision)
                 summary = new if summary is None else merge_summaries(summary, new)
         if summary is not None:
@@ -193,33 +183,24 @@ class SummaryStore:
             puts.append(Put(self._keys.summary(owner, each.name, BACKFILL_WRITER), encode(each)))
             puts += [Put(entry, b"") for entry in self.index_entries(owner, BACKFILL_WRITER, each)]
         if puts:
-            # Whoever else does the same writes the same.
+            # Concurrent backfills write the same values.
             await self._db.execute(Transaction((), tuple(puts), ()))
 
 
 def combine_writers(items: Iterable[KeyValue]) -> dict[str, MetricSummary]:
-    """The summaries of an object's metrics, from those of their writers."""
-    found: dict[str, tuple[WriterSummary, int]] = {}
+    """Merge the stored summaries of all writers, by metric name."""
+    found: dict[str, WriterSummary] = {}
     for item in items:
-        new = _summaries.decode(item.value)
-        known = found.get(new.name)
-        joint = (
-            new if known is None else merge_summaries(_with_revision(*known), _with_revision(new, item.mod_revision))
-        )
-        found[new.name] = joint, item.mod_revision
+        new = _with_revision(_summaries.decode(item.value), item.mod_revision)
+        found[new.name] = merge_summaries(found[new.name], new) if new.name in found else new
     return {
         name: MetricSummary(
-            last=each.last,
-            step=each.step,
-            min=each.min,
-            min_step=each.min_step,
-            max=each.max,
-            max_step=each.max_step,
+            last=each.last, step=each.step, min=each.min, min_step=each.min_step, max=each.max, max_step=each.max_step
         )
-        for name, (each, _) in sorted(found.items())
+        for name, each in sorted(found.items())
     }
 
 
-def _with_revision(of: WriterSummary, revision: int) -> WriterSummary:
-    """A summary that says where its last point took effect; ``revision`` is where it was written itself."""
-    return of if of.revision else msgspec.structs.replace(of, revision=revision)
+def _with_revision(summary: WriterSummary, revision: int) -> WriterSummary:
+    """Fill in the revision of the last point, given the revision of the summary's key."""
+    return summary if summary.revision else msgspec.structs.replace(summary, revision=revision)

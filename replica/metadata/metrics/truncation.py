@@ -1,7 +1,7 @@
-"""Taking points of metrics away: those from a step on, when a run is resumed there, or all, when it is deleted.
+"""Removal of a run's metric points from a given step on, for a run that is resumed at that step.
 
-It may take many transactions. What is under way is written down first, in the mark that a run was resumed or in that of
-a deletion, so whoever comes next can finish what a program that died has begun.
+This may take many transactions. The step is first recorded in the run's fence key, so if the process dies, the next
+resume finishes the removal.
 """
 
 from __future__ import annotations
@@ -12,11 +12,8 @@ from replica.client import Delete, Put
 from replica.kv.operations import Simple
 from replica.metadata.metrics.points import WRITES_MAX, PointStore
 from replica.metadata.metrics.summaries import SummaryStore, WriterSummary, merge_summaries, summarize
-from replica.metadata.model import Point
-from replica.metadata.storage.codec import encode
+from replica.metadata.storage.codec import decode_points, encode
 from replica.metadata.storage.database import Database
-
-_points = msgspec.msgpack.Decoder(list[Point])
 
 
 class PointTruncator:
@@ -28,7 +25,7 @@ class PointTruncator:
         self._summaries = summaries
 
     async def truncate(self, identity: int, step: int, fence: int) -> None:
-        """Take away the points of a run from a step on, with what its summaries say of them."""
+        """Remove a run's points from ``step`` on, and rebuild its summaries."""
         revision = await self._db.revision()
         for name in await self._points.metric_names(identity, at=revision):
             begin = self._keys.metric(identity, name)
@@ -36,7 +33,7 @@ class PointTruncator:
             kept: WriterSummary | None = None
             async for page in self._db.scan(begin, begin[:-1] + b"\x01", revision, page=64):
                 for item in page:
-                    points = _points.decode(item.value)
+                    points = decode_points(item.value)
                     left = [each for each in points if each.step < step]
                     if left:
                         new = msgspec.structs.replace(summarize(name, left), revision=item.create_revision)
@@ -52,7 +49,7 @@ class PointTruncator:
     async def _replace_summaries(
         self, identity: int, name: str, kept: WriterSummary | None, revision: int
     ) -> list[Simple]:
-        """One summary in the place of those of all writers."""
+        """Return the writes that replace all writers' summaries of a metric with ``kept``."""
         prefix = self._keys.summaries_of(identity, name)
         changes: dict[bytes, Simple] = {}
         for item in await self._db.read_prefix(prefix, revision):

@@ -1,0 +1,1 @@
+"""Types, artifacts, executions and contexts, with their edges, tags, parameters and history."""

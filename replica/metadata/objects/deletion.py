@@ -1,7 +1,8 @@
-"""Deleting things: for good, with their points and tags, and so that their names are free again.
+"""Permanent deletion of objects, with their points, tags and names.
 
-What others refer to is not deleted. The object, its names and its edges go in one transaction. Points may take more:
-a mark says that they are to go, and `reap` finishes what a program that died has begun.
+An object that others refer to cannot be deleted. One transaction removes the object, its names and its edges, and
+writes a deletion marker. Its points may take more transactions; if the process dies, `reap` finds the marker and
+finishes.
 """
 
 from __future__ import annotations
@@ -37,12 +38,12 @@ class ObjectDeleter:
         self._summaries = summaries
 
     async def delete(self, ref: Ref) -> None:
-        """Delete an execution, an artifact that is no version, or a context. Earlier revisions still show it.
+        """Delete an execution, a context, or an artifact that is not a version. Earlier revisions still show it.
 
         Raises:
             NotFound: there is no such object.
-            WrongState: it is running, or a version: versions are archived and purged.
-            Referenced: something came of it, lies within it, or an alias points at it.
+            WrongState: it is running, or is a version; archive and purge versions instead.
+            Referenced: it has outputs, consumers, dependants or members, or an alias points at it.
         """
         identity = id_of(ref)
         await roll_back_dead(self._db)  # the edges that a dead run has staged would count as references
@@ -57,11 +58,11 @@ class ObjectDeleter:
                     by.append(f"the alias {item.value.decode()!r}")
                     continue
                 edge = decode_edge(identity, code, trailing_id(item.key), item.value)
-                assert edge is not None, f"{item.key!r} is no edge"
+                assert edge is not None, f"{item.key!r} is not an edge"
                 if edge.source == identity and edge.kind in {"input", "output", "dependency"}:
-                    by.append(f"{edge.target}, {'which it made' if edge.kind == 'output' else 'which used it'}")
+                    by.append(f"{edge.target}, {'which it produced' if edge.kind == 'output' else 'which used it'}")
                 elif edge.target == identity and edge.kind in {"member", "parent", "part"}:
-                    by.append(f"{edge.source}, which lies within it")
+                    by.append(f"{edge.source}, which belongs to it")
                 for key in self._keys.edge(edge.kind, edge.source, edge.target):
                     txn.delete(key)
             if by:
@@ -82,20 +83,20 @@ class ObjectDeleter:
 
     async def _expect_deletable(self, txn: TransactionBuilder, before: AnyObject) -> None:
         if isinstance(before, Artifact) and before.asset:
-            raise WrongState(f"{before.label} is a version: archive and purge it, so that what used it keeps its past")
+            raise WrongState(f"{before.label} is a version: archive and purge it instead, which preserves lineage")
         if isinstance(before, Execution) and before.state == RUNNING:
-            running, living = self._keys.run_markers(before.id)
-            if await txn.get(living) is not None:
+            running, liveness = self._keys.run_markers(before.id)
+            if await txn.get(liveness) is not None:
                 raise WrongState(f"{before.label} is {RUNNING}")
             txn.delete(running)
 
     async def finish_deletions(self) -> None:
-        """Take away what programs that died have left of what they deleted."""
+        """Finish the deletions that dead processes left incomplete."""
         for identity in await self._db.read_ids(self._keys.deletions, await self._db.revision()):
             await self.remove_related(identity)
 
     async def remove_related(self, identity: int) -> None:
-        """Take away what stands beside an object that is no more: points, summaries, tags, parameters, cursors."""
+        """Remove the points, summaries, tags, parameters and cursors of a deleted object."""
         revision = await self._db.revision()
         deletes: list[Simple] = []
         for name, text in (await self._tags.tags_at([identity], revision))[identity].items():

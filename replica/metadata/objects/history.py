@@ -1,11 +1,11 @@
-"""What changed: the states of an object, the differences between two revisions, and the typed watch."""
+"""Change tracking: the history of an object, the diff between two revisions, and watches of objects."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from typing import Final
 
-from replica.client import AsyncWatch, WatchBatch
+from replica.client import AsyncWatch, KeyValue
 from replica.client.errors import Compacted
 from replica.kv.operations import prefix_end
 from replica.metadata.arguments import as_int, id_of
@@ -18,7 +18,7 @@ from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
 
 HISTORY_MAX: Final = 1000
-"""States in one history, unless it is told otherwise."""
+"""The default number of states in a history."""
 
 
 class ChangeReader:
@@ -30,7 +30,7 @@ class ChangeReader:
         self._reader = reader
 
     async def history(self, ref: Ref, *, limit: int = HISTORY_MAX, at: int | None = None) -> History:
-        """The states of an object, the newest first, as far back as they have not been compacted."""
+        """Return the states of an object, newest first, back to the last compaction."""
         identity, limit = id_of(ref), as_int(limit, "limit", least=1)
         revision = await self._db.at(at)
         key = self._keys.object(identity)
@@ -55,65 +55,40 @@ class ChangeReader:
         return History(states=tuple(states), complete=complete)
 
     async def diff(
-        self,
-        before: int,
-        after: int,
-        *,
-        type: str | None = None,  # noqa: A002
-        kind: Kind | None = None,
+        self, before: int, after: int, *, type: str | None = None, kind: Kind | None = None
     ) -> AsyncIterator[Change]:
-        """What changed between two revisions: each object that did, as it was at ``before`` and as it was at ``after``.
+        """Yield each object that changed between two revisions, with its state at both, in id order.
 
-        A purged one remains, emptied. What was deleted is not told: the audit trail knows. By id; one page is held at a
-        time.
+        Purged objects are included. Deleted ones are not; the audit log has those. One page is in memory at a time.
 
         Raises:
-            StaleRevision: either has been compacted.
+            StaleRevision: one of the revisions has been compacted.
         """
         before, after = as_int(before, "before"), as_int(after, "after")
         if not 0 < before <= after:
-            raise InvalidValue(f"a difference goes from an earlier to a later revision, not from {before} to {after}")
+            raise InvalidValue(f"a diff must go from an earlier to a later revision, not from {before} to {after}")
         await self._db.open()
-        types = (
-            [await self._types.type_at(after, type, kind)]
-            if type is not None
-            else await self._types.types_at(after, kind)
-        )
-        for typedef in sorted(types, key=lambda each: each.number):
+        for typedef in sorted(await self._types.select(after, type, kind), key=lambda each: each.number):
             async for page in self._db.scan(*self._keys.objects_of(typedef.number), after):
                 changed = [item for item in page if item.mod_revision > before]
                 older = await self._db.fetch_all([item.key for item in changed], before)
                 for item, old in zip(changed, older, strict=True):
-                    yield Change(
-                        revision=item.mod_revision,
-                        before=None if old is None else decode_object(old),
-                        after=decode_object(item),
-                    )
+                    yield _change(item.mod_revision, old, item)
 
-    async def watch(
-        self,
-        type: str | None = None,  # noqa: A002
-        *,
-        kind: Kind | None = None,
-        revision: int = 0,
-    ) -> Changes:
-        """Hear of every object that is created or changed, once each and in order, from ``revision`` on or from now.
+    async def watch(self, type: str | None = None, *, kind: Kind | None = None, revision: int = 0) -> Changes:
+        """Watch the creation and updates of objects, each exactly once and in order, from ``revision`` or from now.
 
-        An execution whose program died is told of when somebody has marked it (`reap`).
+        The failure of an execution whose process died is reported once `reap` has recorded it.
         """
         await self._db.open()
-        number = None
+        first, last = self._keys.objects, prefix_end(self._keys.objects)
         if type is not None:
-            number = (await self._types.type_at(await self._db.revision(), type, kind)).number
-        first, last = (
-            self._keys.objects_of(number)
-            if number is not None
-            else (self._keys.objects, prefix_end(self._keys.objects))
-        )
+            typedef = await self._types.type_at(await self._db.revision(), type, kind)
+            first, last = self._keys.objects_of(typedef.number)
         watch = self._db.store.watch(first=first, last=last, revision=revision, deletes=False, previous=True)
         if not revision:
             await watch.begin()
-        return Changes(watch, kind if number is None else None)
+        return Changes(watch, kind if type is None else None)
 
 
 class Changes:
@@ -126,17 +101,18 @@ class Changes:
 
     @property
     def revision(self) -> int:
-        """The first revision of which not everything was told yet."""
+        """The first revision whose changes have not all been delivered."""
         return self._ready[0].revision if self._ready else self._watch.revision
 
     async def next(self) -> Change:
-        """The next change, once there is one. Raises `StaleRevision` when it has been compacted."""
+        """Wait for the next change. Raises `StaleRevision` if it has been compacted."""
         while not self._ready:
             try:
                 batch = await self._watch.next()
             except Compacted as error:
                 raise StaleRevision(error.reason, error.revision) from None
-            self._ready = [each for each in changes_in(batch) if self._kind in {None, each.after.kind}]
+            changes = [_change(batch.revision, event.previous, event.item) for event in batch.events]
+            self._ready = [each for each in changes if self._kind in {None, each.after.kind}]
         return self._ready.pop(0)
 
     def __aiter__(self) -> Changes:
@@ -146,17 +122,9 @@ class Changes:
         return await self.next()
 
     def close(self) -> None:
-        """Hear no more."""
+        """Stop watching."""
         self._watch.close()
 
 
-def changes_in(batch: WatchBatch) -> list[Change]:
-    """The objects in a batch of events."""
-    return [
-        Change(
-            revision=batch.revision,
-            before=None if event.previous is None else decode_object(event.previous),
-            after=decode_object(event.item),
-        )
-        for event in batch.events
-    ]
+def _change(revision: int, old: KeyValue | None, new: KeyValue) -> Change:
+    return Change(revision=revision, before=None if old is None else decode_object(old), after=decode_object(new))

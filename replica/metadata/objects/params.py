@@ -1,4 +1,4 @@
-"""Parameters of a run: a configuration flattened to dotted names, stored one key each, outside the run's object."""
+"""Run parameters: a configuration flattened to dotted names, each stored under its own key."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from replica.metadata.storage.database import Database
 from replica.metadata.storage.transaction import TransactionBuilder
 
 PARAMS_MAX: Final = 10_000
-"""Parameters of one run."""
+"""Maximum number of parameters of one run."""
 
 VALUE_BYTES_MAX: Final = 32 << 10
 DEPTH_MAX: Final = 32
@@ -49,7 +49,7 @@ def flatten(config: object) -> tuple[dict[str, Any], list[str]]:
     fields = {} if config is None else _fields(config)
     if fields is None:
         raise InvalidValue(
-            f"parameters are a mapping, a dataclass or an argparse namespace, not a {type(config).__name__}"
+            f"parameters must be a mapping, a dataclass or an argparse namespace, not a {type(config).__name__}"
         )
     found: dict[str, Any] = {}
     problems: list[str] = []
@@ -71,7 +71,7 @@ def flatten(config: object) -> tuple[dict[str, Any], list[str]]:
 
 
 def _fields(value: Any) -> Mapping[Any, Any] | None:
-    """The named values within a configuration object; None for anything else."""
+    """Return the named values of a configuration object, or None for any other value."""
     if isinstance(value, Mapping):
         return value
     if isinstance(value, argparse.Namespace | SimpleNamespace):
@@ -154,7 +154,7 @@ def write_params(db: Database, txn: TransactionBuilder, identity: int, params: M
 async def read_params(
     db: Database, ids: Sequence[int], revision: int, names: Sequence[str] | None = None
 ) -> dict[int, dict[str, Any]]:
-    """The parameters of many runs at a revision: all, or those with the given names."""
+    """Read the parameters of many runs at a revision: all, or those with the given names."""
     keys = db.keys
     if names is None:
         rows = await db.fetch_prefixes([keys.params_of(each) for each in ids], revision)
@@ -165,7 +165,7 @@ async def read_params(
 
 
 async def preview_params(db: Database, ids: Sequence[int], revision: int) -> dict[int, dict[str, Any]]:
-    """The first `PREVIEW_PARAMS` parameters of each run."""
+    """Read the first `PREVIEW_PARAMS` parameters of each run."""
     prefixes = [db.keys.params_of(each) for each in ids]
     pages = await asyncio.gather(
         *[db.store.read(Range(each, prefix_end(each), PREVIEW_PARAMS, revision=revision)) for each in prefixes]

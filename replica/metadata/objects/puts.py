@@ -1,4 +1,4 @@
-"""The calls that create objects and edges, as the store has them and a load, which puts many into a transaction."""
+"""The ``put_*`` methods that create objects and edges, shared by `AsyncMetadata` and `Load`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ExecutionOrId = TypeVar("ExecutionOrId")
 ContextOrId = TypeVar("ContextOrId")
 
 ENDED: Final = frozenset({COMPLETE, FAILED, CANCELED})
-"""States that an execution which took place elsewhere may have."""
+"""The final states of an execution."""
 
 
 class Puts(Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
@@ -29,7 +29,7 @@ class Puts(Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
 
     async def put_artifact(
         self,
-        type: str,  # noqa: A002 - the word for it
+        type: str,
         *,
         name: str | None = None,
         uri: str = "",
@@ -39,30 +39,22 @@ class Puts(Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
         external_id: str | None = None,
         contexts: Iterable[Ref] = (),
     ) -> ArtifactOrId:
-        """Create an artifact, in ``contexts``.
+        """Create an artifact as a member of ``contexts``.
 
         Raises:
             UnknownType, UnknownProperty, WrongValue: nothing was created.
-            AlreadyExists: another object of the type has the name, or some object the external id.
+            AlreadyExists: the name is taken within the type, or the external id within the store.
         """
-        places = _edges("member", contexts, "contexts")
+        links = _edges("member", contexts, "contexts")
+        fields = {"name": name, "external_id": external_id, "properties": properties, "custom": custom}
         created: ArtifactOrId = await self._put_object(
-            Artifact,
-            "artifact",
-            type,
-            places,
-            name=name,
-            external_id=external_id,
-            properties=properties,
-            custom=custom,
-            uri=uri,
-            digest=digest,
+            Artifact, "artifact", type, links, uri=uri, digest=digest, **fields
         )
         return created
 
     async def put_execution(
         self,
-        type: str,  # noqa: A002 - the word for it
+        type: str,
         *,
         name: str | None = None,
         state: str = COMPLETE,
@@ -71,25 +63,16 @@ class Puts(Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
         external_id: str | None = None,
         contexts: Iterable[Ref] = (),
     ) -> ExecutionOrId:
-        """Record an execution that took place elsewhere, in its final state. For one that runs now see `execution`."""
-        one_of(state, "the state of an execution that has ended", sorted(ENDED))
-        places = _edges("member", contexts, "contexts")
-        created: ExecutionOrId = await self._put_object(
-            Execution,
-            "execution",
-            type,
-            places,
-            name=name,
-            external_id=external_id,
-            properties=properties,
-            custom=custom,
-            state=state,
-        )
+        """Record an execution that has already ended. For a live run, use `execution`."""
+        one_of(state, "the state of a finished execution", sorted(ENDED))
+        links = _edges("member", contexts, "contexts")
+        fields = {"name": name, "external_id": external_id, "properties": properties, "custom": custom}
+        created: ExecutionOrId = await self._put_object(Execution, "execution", type, links, state=state, **fields)
         return created
 
     async def put_context(
         self,
-        type: str,  # noqa: A002 - the word for it
+        type: str,
         name: str,
         *,
         properties: Mapping[str, Any] | None = None,
@@ -97,27 +80,26 @@ class Puts(Generic[ArtifactOrId, ExecutionOrId, ContextOrId]):
         external_id: str | None = None,
         parents: Iterable[Ref] = (),
     ) -> ContextOrId:
-        """Create a context. Contexts have names."""
-        places = _edges("parent", parents, "parents")
-        created: ContextOrId = await self._put_object(
-            Context, "context", type, places, name=name, external_id=external_id, properties=properties, custom=custom
-        )
+        """Create a context as a child of ``parents``."""
+        links = _edges("parent", parents, "parents")
+        fields = {"name": name, "external_id": external_id, "properties": properties, "custom": custom}
+        created: ContextOrId = await self._put_object(Context, "context", type, links, **fields)
         return created
 
     async def put_input(self, execution: Ref, artifact: Ref, *, role: str = "") -> None:
-        """The execution took the artifact. Saying it again changes the role."""
+        """Record that an execution used an artifact. Repeating the call replaces the role."""
         await self._put_edge("input", id_of(artifact), id_of(execution), role, ("artifact", "execution"))
 
     async def put_output(self, execution: Ref, artifact: Ref, *, role: str = "") -> None:
-        """The execution made the artifact."""
+        """Record that an execution produced an artifact."""
         await self._put_edge("output", id_of(execution), id_of(artifact), role, ("execution", "artifact"))
 
     async def attribute(self, artifact: Ref, context: Ref) -> None:
-        """The artifact belongs to the context."""
+        """Add an artifact to a context."""
         await self._put_edge("member", id_of(artifact), id_of(context), "", ("artifact", "context"))
 
     async def associate(self, execution: Ref, context: Ref) -> None:
-        """The execution belongs to the context."""
+        """Add an execution to a context."""
         await self._put_edge("member", id_of(execution), id_of(context), "", ("execution", "context"))
 
 

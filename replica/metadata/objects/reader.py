@@ -1,4 +1,4 @@
-"""What is joined to what: objects by their names, and the edges of one object. Every answer shows one revision."""
+"""Reads of objects by id, name or external id, and of their edges. Each call reads one revision."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from replica.metadata.model import (
     Artifact,
     Context,
     Edge,
-    EdgeKind,
     Execution,
     Kind,
     Ref,
@@ -40,7 +39,7 @@ class ObjectReader:
         self._types = types
 
     async def get(self, ref: Ref, *, at: int | None = None) -> AnyObject:
-        """An object by its id, as it is now or was at a revision. Raises `NotFound`."""
+        """Return an object, now or at a revision. Raises `NotFound`."""
         identity = id_of(ref)
         revision = await self._db.at(at)
         (found,) = await self.objects_at([identity], revision)
@@ -49,16 +48,16 @@ class ObjectReader:
         return found
 
     async def objects_at(self, ids: Iterable[int], revision: int) -> list[AnyObject | None]:
-        """Objects by id at a revision, executions with the state that they are known to have."""
+        """Return objects by id at a revision, with None for missing ones. Runs whose lease expired are ``FAILED``."""
         return await self.apply_liveness(await self.read_stored(ids, revision), revision)
 
     async def apply_liveness(self, found: Sequence[AnyObject | None], revision: int) -> list[AnyObject | None]:
-        """Executions that say they are running, and are not, because their lease has ended, have failed."""
+        """Report executions as ``FAILED`` if they are stored as running but their lease has expired."""
         running = [each for each in found if isinstance(each, Execution) and each.state == "RUNNING"]
         if not running:
             return list(found)
-        living = await self._db.fetch_all([self._keys.run_markers(each.id)[1] for each in running], revision)
-        dead = {each.id for each, item in zip(running, living, strict=True) if item is None}
+        liveness = await self._db.fetch_all([self._keys.run_markers(each.id)[1] for each in running], revision)
+        dead = {each.id for each, item in zip(running, liveness, strict=True) if item is None}
         return [
             msgspec.structs.replace(each, state="FAILED", error=LEASE_ENDED)
             if isinstance(each, Execution) and each.id in dead
@@ -66,8 +65,8 @@ class ObjectReader:
             for each in found
         ]
 
-    async def by_name(self, type: str, name: str, *, kind: Kind | None = None, at: int | None = None) -> AnyObject:  # noqa: A002
-        """The object of a type that has a name; of several, the newest. Raises `NotFound`, `UnknownType`."""
+    async def by_name(self, type: str, name: str, *, kind: Kind | None = None, at: int | None = None) -> AnyObject:
+        """Return the object of a type with a name; of several, the newest. Raises `NotFound`, `UnknownType`."""
         if at is None:
             typedef, revision = await self._types.type_now(type, kind)
         else:
@@ -79,7 +78,7 @@ class ObjectReader:
         raise NotFound(f"no {type} is called {name!r} at revision {revision}")
 
     async def by_external_id(self, external_id: str, *, at: int | None = None) -> AnyObject:
-        """The object with an external id. Raises `NotFound`."""
+        """Return the object with an external id. Raises `NotFound`."""
         revision = await self._db.at(at)
         ids = await self.ids_at([self._keys.external(external_id)], revision)
         for found in await self.objects_at(ids, revision):
@@ -88,25 +87,25 @@ class ObjectReader:
         raise NotFound(f"nothing has the external id {external_id!r} at revision {revision}")
 
     async def edges(self, ref: Ref, *, at: int | None = None) -> list[Edge]:
-        """All edges of an object, in both directions."""
+        """Return all edges of an object, in both directions."""
         identity, revision = id_of(ref), await self._db.at(at)
-        found, hidden = await asyncio.gather(self.read_edges(identity, b"", revision), staged_ids(self._db, revision))
-        return [edge for edge in found if edge.source not in hidden and edge.target not in hidden]
+        found, staged = await asyncio.gather(self.read_edges(identity, b"", revision), staged_ids(self._db, revision))
+        return [edge for edge in found if edge.source not in staged and edge.target not in staged]
 
     async def contexts_of(self, ref: Ref, *, at: int | None = None) -> list[Context]:
-        """The contexts that an artifact or execution belongs to."""
+        """Return the contexts that an artifact or execution belongs to."""
         return await self.neighbours(ref, b"mc", at, Context)
 
     async def parents_of(self, context: Ref, *, at: int | None = None) -> list[Context]:
-        """The contexts that a context lies within, one step up."""
+        """Return the direct parents of a context."""
         return await self.neighbours(context, b"pp", at, Context)
 
     async def children_of(self, context: Ref, *, at: int | None = None) -> list[Context]:
-        """The contexts that lie within a context, one step down."""
+        """Return the direct children of a context."""
         return await self.neighbours(context, b"pc", at, Context)
 
     async def members_of(self, context: Ref, *, at: int | None = None) -> AsyncIterator[AnyObject]:
-        """The artifacts and executions of a context, one by one."""
+        """Yield the artifacts and executions of a context."""
         revision = await self._db.at(at)
         prefix = self._keys.edges_of(id_of(context), b"mm")
         async for page in self._db.scan_prefix(prefix, revision, keys_only=True):
@@ -121,38 +120,25 @@ class ObjectReader:
         return [each for each in await self.objects_at(ids, revision) if isinstance(each, kind)]
 
     async def read_edges(self, identity: int, code: bytes, revision: int) -> list[Edge]:
-        prefix = self._keys.edges_of(identity, code)
         begin = len(self._keys.edges_of(identity))
-        found = []
-        async for page in self._db.scan_prefix(prefix, revision):
-            for item in page:
-                here = item.key[begin : begin + 2]
-                if (
-                    here != ALIAS
-                    and (edge := decode_edge(identity, here, trailing_id(item.key), item.value)) is not None
-                ):
-                    found.append(edge)
-        return found
+        items = await self._db.read_prefix(self._keys.edges_of(identity, code), revision)
+        edges = (
+            decode_edge(identity, item.key[begin : begin + 2], trailing_id(item.key), item.value)
+            for item in items
+            if item.key[begin : begin + 2] != ALIAS
+        )
+        return [edge for edge in edges if edge is not None]
 
     async def read_stored(self, ids: Iterable[int], revision: int) -> list[AnyObject | None]:
-        """Objects as they are written."""
+        """Like `objects_at`, but without checking leases."""
         items = await self._db.fetch_all([self._keys.object(each) for each in ids], revision)
         return [None if item is None else decode_object(item) for item in items]
 
     async def ids_by_name(self, types: Sequence[TypeDef], names: Sequence[str], revision: int) -> set[int]:
-        """The ids of the objects of these types that have one of the names."""
-        unique = [
-            self._keys.name(typedef.number, name)
-            for typedef in types
-            if typedef.name not in REPEATED_NAMES
-            for name in names
-        ]
-        shared = [
-            self._keys.shared_name(typedef.number, name)
-            for typedef in types
-            if typedef.name in REPEATED_NAMES
-            for name in names
-        ]
+        """Return the ids of the objects of these types that have one of the names."""
+        pairs = [(typedef, name) for typedef in types for name in names]
+        unique = [self._keys.name(each.number, name) for each, name in pairs if each.name not in REPEATED_NAMES]
+        shared = [self._keys.shared_name(each.number, name) for each, name in pairs if each.name in REPEATED_NAMES]
         found = await self.ids_at(unique, revision)
         return found | {int(item.value) for items in await self._db.fetch_prefixes(shared, revision) for item in items}
 
@@ -161,8 +147,7 @@ class ObjectReader:
 
 
 def decode_edge(identity: int, code: bytes, other: int, role: bytes) -> Edge | None:
-    """The edge that stands at a node; None for letters that stand for none."""
-    kind: EdgeKind | None
+    """Decode an edge key at a node, or return None if its code is not that of an edge."""
     if (kind := KIND_AT_SOURCE.get(code)) is not None:
         return Edge(source=identity, target=other, kind=kind, role=role.decode())
     if (kind := KIND_AT_TARGET.get(code)) is not None:

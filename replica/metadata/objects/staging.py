@@ -124,12 +124,12 @@ async def roll_back_dead(db: Database) -> None:
 
 
 async def staged_ids(db: Database, revision: int) -> set[int]:
-    """The ids of outputs that are staged at a revision."""
+    """Return the ids of the outputs that are staged at a revision."""
     return {each for staging in (await _read(db, revision)).values() for each in staging.ids}
 
 
 async def staged_keys(db: Database, revision: int) -> set[bytes]:
-    """The keys that are, or may be, staged at a revision."""
+    """Return the keys that are, or may be, staged at a revision."""
     found: set[bytes] = set()
     for staging in (await _read(db, revision)).values():
         for key, item in zip(staging.keys, await db.fetch_all(staging.keys, revision), strict=True):
@@ -155,5 +155,5 @@ def _taken(key: bytes) -> NotCommitted:
 
 
 def interrupted(run: int) -> NotCommitted:
-    """The error for a publication that has to start again."""
+    """Return the error for a publication that has to start again."""
     return Conflict(f"the publication of the outputs of execution {run} was interrupted by another process")

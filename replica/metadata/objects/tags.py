@@ -1,7 +1,7 @@
-"""Tags: text by name on anything, changed at any time.
+"""Tags: mutable string labels on any object.
 
-They stand beside their object and not in it, so those of a published version can be changed and the version cannot.
-Each tag has a key of its own: who changes different ones does not disturb the other.
+Tags are stored outside the object, so a published version can be tagged although it is immutable. Each tag has its own
+key, so writers of different tags do not conflict.
 """
 
 from __future__ import annotations
@@ -21,13 +21,12 @@ from replica.metadata.storage.keys import validate_text
 from replica.metadata.storage.transaction import TransactionBuilder
 
 NOTE: Final = "note"
-"""The tag that is a note for people."""
+"""The tag that the console shows as a note."""
 
 TAG_BYTES_MAX: Final = 32 << 10
-"""The text of a tag."""
 
 TAGS_MAX: Final = 64
-"""Tags in one call."""
+"""Maximum number of tags in one call."""
 
 _tags = msgspec.msgpack.Decoder(tuple[str, str])
 
@@ -39,11 +38,11 @@ class TagStore:
         self._db, self._keys = db, db.keys
 
     async def tag(self, ref: Ref, tags: Mapping[str, str | None]) -> None:
-        """Set tags of an object, whatever its state; those given as None are taken away, others stay.
+        """Set tags of an object in any state. None removes a tag, and tags that are not given stay.
 
         Raises:
             NotFound: there is no such object.
-            InvalidValue: a name or a text cannot be; nothing was changed.
+            InvalidValue: a name or value is invalid; nothing was changed.
         """
         identity = id_of(ref)
         wanted = validate_tags(tags)
@@ -62,7 +61,7 @@ class TagStore:
     def write_tag(
         self, txn: TransactionBuilder, identity: int, name: str, before: str | None, after: str | None
     ) -> None:
-        """Write a tag and its place in the index."""
+        """Add a tag change and its index entries to a transaction."""
         index = f"tag:{name}"
         if before is not None:
             txn.delete(self._keys.value_entry(index, before, identity))
@@ -73,26 +72,25 @@ class TagStore:
             txn.put(self._keys.tag(identity, name), encode((name, after)))
 
     async def tags(self, ref: Ref, *, at: int | None = None) -> dict[str, str]:
-        """The tags of an object, by name."""
+        """Return the tags of an object."""
         identity = id_of(ref)
         return (await self.tags_at([identity], await self._db.at(at)))[identity]
 
     async def tags_at(self, ids: Sequence[int], revision: int) -> dict[int, dict[str, str]]:
-        """The tags of many objects at a revision."""
+        """Return the tags of many objects at a revision."""
         read = await self._db.fetch_prefixes([self._keys.tags_of(each) for each in ids], revision)
         return {
-            each: dict(sorted(_tags.decode(item.value) for item in there))
-            for each, there in zip(ids, read, strict=True)
+            each: dict(sorted(_tags.decode(item.value) for item in items))
+            for each, items in zip(ids, read, strict=True)
         }
 
 
 def decode_tag(item: KeyValue | None) -> str | None:
-    """The text of a tag; None where there is none."""
     return None if item is None else _tags.decode(item.value)[1]
 
 
 def validate_tags(tags: Mapping[str, str | None] | None) -> dict[str, str | None]:
-    """Tags as they may be stored. Raises `InvalidValue`."""
+    """Check the names and values of tags. Raises `InvalidValue`."""
     given = as_dict(tags, "tags")
     if len(given) > TAGS_MAX:
         raise InvalidValue(f"one call sets at most {TAGS_MAX} tags, not {len(given)}")
@@ -107,5 +105,5 @@ def _validate_value(name: str, value: object) -> str | None:
         return None
     found = as_text(f"the tag {name!r}", value)
     if len(found.encode()) > TAG_BYTES_MAX:
-        raise InvalidValue(f"the tag {name!r} has at most {TAG_BYTES_MAX} bytes, not {len(found.encode())}")
+        raise InvalidValue(f"the tag {name!r} may have at most {TAG_BYTES_MAX} bytes, not {len(found.encode())}")
     return found

@@ -20,7 +20,7 @@ from replica.metadata.storage.keys import type_number, validate_text
 from replica.metadata.storage.transaction import TransactionBuilder
 
 BACKFILL_OPERATIONS: Final = 200
-"""Conditions and entries in one unit when an index is added to a type."""
+"""Conditions and index entries in one backfill transaction."""
 
 NO_METRICS: Final[Mapping[str, Best]] = MappingProxyType({})
 
@@ -43,16 +43,16 @@ class TypeCatalog:
         description: str = "",
         metrics: Mapping[str, Best] | None = None,
     ) -> TypeDef:
-        """Define a type, or add to one: properties and indexes, never otherwise. Saying the same again changes nothing.
+        """Define a type, or add properties and indexes to it. Repeating a definition changes nothing.
 
         Args:
-            properties: names to ``int``, ``float``, ``str``, ``bool`` or ``"json"``.
-            index: properties (and for artifacts ``uri``, ``digest``) by which `find` shall be quick. An index added to
-                a type that has objects already is filled before this returns.
-            metrics: which value of a metric is its best: ``{"loss": "min", "acc": "max"}``. That can be changed.
+            properties: maps names to ``int``, ``float``, ``str``, ``bool`` or ``"json"``.
+            index: the properties to index for `find`; for artifacts also ``uri`` and ``digest``. A new index on an
+                existing type is backfilled before this returns.
+            metrics: the best direction of each metric, such as ``{"loss": "min", "acc": "max"}``. It may be changed.
 
         Raises:
-            TypeConflict: a property has another type already.
+            TypeConflict: a property already has another type.
         """
         if validate_name("a type's name", name).startswith(RESERVED):
             raise InvalidValue(f"names of types that begin with {RESERVED!r} are reserved")
@@ -60,14 +60,8 @@ class TypeCatalog:
         for metric, each in best.items():
             validate_text("the name of a metric", metric, NAME_BYTES_MAX)
             one_of(each, f"the best value of {metric!r}", BESTS)
-        return await self.define(
-            name,
-            validate_declarations(properties),
-            as_tuple(index, "indexes"),
-            kind,
-            as_text("a description", description),
-            metrics=best,
-        )
+        declared, index = validate_declarations(properties), as_tuple(index, "indexes")
+        return await self.define(name, declared, index, kind, as_text("a description", description), metrics=best)
 
     async def define(
         self,
@@ -126,7 +120,7 @@ class TypeCatalog:
         return self._remember(await self.type_at(await self._db.revision(), name, kind))
 
     async def _backfill(self, key: bytes, found: TypeDef) -> None:
-        """Write the entries of new indexes. Whoever writes an object meanwhile writes its entries, too."""
+        """Write the entries of new indexes. Concurrent writers maintain the entries of their own objects."""
         first, last = self._keys.objects_of(found.number)
         size = max(1, BACKFILL_OPERATIONS // (1 + len(found.building)))
         async for page in self._db.scan(first, last, await self._db.revision(), keys_only=True, page=size):
@@ -155,16 +149,16 @@ class TypeCatalog:
         await self._db.transact("finish index", finish, reading=True)
 
     async def types(self, *, kind: Kind | None = None, at: int | None = None) -> list[TypeDef]:
-        """All types, by kind and name."""
+        """Return all types, sorted by kind and name."""
         found = await self.types_at(await self._db.at(at), kind)
         return sorted(found, key=lambda each: (KINDS.index(each.kind), each.name))
 
     async def type(self, name: str, *, kind: Kind | None = None, at: int | None = None) -> TypeDef:
-        """A type. Raises `UnknownType`."""
+        """Return a type by name. Raises `UnknownType`."""
         return await self.type_at(await self._db.at(at), name, kind)
 
     async def type_in(self, txn: TransactionBuilder, kind: Kind, name: str) -> TypeDef:
-        """A type, for a unit that takes effect only while the type is as it is now. Raises `UnknownType`."""
+        """Return a type, and make the transaction conditional on its definition. Raises `UnknownType`."""
         key = self._keys.type(kind, name)
         known = self._cache.get((kind, name))
         if known is None or txn.reading:
@@ -176,15 +170,15 @@ class TypeCatalog:
         return known
 
     def known_type(self, kind: Kind, name: str) -> TypeDef | None:
-        """A type as this object last saw it; None if it never has. Properties may have been added since."""
+        """Return a type from the cache, or None. Properties may have been added since it was cached."""
         return self._cache.get((kind, name))
 
     async def learn_type(self, kind: Kind, name: str) -> TypeDef:
-        """A type as it is now. Raises `UnknownType`."""
+        """Read a type's current definition into the cache. Raises `UnknownType`."""
         return self._remember(await self.type_at(await self._db.revision(), name, kind))
 
     async def learn_types(self) -> None:
-        """See all types once, so that what is given later can be checked without asking."""
+        """Read all types into the cache, once, so that later calls can validate without a round trip."""
         if not self._all_cached:
             for each in await self.types_at(await self._db.revision()):
                 self._remember(each)
@@ -195,22 +189,26 @@ class TypeCatalog:
         return found
 
     async def types_at(self, revision: int, kind: Kind | None = None) -> list[TypeDef]:
-        """All types at a revision."""
+        """Return all types at a revision."""
         prefix = self._keys.types + (one_of(kind, "a kind", KINDS)[:1].encode() if kind is not None else b"")
         return [decode_type(item) for item in await self._db.read_prefix(prefix, revision)]
 
     async def type_at(self, revision: int, name: str, kind: Kind | None = None) -> TypeDef:
-        """A type by its name. Raises `UnknownType`.
+        """Return a type by name at a revision. Raises `UnknownType`.
 
-        Types of different kinds may share a name. Without ``kind`` it is the one that was defined first, so that nobody
-        changes what another's calls mean by defining a type.
+        Types of different kinds may share a name. Without ``kind``, the one defined first is returned, so that defining
+        a type never changes the meaning of another client's calls.
         """
         kinds: tuple[Kind, ...] = (kind,) if kind is not None else KINDS
         items = await self._db.fetch_all([self._keys.type(each, name) for each in kinds], revision)
-        return await self._only_type(items, revision, name, kind)
+        return await self._first_defined(items, revision, name, kind)
+
+    async def select(self, revision: int, name: str | None, kind: Kind | None) -> list[TypeDef]:
+        """Return the named type, or without a name all types of a kind."""
+        return await self.types_at(revision, kind) if name is None else [await self.type_at(revision, name, kind)]
 
     async def type_now(self, name: str, kind: Kind | None = None) -> tuple[TypeDef, int]:
-        """A type by its name and a revision as new as this call, in one round trip. Raises as `type_at`."""
+        """Return a type by name and a current revision, in one round trip. Raises `UnknownType`."""
         await self._db.open()
         kinds: tuple[Kind, ...] = (kind,) if kind is not None else KINDS
         found = await asyncio.gather(*(self._db.fetch(Get(self._keys.type(each, name))) for each in kinds))
@@ -218,15 +216,15 @@ class TypeCatalog:
         items = [each.item for each in found]
         if any(item is not None and item.mod_revision > revision for item in items):
             return await self.type_at(revision, name, kind), revision
-        return await self._only_type(items, revision, name, kind), revision
+        return await self._first_defined(items, revision, name, kind), revision
 
-    async def _only_type(
+    async def _first_defined(
         self, items: Sequence[KeyValue | None], revision: int, name: str, kind: Kind | None
     ) -> TypeDef:
         found = [decode_type(item) for item in items if item is not None]
         if not found:
             names = ", ".join(sorted(each.name for each in await self.types_at(revision, kind)))
-            raise UnknownType(f"no {kind or 'such'} type is called {name!r} (there are: {names or 'none'})")
+            raise UnknownType(f"no {kind or 'such'} type is called {name!r} (available: {names or 'none'})")
         return min(found, key=lambda each: each.number)
 
     async def type_named(self, number: int, revision: int) -> TypeDef:

@@ -1,7 +1,7 @@
-"""Types, artifacts, executions, contexts, and the edges between them: how they come to be and change.
+"""Creation and update of artifacts, executions, contexts and edges.
 
-Whatever is written goes through `_write`, so that an object, its names and its entries in the indexes are always one
-unit; and every edge through `_link`, which writes both of its ends, on condition that what it joins is there.
+Every object is written through `ObjectWriter.write`, which keeps its index entries in the same transaction. Every edge
+is written through `ObjectWriter.link`, which writes both directions on condition that both nodes exist.
 """
 
 from __future__ import annotations
@@ -14,13 +14,7 @@ import msgspec
 from replica.client import ConditionFailed, KeyValue
 from replica.client.errors import NotCommitted
 from replica.metadata.arguments import as_dict, as_int, as_text, id_of, path_to_text
-from replica.metadata.errors import (
-    AlreadyExists,
-    CyclicParent,
-    InvalidValue,
-    NotFound,
-    WrongState,
-)
+from replica.metadata.errors import AlreadyExists, CyclicParent, InvalidValue, WrongState, missing_object
 from replica.metadata.model import (
     DRAFT,
     LIVE,
@@ -36,12 +30,7 @@ from replica.metadata.model import (
     now_ms,
 )
 from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.properties import (
-    merge_properties,
-    validate_custom,
-    validate_name,
-    validate_properties,
-)
+from replica.metadata.properties import merge_properties, validate_custom, validate_name, validate_properties
 from replica.metadata.storage.codec import decode_object, encode_object, index_entries
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import trailing_id
@@ -51,22 +40,22 @@ O = TypeVar("O", bound=Artifact | Execution | Context)  # noqa: E741 - an object
 
 
 ANCESTORS_MAX: Final = 200
-"""Contexts above one context: the check for cycles reads them all in one transaction."""
+"""Maximum number of ancestors of a context: the cycle check reads them all in one transaction."""
 
 LINEAGE: Final[Mapping[EdgeKind, tuple[bool, bool]]] = {
     "input": (True, False),
     "output": (False, True),
     "dependency": (True, True),
 }
-"""Edges of lineage, and which of their ends are artifacts: those alone are ever purged."""
+"""For each kind of lineage edge, which ends are artifacts and so can be purged."""
 
 
 class _Unset:
-    """Leave it as it is."""
+    """The default of an argument that leaves a field unchanged."""
 
 
 UNSET: Final = _Unset()
-Maybe: TypeAlias = str | _Unset
+TextOrUnset: TypeAlias = str | _Unset
 
 
 class ObjectWriter:
@@ -77,7 +66,7 @@ class ObjectWriter:
         self._types = types
 
     async def put_object(
-        self, make: Callable[..., O], kind: Kind, type_name: str, places: Sequence[tuple[EdgeKind, int]], **fields: Any
+        self, make: Callable[..., O], kind: Kind, type_name: str, links: Sequence[tuple[EdgeKind, int]], **fields: Any
     ) -> O:
         serial = await self._db.serial()
 
@@ -85,10 +74,10 @@ class ObjectWriter:
             typedef = await self._types.type_in(txn, kind, type_name)
             created = new_object(make, typedef, serial, **fields)
             await self.create(txn, typedef, created)
-            for edge, place in places:
+            for edge, context in links:
                 if edge == "parent":
-                    await self._types.expect_kind(place, "context")
-                await self.link(txn, edge, created.id, place)
+                    await self._types.expect_kind(context, "context")
+                await self.link(txn, edge, created.id, context)
             return created
 
         return await self._db.transact(f"put {kind}", build)
@@ -99,19 +88,19 @@ class ObjectWriter:
         *,
         properties: Mapping[str, Any] | None = None,
         custom: Mapping[str, Any] | None = None,
-        uri: Maybe = UNSET,
-        digest: Maybe = UNSET,
-        name: Maybe = UNSET,
+        uri: TextOrUnset = UNSET,
+        digest: TextOrUnset = UNSET,
+        name: TextOrUnset = UNSET,
         if_revision: int | None = None,
     ) -> AnyObject:
-        """Change an object: properties given as None are taken away, those not given stay.
+        """Update an object. None removes a property, and properties that are not given stay.
 
-        Concurrent updates of different properties all take effect. With ``if_revision``, only if the object was last
-        changed there.
+        Concurrent updates of different properties all take effect. With ``if_revision``, the update is applied only if
+        the object was last changed at that revision.
 
         Raises:
-            WrongState: it is published, archived or purged, which is for ever.
-            replica.client.ConditionFailed: ``if_revision`` did not hold.
+            WrongState: it is published, archived or purged, and so immutable.
+            replica.client.ConditionFailed: the object's revision is not ``if_revision``.
         """
         identity = id_of(ref)
         if_revision = None if if_revision is None else as_int(if_revision, "if_revision")
@@ -127,7 +116,7 @@ class ObjectWriter:
             for field, value in (("uri", uri), ("digest", digest)):
                 if not isinstance(value, _Unset):
                     if not isinstance(before, Artifact):
-                        raise InvalidValue(f"{before.label} is no artifact and has no {field}")
+                        raise InvalidValue(f"{before.label} is not an artifact and has no {field}")
                     changes[field] = as_text(field, path_to_text(value))
             if not isinstance(name, _Unset):
                 changes["name"] = validate_name("a name", name)
@@ -153,31 +142,27 @@ class ObjectWriter:
         await self._db.transact(f"put {kind}", build)
 
     async def add_parent(self, context: Ref, parent: Ref) -> None:
-        """The context lies within the parent.
-
-        Raises:
-            CyclicParent: the parent lies within the context, or is it.
-        """
-        child, above = id_of(context), id_of(parent)
+        """Make ``parent`` a parent of a context. Raises `CyclicParent` if that would create a cycle."""
+        child, parent_id = id_of(context), id_of(parent)
 
         async def build(txn: TransactionBuilder) -> None:
             await self._types.expect_kind(child, "context")
-            await self._types.expect_kind(above, "context")
-            # Everything above the parent is read, and none of it may change before this takes effect.
-            front, seen = [above], {above}
-            while front:
-                here = front.pop()
+            await self._types.expect_kind(parent_id, "context")
+            # Read all ancestors of the parent; the commit requires that their parent edges are unchanged.
+            pending, seen = [parent_id], {parent_id}
+            while pending:
+                here = pending.pop()
                 if here == child:
-                    raise CyclicParent(f"context {child} would become its own ancestor through {above}")
+                    raise CyclicParent(f"context {child} would become its own ancestor through {parent_id}")
                 for item in await txn.get_prefix(self._keys.edges_of(here, b"pp")):
-                    upper = trailing_id(item.key)
-                    if upper not in seen:
-                        seen.add(upper)
-                        front.append(upper)
+                    ancestor = trailing_id(item.key)
+                    if ancestor not in seen:
+                        seen.add(ancestor)
+                        pending.append(ancestor)
                 if len(seen) > ANCESTORS_MAX:
-                    raise InvalidValue(f"context {above} has more than {ANCESTORS_MAX} contexts above it")
-            await self.link(txn, "parent", child, above)
-            txn.touched |= {child: None, above: None}
+                    raise InvalidValue(f"context {parent_id} has more than {ANCESTORS_MAX} ancestors")
+            await self.link(txn, "parent", child, parent_id)
+            txn.touched |= {child: None, parent_id: None}
 
         await self._db.transact("add parent", build, reading=True)
 
@@ -194,44 +179,42 @@ class ObjectWriter:
 
     async def claim_name(self, txn: TransactionBuilder, typedef: TypeDef, name: str, identity: int) -> None:
         key = self._keys.name_entry(typedef, name, identity)
-        await txn.require_absent(key, _already_exists(f"the name {name!r} is taken among {typedef.name!r}"))
+        await txn.require_absent(key, _already_exists(f"the name {name!r} is taken in type {typedef.name!r}"))
         txn.put(key, b"%d" % identity)
 
     def write(self, txn: TransactionBuilder, typedef: TypeDef, before: AnyObject | None, after: AnyObject) -> None:
-        """Put an object and what the indexes say of it."""
+        """Write an object and update its index entries."""
         fields = typedef.index + typedef.building
         old = set() if before is None else set(index_entries(self._keys, before, fields))
         new = set(index_entries(self._keys, after, fields))
         for entry in old - new:
             txn.delete(entry)
-        # An index that is being filled may lack the entry of an object that stays as it was.
+        # During a backfill, the entry of an unchanged value may still be missing.
         for entry in new if typedef.building else new - old:
             txn.put(entry)
         txn.put(self._keys.object(after.id), encode_object(after))
         txn.touched[after.id] = None
 
     async def read_for_update(self, txn: TransactionBuilder, identity: int) -> AnyObject:
-        """An object that must stay as it is until the unit takes effect. Raises `NotFound`."""
+        """Read an object, and require that it is unchanged at commit. Raises `NotFound`."""
         item = await txn.get(self._keys.object(identity))
         if item is None:
-            raise NotFound(f"there is no object {identity}")
+            raise missing_object(identity)
         return decode_object(item)
 
     async def link(self, txn: TransactionBuilder, kind: EdgeKind, source: int, target: int, role: str = "") -> None:
-        """Write both ends of an edge, on condition that both nodes are there, and not purged."""
+        """Write both directions of an edge, on condition that both nodes exist and are not purged."""
         for identity, purgeable in zip((source, target), LINEAGE.get(kind, (False, False)), strict=True):
             if identity in txn.created:
                 continue
             await txn.require_object(self._keys, identity)
             if purgeable:
                 await txn.require_absent(self._keys.tombstone(identity), _purged(identity))
-        there, back = self._keys.edge(kind, source, target)
-        content = role.encode()
-        txn.put(there, content)
-        txn.put(back, content)
+        for key in self._keys.edge(kind, source, target):
+            txn.put(key, role.encode())
 
 
-def _already_exists(text: str) -> Any:
+def _already_exists(text: str) -> Callable[[KeyValue | None], NotCommitted]:
     def make(item: KeyValue | None) -> NotCommitted:
         if item is None:
             return AlreadyExists(f"{text}, by another object of the same call")
@@ -240,11 +223,8 @@ def _already_exists(text: str) -> Any:
     return make
 
 
-def _purged(identity: int) -> Any:
-    def make(_item: KeyValue | None) -> NotCommitted:
-        return WrongState(f"object {identity} was purged")
-
-    return make
+def _purged(identity: int) -> Callable[[KeyValue | None], NotCommitted]:
+    return lambda _: WrongState(f"object {identity} was purged")
 
 
 def new_object(
@@ -258,7 +238,7 @@ def new_object(
     custom: Mapping[str, Any] | None = None,
     **more: Any,
 ) -> O:
-    """A new object, checked."""
+    """Validate the fields of a new object and construct it."""
     time_ms = now_ms()
     for field in ("uri", "digest"):
         if field in more:
@@ -277,7 +257,7 @@ def new_object(
 
 
 def updated_object(typedef: TypeDef, before: O, changes: Mapping[str, Any], **more: Any) -> O:
-    """An object with some properties changed, checked."""
+    """Validate changes to an object's properties and return the changed object."""
     properties, custom = as_dict(changes.get("properties"), "properties"), validate_custom(changes.get("custom"))
     if isinstance(before, Artifact) and before.asset:
         properties = custom = merge_properties(before.custom, validate_custom(properties) | custom)

@@ -1,6 +1,6 @@
-"""What of a filter can be told from numbers in indexes alone: which objects it may hold of.
+"""Derive numeric index ranges from a filter. The bounds may match too much, never too little.
 
-That is never too few. What cannot be told (text, the opposite of something, what is absent) is left out.
+Predicates that numeric indexes cannot answer (strings, negations, NULL tests) are ignored.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from replica.metadata.query.index_cache import CachedIndex
 from replica.metadata.storage.keys import encode_number
 
 Index = TypeVar("Index")
-"""What an index is known by."""
+"""The identifier of an index."""
 
 NUMBER_MAX: Final = (1 << 64) - 1
 
 EXACT_MAX: Final = 1 << 53
-"""Integers up to here have a place of their own in an index."""
+"""Integers up to this size have a distinct encoding in an index."""
 
 
 class NumberRange(msgspec.Struct, Generic[Index], frozen=True):
-    """A number in an index lies from one to another, both as keys have them."""
+    """An inclusive range of an index, in key encoding."""
 
     index: Index
     low: int
@@ -33,13 +33,13 @@ class NumberRange(msgspec.Struct, Generic[Index], frozen=True):
 
 
 class AllOf(msgspec.Struct, Generic[Index], frozen=True):
-    """All of these hold."""
+    """The intersection of bounds."""
 
     parts: tuple[Bounds[Index], ...]
 
 
 class AnyOf(msgspec.Struct, Generic[Index], frozen=True):
-    """One of these holds."""
+    """The union of bounds."""
 
     parts: tuple[Bounds[Index], ...]
 
@@ -48,10 +48,7 @@ Bounds: TypeAlias = NumberRange[Index] | AllOf[Index] | AnyOf[Index]
 
 
 def derive_bounds(node: Node | None, index_of: Callable[[Field], Index | None]) -> Bounds[Index] | None:
-    """What has to hold for a filter to hold; None where that cannot be told.
-
-    ``index_of`` says where the numbers of a field are, if they are in an index.
-    """
+    """Return bounds that every match satisfies, or None. ``index_of`` returns a field's numeric index, if any."""
     match node:
         case And():
             known = [each for part in _conjuncts(node) if (each := derive_bounds(part, index_of)) is not None]
@@ -78,7 +75,7 @@ def _conjuncts(node: Node) -> Iterator[Node]:
 
 
 def _merge_ranges(parts: list[Bounds[Index]]) -> Iterator[Bounds[Index]]:
-    """Two comparisons of one field bound it from both sides."""
+    """Intersect the ranges on the same index."""
     spans: dict[Index, NumberRange[Index]] = {}
     for each in parts:
         if isinstance(each, NumberRange):
@@ -90,46 +87,46 @@ def _merge_ranges(parts: list[Bounds[Index]]) -> Iterator[Bounds[Index]]:
 
 
 def _comparison_range(field: Field, relation: str, constant: object) -> tuple[int, int] | None:
-    """Between which places in the index a comparison holds."""
+    """Return the encoded range in which a comparison can be true."""
     if isinstance(constant, bool) or not isinstance(constant, int | float):
         return None
-    place = int(encode_number(constant), 16)
-    # Metrics are floating-point numbers, so that nothing else has the place of the constant, if that is one itself.
-    alone = field.of == "metrics" and (isinstance(constant, float) or abs(constant) <= EXACT_MAX)
+    encoded = int(encode_number(constant), 16)
+    # Metrics are floats, so if the constant is exactly a float too, a strict comparison can exclude it.
+    exact = field.of == "metrics" and (isinstance(constant, float) or abs(constant) <= EXACT_MAX)
     match relation:
         case "=":
-            return place, place
+            return encoded, encoded
         case "<":
-            return 0, place - alone
+            return 0, encoded - exact
         case "<=":
-            return 0, place
+            return 0, encoded
         case ">":
-            return place + alone, NUMBER_MAX
+            return encoded + exact, NUMBER_MAX
         case ">=":
-            return place, NUMBER_MAX
+            return encoded, NUMBER_MAX
         case _:
             return None
 
 
 def indexes_in(bounds: Bounds[Index]) -> set[Index]:
-    """The indexes that it takes to say more."""
+    """Return the indexes that the bounds refer to."""
     if isinstance(bounds, NumberRange):
         return {bounds.index}
     return {index for each in bounds.parts for index in indexes_in(each)}
 
 
 def estimate_selectivity(bounds: Bounds[Index], indexes: Mapping[Index, CachedIndex]) -> float:
-    """Of how many objects with such numbers it holds, about: as if no number had to do with another."""
+    """Estimate the fraction of indexed objects within the bounds, assuming independent indexes."""
     if isinstance(bounds, NumberRange):
         cached = indexes[bounds.index]
         low, high = cached.positions(bounds.low, bounds.high)
         return (high - low) / max(1, len(cached))
-    shares = [estimate_selectivity(each, indexes) for each in bounds.parts]
-    return prod(shares) if isinstance(bounds, AllOf) else min(1.0, sum(shares))
+    fractions = [estimate_selectivity(each, indexes) for each in bounds.parts]
+    return prod(fractions) if isinstance(bounds, AllOf) else min(1.0, sum(fractions))
 
 
 def ids_within(bounds: Bounds[Index], indexes: Mapping[Index, CachedIndex]) -> Collection[int]:
-    """The ids of all objects for which it holds, perhaps more than once and with others."""
+    """Return the ids of all objects within the bounds, possibly with duplicates and false positives."""
     if isinstance(bounds, NumberRange):
         return indexes[bounds.index].within(bounds.low, bounds.high)
     parts = sorted((ids_within(each, indexes) for each in bounds.parts), key=len)

@@ -1,7 +1,7 @@
-"""The objects of a type in the order in which they came to be, for whoever asks for the newest again and again.
+"""A client-side cache of a type's objects in creation order, for repeated "newest first" queries.
 
-The store tells beside each key at which revision it came to be, and has no index of that. So all keys of a type are
-read once, and from then on only those that were written since. Ids and revisions alone are kept, 16 bytes an object.
+The key-value store records each key's create revision but does not index it. So all keys of the type are read once, and
+then only the changes. The cache holds a revision and an id, 16 bytes, for each object.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from replica.metadata.query import range_cache
 from replica.metadata.query.range_cache import Pairs, ReadChanges
 
 OBJECTS_MAX: Final = 1 << 22
-"""Of a larger type nothing is kept."""
+"""A type with more objects is not cached."""
 
 
 class CreationOrder:
-    """Those of one type. A pair is a revision and an id."""
+    """The objects of one type, as pairs of create revision and id."""
 
     def __init__(self) -> None:
         self.revisions: deque[int] = deque(maxlen=range_cache.REVISIONS_MAX)
@@ -33,7 +33,7 @@ class CreationOrder:
         return len(self._ids)
 
     async def advance(self, revision: int, read: ReadChanges) -> bool:
-        """Know everything at ``revision``; False if nothing can be said of it, or too much."""
+        """Catch up to ``revision``. Returns False if that revision cannot be served or the type is too large."""
         while not await range_cache.catch_up(self, revision, read):
             if self._too_many or (self.revisions and revision < self.revisions[-1]):
                 return False
@@ -51,7 +51,7 @@ class CreationOrder:
         self._created, self._ids = array("Q"), array("Q")
 
     def add(self, found: Sequence[tuple[int, int]], since: int) -> None:
-        # An object that came to be in one step and was changed in the next is told twice.
+        # An object that is created in one read's interval and changed in the next appears twice.
         for created, identity in sorted(set(found)):
             if created > since:
                 self._created.append(created)
@@ -60,9 +60,9 @@ class CreationOrder:
     def first(
         self, revision: int, begin: int | None, most: int, *, descending: bool, among: Container[int] | None = None
     ) -> Pairs:
-        """The first ``most`` places from ``begin`` on, as of a revision that was reached; of the ids ``among`` alone.
+        """Return up to ``most`` pairs from ``begin`` on, at a cached revision, limited to the ids in ``among``.
 
-        Where the newest come first, revisions are negative, ``begin`` as well.
+        In descending order, the revisions in the result and in ``begin`` are negated.
         """
         revisions, ids = self._created, self._ids
         low, high = 0, bisect_right(revisions, revision)
@@ -73,16 +73,16 @@ class CreationOrder:
         found: Pairs = []
         size = most
         while low < high and len(found) < most:
-            # Those of one revision stand together.
+            # Never split the objects of one revision.
             if descending:
                 start, end = bisect_left(revisions, revisions[max(low, high - size)]), high
                 high = start
             else:
                 start, end = low, bisect_right(revisions, revisions[min(high, low + size) - 1])
                 low = end
-            some: Iterable[tuple[int, int]] = zip(revisions[start:end], ids[start:end], strict=True)
+            batch: Iterable[tuple[int, int]] = zip(revisions[start:end], ids[start:end], strict=True)
             if among is not None:
-                some = compress(some, map(among.__contains__, ids[start:end]))
-            found += sorted([(-created, identity) for created, identity in some] if descending else some)
+                batch = compress(batch, map(among.__contains__, ids[start:end]))
+            found += sorted([(-created, identity) for created, identity in batch] if descending else batch)
             size *= 2
         return found[:most]

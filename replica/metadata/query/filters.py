@@ -1,21 +1,11 @@
-"""The filter language of `find`: how it is read, and what it means.
-
-::
+"""Parser and evaluator of the filter language of `find`.
 
     properties.acc > 0.9 AND context = 'exp7' AND NOT (name LIKE 'tmp%' OR state IN ('ARCHIVED', 'PURGED'))
 
-A filter compares fields with constants: ``=``, ``!=``, ``<``, ``<=``, ``>``, ``>=``, ``[NOT] IN (…)``, ``[NOT] LIKE``
-(``%`` any text, ``_`` one character, with ``\\`` before what is meant literally), ``IS [NOT] NULL``; joined by ``AND``,
-``OR``, ``NOT`` and parentheses. Words of the language may be written in any case. Text stands in single quotes, a quote
-within is doubled; a name with odd characters stands in double quotes or backticks: ``properties."learning rate"``.
-Dots lead into nested values: ``custom.opt.lr``, ``params.opt.lr``.
+``docs/how-to/metadata.md`` specifies the language. Evaluation uses SQL's three-valued logic, with None for unknown.
 
-What is absent is NULL, and a comparison with NULL is neither true nor false, as in SQL: an object is found when the
-filter is true of it. ``context`` stands for the names of the contexts that an object belongs to; a comparison holds if
-it holds for one of them, and ``!=`` and ``NOT IN`` if it does for all. So it is with lists: ``custom.tags = 'x'``.
-
-The grammar is ten rules. It is read by precedence climbing, right here: a parser library would be the only dependency
-of this package beyond the client's, and every token's position is wanted for the messages.
+The grammar has ten rules and is parsed by recursive descent. A parser library would be this package's only dependency
+beyond the client's, and error messages need the position of every token.
 """
 
 from __future__ import annotations
@@ -31,12 +21,12 @@ from replica.metadata.errors import FilterError
 from replica.metadata.model import Scalar
 
 LENGTH_MAX: Final = 10_000
-"""A filter, in characters."""
+"""Maximum length of a filter in characters."""
 
 DIGITS_MAX: Final = 1000
 
 DEPTH_MAX: Final = 100
-"""Parentheses and NOTs within each other."""
+"""Maximum nesting of parentheses and NOT."""
 
 ATTRIBUTES: Final[Mapping[str, str]] = {
     "id": "int",
@@ -55,33 +45,32 @@ ATTRIBUTES: Final[Mapping[str, str]] = {
     "context": "str",
     "context_id": "int",
 }
-"""Fields that are no properties, with their types."""
+"""The built-in fields and their types."""
 
 TIMES: Final[Mapping[str, str]] = {"create_time": "create_time_ms", "update_time": "update_time_ms"}
-"""Fields that are compared with dates, and where they stand."""
+"""Fields that are compared with dates, and the attributes that store them."""
 
 NAMESPACES: Final = ("properties", "custom", "metrics", "tags", "params")
-"""What fields with names of the users' are behind."""
+"""The prefixes of user-defined fields."""
 
 STATISTICS: Final = ("last", "step", "best", "best_step", "min", "min_step", "max", "max_step")
-"""What a metric comes to. Without any it is ``last``."""
+"""The statistics of a metric; the default is ``last``."""
 
 MULTI_VALUED: Final = frozenset({"context", "context_id"})
-"""Fields with any number of values."""
 
 
 class Field(msgspec.Struct, frozen=True):
-    """What a predicate is about: ``of`` is empty for an attribute, else one of `NAMESPACES`."""
+    """The field that a predicate tests. ``of`` is one of `NAMESPACES`, or empty for an attribute."""
 
     of: str
     name: str
     position: int = 0
     part: str = ""
-    """Which figure of a metric."""
+    """The statistic, for a metric."""
 
     @property
     def multiple(self) -> bool:
-        """Has any number of values."""
+        """True if the field has any number of values."""
         return not self.of and self.name in MULTI_VALUED
 
     def __str__(self) -> str:
@@ -105,20 +94,20 @@ class IsNull(msgspec.Struct, frozen=True):
 
 
 class Not(msgspec.Struct, frozen=True):
-    """The opposite; of what is unknown, unknown."""
+    """``NOT of``; unknown if ``of`` is unknown."""
 
     of: Node
 
 
 class And(msgspec.Struct, frozen=True):
-    """Both."""
+    """``left AND right``."""
 
     left: Node
     right: Node
 
 
 class Or(msgspec.Struct, frozen=True):
-    """Either."""
+    """``left OR right``."""
 
     left: Node
     right: Node
@@ -126,7 +115,7 @@ class Or(msgspec.Struct, frozen=True):
 
 Node: TypeAlias = Comparison | IsNull | Not | And | Or
 Values: TypeAlias = Callable[[Field], Any]
-"""The value of a field of one object; a list for a field with several values; None for NULL."""
+"""Returns a field's value for one object: a list if it is multi-valued, None for NULL."""
 
 _OPERATORS: Final[Mapping[str, Callable[[Any, Any], bool]]] = {
     "=": operator.eq,
@@ -159,11 +148,11 @@ class _Token(msgspec.Struct, frozen=True):
 
 
 def parse(source: str) -> Node | None:
-    """The filter that a text stands for; None for an empty one. Raises `FilterError`."""
+    """Parse a filter; an empty one gives None. Raises `FilterError`."""
     if not isinstance(source, str):
-        raise FilterError(f"a filter is text, not {type(source).__name__}", str(source), 0)
+        raise FilterError(f"a filter must be a string, not {type(source).__name__}", str(source), 0)
     if len(source) > LENGTH_MAX:
-        raise FilterError(f"a filter has at most {LENGTH_MAX} characters, not {len(source)}", source[:40] + "…", 0)
+        raise FilterError(f"a filter may have at most {LENGTH_MAX} characters, not {len(source)}", source[:40] + "…", 0)
     if not source.strip():
         return None
     return _Parser(source).parse()
@@ -187,16 +176,16 @@ class _Parser:
         return self._tokens[self._at]
 
     def _take(self, *texts: str, kind: str = "word") -> bool:
-        here = self._current
-        if here.kind == kind and (here.text.upper() if kind == "word" else here.text) in texts:
+        token = self._current
+        if token.kind == kind and (token.text.upper() if kind == "word" else token.text) in texts:
             self._at += 1
             return True
         return False
 
     def _fail(self, expected: str) -> NoReturn:
-        here = self._current
-        found = "the filter ends" if here.kind == "end" else f"there is {here.text!r}"
-        raise FilterError(f"{expected}, but {found}", self._source, here.position)
+        token = self._current
+        found = "the filter ends" if token.kind == "end" else f"found {token.text!r}"
+        raise FilterError(f"{expected}, but {found}", self._source, token.position)
 
     def _or(self) -> Node:
         found = self._and()
@@ -213,7 +202,7 @@ class _Parser:
     def _not(self) -> Node:
         self._depth += 1
         if self._depth > DEPTH_MAX:
-            raise FilterError(f"more than {DEPTH_MAX} within each other", self._source, self._current.position)
+            raise FilterError(f"nested more than {DEPTH_MAX} deep", self._source, self._current.position)
         try:
             if self._take("NOT"):
                 return Not(self._not())
@@ -228,36 +217,36 @@ class _Parser:
 
     def _predicate(self) -> Node:
         field = self._field()
-        here = self._current
-        if here.kind == "relation":
+        token = self._current
+        if token.kind == "relation":
             self._at += 1
-            relation = {"<>": "!=", "==": "="}.get(here.text, here.text)
-            return Comparison(field, relation, self._constant(), here.position)
+            relation = {"<>": "!=", "==": "="}.get(token.text, token.text)
+            return Comparison(field, relation, self._constant(), token.position)
         if self._take("IS"):
             negated = self._take("NOT")
             if not self._take("NULL"):
                 self._fail("NULL was expected")
-            null = IsNull(field, here.position)
+            null = IsNull(field, token.position)
             return Not(null) if negated else null
         negated = self._take("NOT")
         if self._take("IN"):
-            found: Node = Comparison(field, "IN", self._constants(), here.position)
+            found: Node = Comparison(field, "IN", self._constants(), token.position)
         elif self._take("LIKE"):
             at = self._current
             pattern = self._constant()
             if not isinstance(pattern, str):
                 raise FilterError("LIKE takes text in single quotes", self._source, at.position)
-            found = Comparison(field, "LIKE", pattern, here.position)
+            found = Comparison(field, "LIKE", pattern, token.position)
         else:
             self._fail("a comparison, IN, LIKE or IS was expected")
         return Not(found) if negated else found
 
     def _name(self, *, keyword: bool = False) -> str:
-        here = self._current
-        if here.kind != "quoted" and (here.kind != "word" or (here.text.upper() in _KEYWORDS and not keyword)):
+        token = self._current
+        if token.kind != "quoted" and (token.kind != "word" or (token.text.upper() in _KEYWORDS and not keyword)):
             self._fail("the name of a field was expected")
         self._at += 1
-        return unquote(here.text)
+        return unquote(token.text)
 
     def _field(self) -> Field:
         position = self._current.position
@@ -265,7 +254,7 @@ class _Parser:
         if self._take(".", kind="mark"):
             if name not in NAMESPACES:
                 known = ", ".join(f"{each}." for each in NAMESPACES)
-                raise FilterError(f"there are {known} not {name}.", self._source, position)
+                raise FilterError(f"unknown prefix {name}. (available: {known})", self._source, position)
             inner = self._name()
             if name != "metrics":
                 while self._take(".", kind="mark"):
@@ -282,13 +271,13 @@ class _Parser:
         if name not in ATTRIBUTES:
             known = ", ".join(ATTRIBUTES)
             spaces = ", ".join(f"{each}.NAME" for each in NAMESPACES)
-            hint = f"no field is called {name!r}; there are {spaces}, {', '.join(TIMES)}, {known}"
+            hint = f"no field is called {name!r}; available: {spaces}, {', '.join(TIMES)}, {known}"
             raise FilterError(hint, self._source, position)
         return Field("", name, position)
 
     def _constants(self) -> tuple[Scalar, ...]:
         if not self._take("(", kind="mark"):
-            self._fail("IN takes constants in parentheses; an opening one was expected")
+            self._fail("an opening parenthesis was expected after IN")
         found = [self._constant()]
         while self._take(",", kind="mark"):
             found.append(self._constant())
@@ -297,26 +286,26 @@ class _Parser:
         return tuple(found)
 
     def _constant(self) -> Scalar:
-        here = self._current
-        if here.kind == "number":
-            if len(here.text) > DIGITS_MAX:
-                raise FilterError(f"a number has at most {DIGITS_MAX} digits", self._source, here.position)
+        token = self._current
+        if token.kind == "number":
+            if len(token.text) > DIGITS_MAX:
+                raise FilterError(f"a number has at most {DIGITS_MAX} digits", self._source, token.position)
             self._at += 1
-            return float(here.text) if set(here.text) & set(".eE") else int(here.text)
-        if here.kind == "text":
+            return float(token.text) if set(token.text) & set(".eE") else int(token.text)
+        if token.kind == "text":
             self._at += 1
-            return here.text[1:-1].replace("''", "'")
+            return token.text[1:-1].replace("''", "'")
         if self._take("TRUE"):
             return True
-        if here.kind == "word" and here.text.upper() == "NULL":
-            self._fail("nothing is equal to NULL: say IS NULL or IS NOT NULL")
+        if token.kind == "word" and token.text.upper() == "NULL":
+            self._fail("NULL cannot be compared: use IS NULL or IS NOT NULL")
         if not self._take("FALSE"):
             self._fail("a number, TRUE, FALSE or text in single quotes was expected")
         return False
 
 
 def unquote(name: str) -> str:
-    """A name without the double quotes or backticks around it."""
+    """Strip the double quotes or backticks around a name."""
     quote = name[:1]
     if len(name) > 2 and quote in '"`' and name[-1] == quote:
         return name[1:-1].replace(2 * quote, quote)
@@ -328,7 +317,7 @@ def _tokens(source: str) -> Iterator[_Token]:
     while position < len(source):
         match = _TOKEN.match(source, position)
         if match is None:
-            raise FilterError(f"{source[position]!r} makes no sense here", source, position)
+            raise FilterError(f"unexpected {source[position]!r}", source, position)
         kind = match.lastgroup
         assert kind is not None
         if kind != "space":
@@ -337,15 +326,11 @@ def _tokens(source: str) -> Iterator[_Token]:
     yield _Token("end", "", position)
 
 
-# ------------------------------------------------------------------------------------------------------- what it means
+# ----------------------------------------------------------------------------------------- type checking and evaluation
 
 
 def check_types(node: Node | None, source: str, types: Callable[[Field], str | None]) -> None:
-    """See that constants are of their fields' types. ``types`` tells the type, None where any will do, and may raise.
-
-    Raises:
-        FilterError: a number is compared with text, for example.
-    """
+    """Raise `FilterError` if a constant does not match its field's type. ``types`` returns None for any type."""
     for each in predicates(node):
         kind = types(each.field)
         if not isinstance(each, Comparison) or kind is None:
@@ -355,7 +340,9 @@ def check_types(node: Node | None, source: str, types: Callable[[Field], str | N
             if kind == "json":
                 continue  # a list may hold anything
             if not _fits(kind, value) or (each.relation == "LIKE" and kind != "str"):
-                raise FilterError(f"{each.field} is {kind} and cannot be compared so", source, each.position)
+                raise FilterError(
+                    f"{each.field} is {kind}, which does not match this comparison", source, each.position
+                )
 
 
 def _fits(kind: str, value: Scalar) -> bool:
@@ -367,7 +354,7 @@ def _fits(kind: str, value: Scalar) -> bool:
 
 
 def map_predicates(node: Node | None, change: Callable[[Comparison | IsNull], Comparison | IsNull]) -> Node | None:
-    """The filter with each predicate changed."""
+    """Return the filter with ``change`` applied to each predicate."""
     match node:
         case None:
             return None
@@ -382,7 +369,7 @@ def map_predicates(node: Node | None, change: Callable[[Comparison | IsNull], Co
 
 
 def predicates(node: Node | None) -> Iterator[Comparison | IsNull]:
-    """All predicates of a filter."""
+    """Yield all predicates of a filter."""
     match node:
         case None:
             return
@@ -396,7 +383,7 @@ def predicates(node: Node | None) -> Iterator[Comparison | IsNull]:
 
 
 def conjuncts(node: Node | None) -> Iterator[Comparison]:
-    """The comparisons that must hold for the filter to hold: those by which an index can narrow the search."""
+    """Yield the top-level AND-ed comparisons, which an index can use to narrow a query."""
     match node:
         case And(left, right):
             yield from conjuncts(left)
@@ -408,7 +395,7 @@ def conjuncts(node: Node | None) -> Iterator[Comparison]:
 
 
 def evaluate(node: Node | None, values: Values) -> bool | None:
-    """Is the filter true of an object? None: unknown."""
+    """Evaluate a filter for one object. Returns None for unknown."""
     match node:
         case None:
             return True
@@ -440,12 +427,12 @@ def evaluate(node: Node | None, values: Values) -> bool | None:
 
 
 def compare(value: Any, relation: str, constant: Any) -> bool | None:
-    """A comparison of one value; None when the value is NULL or of another kind than the constant."""
+    """Compare one value with a constant. Returns None if it is NULL or of another type."""
     if value is None:
         return None
     if relation == "IN":
-        answers = [compare(value, "=", each) for each in constant]
-        return True if True in answers else None if None in answers else False
+        results = [compare(value, "=", each) for each in constant]
+        return True if True in results else None if None in results else False
     if relation == "LIKE":
         return bool(like_to_regex(constant).fullmatch(value)) if isinstance(value, str) else None
     if isinstance(value, bool) != isinstance(constant, bool) or isinstance(value, str) != isinstance(constant, str):
@@ -456,7 +443,7 @@ def compare(value: Any, relation: str, constant: Any) -> bool | None:
 
 
 def like_to_regex(like: str) -> re.Pattern[str]:
-    """A LIKE pattern as a regular expression."""
+    """Compile a LIKE pattern."""
     parts: list[str] = []
     literal = False
     for character in like:
@@ -469,9 +456,9 @@ def like_to_regex(like: str) -> re.Pattern[str]:
             parts.append({"%": ".*", "_": "."}.get(character) or re.escape(character))
     if literal:
         parts.append(re.escape("\\"))
-    return re.compile("".join(parts), re.DOTALL)  # the module `re` keeps the last few hundred
+    return re.compile("".join(parts), re.DOTALL)  # `re` caches recent patterns
 
 
 def literal_prefix(like: str) -> str:
-    """The text that everything LIKE the pattern begins with."""
+    """Return the prefix that all matches of a LIKE pattern share."""
     return re.split(r"[%_\\]", like, maxsplit=1)[0]

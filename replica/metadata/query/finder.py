@@ -1,8 +1,7 @@
-"""Finding: a filter, an order, and pages.
+"""The entry point of queries: `find` with a filter, a sort order and pagination.
 
-A question is understood (`plan`), its candidates are read from the narrowest place and judged by the whole filter
-(`candidates`), and the first of them make the page (`ordering`). What a client holds is a page of answers and a page of
-candidates, however many objects there are.
+A query is validated (`plan`), its candidates are read and filtered (`candidates`), and the first matches form the page
+(`pages`). The client holds one page of results and one batch of candidates, however many objects there are.
 """
 
 from __future__ import annotations
@@ -19,14 +18,7 @@ from replica.metadata.objects.params import preview_params
 from replica.metadata.objects.tags import TagStore
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
-from replica.metadata.query.filters import (
-    ATTRIBUTES,
-    Field,
-    check_types,
-    conjuncts,
-    parse,
-    predicates,
-)
+from replica.metadata.query.filters import ATTRIBUTES, Field, check_types, conjuncts, parse, predicates
 from replica.metadata.query.pages import PageScanner
 from replica.metadata.query.plan import (
     NO_RELATED_DATA,
@@ -45,7 +37,7 @@ from replica.metadata.results import Page
 from replica.metadata.storage.database import Database
 
 LIMIT: Final = 100
-"""Objects on a page, unless a find says otherwise."""
+"""The default page size."""
 
 LIMIT_MAX: Final = 10_000
 
@@ -63,7 +55,7 @@ class Finder:
         candidates: CandidateScanner,
         pages: PageScanner,
     ) -> None:
-        self._db, self._keys = db, db.keys
+        self._db = db
         self._types = types
         self._summaries = summaries
         self._tags = tags
@@ -72,8 +64,8 @@ class Finder:
 
     async def find(
         self,
-        type: str | None = None,  # noqa: A002 - the word for it
-        filter: str = "",  # noqa: A002 - the word for it
+        type: str | None = None,
+        filter: str = "",
         *,
         kind: Kind | None = None,
         order_by: str | Sequence[str] = "id",
@@ -81,18 +73,19 @@ class Finder:
         page: str | None = None,
         at: int | None = None,
     ) -> Page:
-        """Objects of a type (or of all types of a kind) of which a filter holds; see `replica.metadata.query.filters`.
+        """Return a page of the objects that match a filter, of one type or of all types of a kind.
 
         Args:
-            order_by: a field, or several of which each decides where those before do not; with ``-`` before it, the
-                greatest first. ``metrics.NAME.best`` has the best first. What has no value comes last.
-            limit: objects on a page.
-            page: ``next`` of the page before; the answer shows the same revision. Ask the same otherwise.
-            at: the revision to show; the newest if left out.
+            filter: such as ``properties.acc > 0.9 AND context = 'exp7'``; the metadata guide describes the language.
+            order_by: one or more fields, each with a leading ``-`` for descending order. ``metrics.NAME.best`` puts
+                the best first. Missing values come last.
+            limit: the page size.
+            page: the ``next`` token of the previous page of the same query. All pages show the same revision.
+            at: the revision to read; by default the newest.
 
         Raises:
-            FilterError: the filter or the order makes no sense; its ``position`` says where. Also when no object of
-                the type has the metric, parameter, tag or free property to order by.
+            FilterError: the filter or order is invalid at ``position``, or no object of the type has the metric,
+                parameter, tag or custom property to order by.
             UnknownType, UnknownProperty: there is no such type or property.
             StaleRevision: ``at`` or the page's revision has been compacted.
         """
@@ -103,8 +96,8 @@ class Finder:
 
     async def find_with_related(
         self,
-        type: str | None = None,  # noqa: A002
-        filter: str = "",  # noqa: A002
+        type: str | None = None,
+        filter: str = "",
         *,
         kind: Kind | None = None,
         order_by: str | Sequence[str] = "id",
@@ -112,10 +105,10 @@ class Finder:
         page: str | None = None,
         at: int | None = None,
     ) -> tuple[Page, dict[int, RelatedData]]:
-        """As `find`, with the metrics, tags and parameters of what is found, by id.
+        """Like `find`, and also return the metrics, tags and parameters of each result, by id.
 
-        A store of an earlier release has no summaries of metrics until somebody filters or sorts by them: that keeps
-        out programs of that release, which looking at a page must not do.
+        In a store of layout 1, metrics are missing until a query filters or sorts by them. That query upgrades the
+        layout and locks out earlier releases, which merely viewing a page must not do.
         """
         found, plan = await self._find_page(
             type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=True
@@ -124,30 +117,23 @@ class Finder:
         known = {each: plan.related.get(each, NO_RELATED_DATA) for each in ids}
 
         async def summaries() -> Mapping[int, Mapping[str, MetricSummary]]:
+            missing = [each for each in ids if not known[each].every_metric]
             try:
-                return await self._summaries.summaries(
-                    [each for each in ids if not known[each].every_metric], at=found.revision
-                )
+                return await self._summaries.summaries(missing, at=found.revision)
             except StaleRevision:
                 return {}
 
         runs = [each.id for each in found if each.kind == "execution"]
         metrics, tags, params = await asyncio.gather(
-            summaries(),
-            self._tags.tags_at(ids, found.revision),
-            preview_params(self._db, runs, found.revision),
+            summaries(), self._tags.tags_at(ids, found.revision), preview_params(self._db, runs, found.revision)
         )
-        return found, {
-            each: RelatedData(
-                metrics=metrics.get(each, known[each].metrics), tags=tags[each], params=params.get(each, {})
-            )
-            for each in ids
-        }
+        metrics = {each: metrics.get(each, known[each].metrics) for each in ids}
+        return found, {each: RelatedData((), metrics[each], tags[each], params=params.get(each, {})) for each in ids}
 
     async def _find_page(
         self,
-        type: str | None,  # noqa: A002
-        filter: str,  # noqa: A002
+        type: str | None,
+        filter: str,
         *,
         kind: Kind | None,
         order_by: str | Sequence[str],
@@ -157,7 +143,7 @@ class Finder:
         every_metric: bool,
     ) -> tuple[Page, QueryPlan]:
         limit = as_int(limit, "limit", least=1, most=LIMIT_MAX)
-        type = None if type is None else as_text("a type", type)  # noqa: A001
+        type = None if type is None else as_text("a type", type)
         kind = None if kind is None else one_of(kind, "a kind", KINDS)
         order = as_text("an order", order_by) if isinstance(order_by, str) else as_tuple(order_by, "fields of an order")
         query = repr((type, as_text("a filter", filter), kind, order))
@@ -165,45 +151,36 @@ class Finder:
         plan = await self.build_plan(type, kind, filter, order, token.revision if token is not None else at)
         plan.every_metric = every_metric
         revision = plan.revision
-        after = tuple(token.place) if token is not None else None
+        after = tuple(token.sort_key) if token is not None else None
         found = await self._pages.first_objects(plan, limit, after)
         if token is None:
             await check_order(self._db, plan, found, order)
-        more = None
+        next_token = None
         if len(found) > limit:
             found = found[:limit]
-            more = encode_token(PageToken(revision, query, list(plan.sort_key(found[-1]))))
-        return Page(items=tuple(found), revision=revision, next=more), plan
+            next_token = encode_token(PageToken(revision, query, list(plan.sort_key(found[-1]))))
+        return Page(items=tuple(found), revision=revision, next=next_token), plan
 
     async def find_all(
-        self,
-        type: str | None = None,  # noqa: A002
-        filter: str = "",  # noqa: A002
-        *,
-        kind: Kind | None = None,
-        at: int | None = None,
+        self, type: str | None = None, filter: str = "", *, kind: Kind | None = None, at: int | None = None
     ) -> AsyncIterator[AnyObject]:
-        """All objects of which a filter holds, one by one in the order of ids, all at one revision."""
+        """Yield all objects that match a filter, in id order, at one revision."""
         plan = await self.build_plan(type, kind, filter, "id", at)
-        async for some in self._candidates.matches(plan, None, CANDIDATE_BATCH):
+        async for batch in self._candidates.matches(plan, None, CANDIDATE_BATCH):
             plan.retain(())
-            for each in some:
+            for each in batch:
                 yield each
 
     async def build_plan(
         self, type_name: str | None, kind: Kind | None, source: str, order_by: str | Sequence[str], at: int | None
     ) -> QueryPlan:
-        """A question understood, at a revision or (None) at the newest."""
+        """Parse and validate a query, at a revision or at the newest."""
         if type_name is not None and at is None:
             typedef, revision = await self._types.type_now(type_name, kind)
             types = [typedef]
         else:
             revision = await self._db.at(at)
-            types = (
-                [await self._types.type_at(revision, type_name, kind)]
-                if type_name is not None
-                else await self._types.types_at(revision, kind)
-            )
+            types = await self._types.select(revision, type_name, kind)
         node = normalize_filter(parse(source), source, types)
 
         def type_of_field(field: Field) -> str | None:
@@ -221,7 +198,7 @@ class Finder:
                 return None
             if not kinds:
                 known = ", ".join(sorted({name for each in types for name in each.properties}))
-                text = f"no property {field.name!r} at position {field.position} (there are: {known or 'none'})"
+                text = f"no property {field.name!r} at position {field.position} (available: {known or 'none'})"
                 raise UnknownProperty(text)
             return kinds.pop() if len(kinds) == 1 else None
 
@@ -230,9 +207,9 @@ class Finder:
         for order, _ in orders:
             type_of_field(order)
         lookup = next((each for each in conjuncts(node) if is_direct_lookup(each)), None)
-        # Members of a context are listed at it: nothing is left to ask of them.
-        rest = remove_conjunct(node, lookup) if lookup is not None and lookup.field.multiple else node
-        plan = QueryPlan(sorted(types, key=lambda each: each.number), node, revision, orders, lookup, rest)
+        # Members are listed from the context, so their membership needs no recheck.
+        residual = remove_conjunct(node, lookup) if lookup is not None and lookup.field.multiple else node
+        plan = QueryPlan(sorted(types, key=lambda each: each.number), node, revision, orders, lookup, residual)
         if plan.names("metrics") or any(each.field.of == "metrics" for each in predicates(node)):
             plan.revision = await self._summaries.with_summaries(plan.revision, at)
         return plan

@@ -1,12 +1,11 @@
-"""The numbers of an index, for whoever asks for objects by them again and again: what a metric of each run came to.
+"""A client-side cache of numeric indexes, for repeated queries that filter by one field and sort by another.
 
-Such an index names the objects in the order of these numbers, and a table shows the newest: to find them, one would
-read all that the filter may hold of, or look at many objects in vain. So the numbers are read once, while questions are
-answered without them, and from then on only what was written since. The part of them that a filter means tells the ids
-of the only objects that can be meant, in any order.
+An index is in value order, while a table of runs shows the newest first. Without a cache, such a query reads either
+every index match or many objects that do not match. So an index is loaded once in the background, while queries run
+without it, and is then updated incrementally. It gives the candidate ids for any sort order.
 
-A column may hold more than its index, and that more than is true (`summaries`), never less. Whoever uses it reads the
-objects, and judges.
+A cached index may have extra entries (deleted ones, and see `summaries`) but never lacks one, so queries recheck the
+objects.
 """
 
 from __future__ import annotations
@@ -26,22 +25,22 @@ from replica.metadata.query import range_cache
 from replica.metadata.query.range_cache import KEYS_PER_READ, ReadChanges
 
 NUMBERS_MAX: Final = 1 << 20
-"""Numbers that are kept in all, 16 bytes each."""
+"""Total number of cached entries, 16 bytes each."""
 
 INDEXES_MAX: Final = 1024
 
 CHANGES_MIN: Final = 4000
-"""A column that was changed so often, and as often as it has numbers, is read anew: it keeps what was deleted."""
+"""Deleted entries stay cached, so an index is reloaded once its changes exceed both this and half its size."""
 
 Pages: TypeAlias = Callable[[], AsyncIterator[list[KeyValue]]]
-"""All keys of the index, in their order."""
+"""Yields all keys of an index in order."""
 
 
 class CachedIndex:
-    """The numbers of one index. A pair is a number, as keys have it, and an id."""
+    """The entries of one numeric index, as pairs of an encoded number and an id."""
 
     def __init__(self, prefix: bytes) -> None:
-        """``prefix``: what stands in all keys of the index before the number. The id stands behind that."""
+        """Each key of the index is ``prefix``, the number, and then the id."""
         self.revisions: deque[int] = deque(maxlen=range_cache.REVISIONS_MAX)
         self._prefix = prefix
         self._numbers = array("Q")
@@ -49,14 +48,14 @@ class CachedIndex:
         self._changes = 0
         self.too_many = False
         self.skips = 0
-        """So many questions go by before it is read again, since it had to make room."""
+        """The number of queries to skip after an eviction before it is loaded again."""
         self.loading: asyncio.Task[None] | None = None
 
     def __len__(self) -> int:
         return len(self._ids)
 
     async def advance(self, revision: int, read: ReadChanges) -> bool:
-        """Know everything at ``revision``; False if that is not known."""
+        """Catch up to ``revision``. Returns False if the cache cannot serve it."""
         if self._changes > max(CHANGES_MIN, len(self) // 2):
             self.clear()
         if await range_cache.catch_up(self, revision, read):
@@ -67,15 +66,13 @@ class CachedIndex:
 
     @property
     def loaded(self) -> bool:
-        """Is it known at any revision?"""
         return bool(self.revisions)
 
     def is_complete_at(self, revision: int) -> bool:
-        """Does it still hold all that it held when it reached a revision?"""
         return revision in self.revisions
 
     async def load(self, revision: int, pages: Pages) -> None:
-        """Read everything there is at ``revision``."""
+        """Read the whole index at ``revision``."""
         numbers, ids = array("Q"), array("Q")
         async for page in pages():
             numbers += parse_hex_column(page, len(self._prefix))
@@ -88,7 +85,7 @@ class CachedIndex:
         self.revisions.append(revision)
 
     def evict(self) -> None:
-        """Keep nothing for now. To read it again must not cost more than the questions that would be quicker."""
+        """Drop the entries, and delay reloading so that it costs no more than it saves."""
         self.skips = len(self) // KEYS_PER_READ
         self.clear()
 
@@ -110,30 +107,30 @@ class CachedIndex:
         self._changes += len(found)
 
     def positions(self, low: int, high: int) -> tuple[int, int]:
-        """Where the numbers from ``low`` to ``high`` stand: from one place to before another."""
+        """Return the half-open range of positions of the numbers from ``low`` to ``high``."""
         begin = bisect_left(self._numbers, low)
         return begin, max(begin, bisect_right(self._numbers, high))
 
     def entries(self, first: bytes, last: bytes, *, descending: bool) -> Iterator[tuple[bytes, int]]:
-        """What keys from ``first`` to before ``last`` begin with, and their ids, in the order of keys or backwards."""
+        """Yield the key up to the id, and the id, of each entry from ``first`` to before ``last``."""
 
         def part(number: int) -> bytes:
             return self._prefix + b"%016x" % number
 
-        # What is written meanwhile makes new ones.
+        # An update replaces the arrays, so these references are a snapshot.
         numbers, ids = self._numbers, self._ids
         low, high = (bisect_left(numbers, end, key=part) for end in (first, last))
         for at in range(high - 1, low - 1, -1) if descending else range(low, high):
             yield part(numbers[at]), ids[at]
 
     def within(self, low: int, high: int) -> array[int]:
-        """The ids of all objects with a number from ``low`` to ``high``, and perhaps of others; some more than once."""
+        """Return the ids with a number from ``low`` to ``high``, possibly with duplicates and false positives."""
         begin, end = self.positions(low, high)
         return self._ids[begin:end]
 
 
 class IndexCache:
-    """All that are kept, of one client or of several."""
+    """An LRU cache of indexes, which several clients may share."""
 
     def __init__(self) -> None:
         self._indexes: OrderedDict[tuple[object, bytes], CachedIndex] = OrderedDict()
@@ -141,10 +138,7 @@ class IndexCache:
     async def get(
         self, owner: object, prefix: bytes, revision: int, read: ReadChanges, pages: Pages
     ) -> CachedIndex | None:
-        """A column that knows everything at ``revision``; None where there is none yet, or cannot be.
-
-        What has never been asked for is read from then on, and nobody waits for it.
-        """
+        """Return an index that is complete at ``revision``, or None. A miss starts loading it in the background."""
         index = self._indexes.setdefault((owner, prefix), CachedIndex(prefix))
         self._indexes.move_to_end((owner, prefix))
         if len(self._indexes) > INDEXES_MAX:
@@ -157,22 +151,22 @@ class IndexCache:
         if index.skips:
             index.skips -= 1
         elif not (index.loaded or index.too_many or loading):
-            index.loading = spawn_background(loop, self._load(index, revision, pages), "synod-columns")
+            index.loading = spawn_background(loop, self._load(index, revision, pages), "synod-index-cache")
         return None
 
     async def wait_loaded(self) -> None:
-        """Wait for what is being read."""
+        """Wait for the background loads."""
         await asyncio.gather(*(each.loading for each in self._indexes.values() if each.loading is not None))
 
     async def _load(self, index: CachedIndex, revision: int, pages: Pages) -> None:
         try:
             await index.load(revision, pages)
         except SynodError:
-            return  # whoever asks next has it read again
+            return  # the next query retries
         self._evict_others(index)
 
     def _evict_others(self, index: CachedIndex) -> None:
-        """Forget what others hold, of those first that were not asked for for longest."""
+        """Evict other indexes, least recently used first, until the cache is within its limit."""
         numbers = sum(map(len, self._indexes.values()))
         for each in self._indexes.values():
             if numbers <= NUMBERS_MAX:
@@ -183,7 +177,7 @@ class IndexCache:
 
 
 def parse_hex_column(page: Sequence[KeyValue], at: int) -> array[int]:
-    """The numbers that stand somewhere in keys, with sixteen digits each."""
+    """Parse the 16 hexadecimal digits at an offset in each key."""
     found = array("Q", bytes.fromhex(b"".join([item.key[at : at + 16] for item in page]).decode()))
     if sys.byteorder == "little":
         found.byteswap()

@@ -1,4 +1,4 @@
-"""What indexes tell of a filter before any object is read: that makes it quicker and never changes what is found."""
+"""Index selection: narrows a query before any object is read. It never changes the result."""
 
 from __future__ import annotations
 
@@ -20,23 +20,21 @@ from replica.metadata.query.plan import QueryPlan, index_covers, index_range
 from replica.metadata.query.range_cache import Pairs
 from replica.metadata.storage.database import Database
 
-INDEXED: Final = frozenset(INDEXED_STATISTICS)
-
 SELECTIVITY_MAX: Final = 0.5
-"""A filter that holds of more is asked of the objects themselves: few of them are read in vain."""
+"""A filter that matches a larger fraction is evaluated on the objects, since few reads are wasted."""
 
 NUMERIC: Final = frozenset({"int", "float"})
 
 
 class Index(msgspec.Struct, frozen=True):
-    """Where an index begins, and how many bytes of its keys stand behind the value: an id, perhaps a writer."""
+    """An index's key prefix, and the length of the key suffix after the value: an id, and possibly a writer."""
 
     begin: bytes
-    tail: int
+    suffix_bytes: int
 
     def ids(self, page: Iterable[KeyValue]) -> list[int]:
-        """The objects in some of its keys, one for each."""
-        return [int(item.key[-self.tail :][:16], 16) for item in page]
+        """Return the object id of each key."""
+        return [int(item.key[-self.suffix_bytes :][:16], 16) for item in page]
 
 
 class IndexSelector:
@@ -48,11 +46,11 @@ class IndexSelector:
         self._cache_owner = object()
 
     def index_of(self, typedef: TypeDef, field: Field) -> Index | None:
-        """The index of a field; None where there is none."""
+        """Return the index of a field, or None."""
         if field.of == "tags":
             return Index(self._keys.value_index(typedef.number, f"tag:{field.name}"), 32)
         if field.of == "metrics":
-            if field.part not in INDEXED:
+            if field.part not in INDEXED_STATISTICS:
                 return None
             return Index(self._keys.value_index(typedef.number, statistic_index(field.part, field.name)), 32)
         if field.name not in typedef.index or not index_covers(typedef, field):
@@ -60,7 +58,7 @@ class IndexSelector:
         return Index(self._keys.index(typedef.number, field.name), 16)
 
     def best_range(self, typedef: TypeDef, node: Node | None) -> tuple[Index, bytes, bytes] | None:
-        """An index and the part of it in which everything lies that can be meant; None when no index helps."""
+        """Return the most selective index with a key range that holds all matches, or None if no index helps."""
         found: dict[Index, tuple[int, bytes, bytes]] = {}
         for each in conjuncts(node):
             index = self.index_of(typedef, each.field)
@@ -69,7 +67,7 @@ class IndexSelector:
                 continue
             rank = {"=": 0, "LIKE": 1}.get(each.relation, 3)
             if index in found:
-                # Two comparisons of one field bound it from both sides.
+                # Two comparisons of one field bound it on both sides.
                 before, first, last = found[index]
                 found[index] = min(before, rank, 2), max(first, ends[0]), min(last, ends[1])
             else:
@@ -80,35 +78,34 @@ class IndexSelector:
         return index, first, max(first, last)
 
     async def possible_ids(self, plan: QueryPlan) -> set[int] | None:
-        """The ids of all objects that the filter may hold of, and of few others; None where that is not known."""
-        parts = await asyncio.gather(*(self._possible_of(each, plan) for each in plan.types))
+        """Return a close superset of the matching ids from the cached indexes, or None if they give none."""
+        parts = await asyncio.gather(*(self._possible_ids_of(each, plan) for each in plan.types))
         known = [each for each in parts if each is not None]
         return set().union(*known) if len(known) == len(parts) else None
 
-    async def _possible_of(self, typedef: TypeDef, plan: QueryPlan) -> Collection[int] | None:
-        """Those of one type."""
+    async def _possible_ids_of(self, typedef: TypeDef, plan: QueryPlan) -> Collection[int] | None:
         bounds = derive_bounds(plan.node, lambda field: self.numeric_index(typedef, field))
         if bounds is None:
             return None
         indexes = indexes_in(bounds)
-        columns = await asyncio.gather(*(self.cached_index(each, plan.revision) for each in indexes))
-        # While one was brought up to date another may have been forgotten.
+        loaded = await asyncio.gather(*(self.cached_index(each, plan.revision) for each in indexes))
+        # One index may have been evicted while another caught up.
         known = {
-            index: column
-            for index, column in zip(indexes, columns, strict=True)
-            if column is not None and column.is_complete_at(plan.revision)
+            index: cached
+            for index, cached in zip(indexes, loaded, strict=True)
+            if cached is not None and cached.is_complete_at(plan.revision)
         }
         if len(known) < len(indexes) or estimate_selectivity(bounds, known) > SELECTIVITY_MAX:
             return None
         return ids_within(bounds, known)
 
     def numeric_index(self, typedef: TypeDef, field: Field) -> Index | None:
-        """The index of a field that has numbers."""
+        """Return the index of a numeric field, or None."""
         numeric = field.of == "metrics" or (field.of == "properties" and typedef.properties.get(field.name) in NUMERIC)
         return self.index_of(typedef, field) if numeric else None
 
     async def cached_index(self, index: Index, revision: int) -> CachedIndex | None:
-        """The numbers in an index; None where they are not known yet."""
+        """Return the cached copy of a numeric index, or None if it is not loaded yet."""
         first = index.begin + b"n"
         last = prefix_end(first)
 
@@ -119,7 +116,7 @@ class IndexSelector:
             found: Pairs = []
             scan = self._db.scan(first, last, until, keys_only=True, page=PAGE_KEYS_MAX, changed_since=since)
             async for items in scan:
-                page = [item for item in items if item.mod_revision > since]  # earlier releases tell all
+                page = [item for item in items if item.mod_revision > since]  # older replicas return all keys
                 found += zip(parse_hex_column(page, len(first)), parse_hex_column(page, len(first) + 16), strict=True)
             return found
 

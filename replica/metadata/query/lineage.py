@@ -1,14 +1,16 @@
-"""Lineage: what an object was made from, and what was made of it, at one revision."""
+"""Lineage queries: breadth-first traversal of the inputs and outputs around an object, at one revision."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from itertools import compress
 from typing import Final, Literal, TypeAlias
+
+import msgspec
 
 from replica.kv.operations import prefix_end
 from replica.metadata.arguments import as_int, as_text, id_of, one_of
-from replica.metadata.errors import NotFound
 from replica.metadata.model import AnyObject, Edge, Ref
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.query.candidates import EDGE_BATCH, CandidateScanner
@@ -17,10 +19,21 @@ from replica.metadata.results import Lineage
 from replica.metadata.storage.database import Database
 
 NODES_MAX: Final = 100_000
-"""Nodes in one lineage; what lies beyond is cut, and said to be."""
+"""Maximum number of nodes in a lineage graph."""
 
 Direction: TypeAlias = Literal["up", "down", "both"]
 _EDGE_CODES: Final[Mapping[str, tuple[bytes, ...]]] = {"up": (b"u",), "down": (b"d",), "both": (b"d", b"u")}
+
+
+class _Graph(msgspec.Struct):
+    """The subgraph that a traversal has found so far."""
+
+    revision: int
+    nodes_max: int
+    nodes: dict[int, AnyObject]
+    depth: dict[int, int]
+    edges: dict[tuple[int, int, str], Edge] = {}
+    cut: set[int] = set()
 
 
 class LineageWalker:
@@ -42,90 +55,62 @@ class LineageWalker:
         at: int | None = None,
         nodes_max: int = NODES_MAX,
     ) -> Lineage:
-        """What an object was made from (``up``), and what was made of it (``down``), breadth first, at one revision.
+        """Return what an object was derived from (``up``) and what was derived from it (``down``).
+
+        ``both`` goes up and down from the object, and does not include its siblings.
 
         Args:
-            hops: edges between the object and the farthest shown; an execution is a hop between its artifacts.
-            stop: a filter; nodes of which it holds are shown, and not gone beyond.
-            nodes_max: nodes shown; ``cut`` names those beyond which there is more.
-
-        ``both`` follows one direction from the object up and one down, not the siblings.
+            hops: the maximum distance in edges. An artifact is two hops from the inputs of the run that produced it.
+            stop: a filter; matching nodes are included but not expanded.
+            nodes_max: the maximum number of nodes. The result's ``cut`` lists the nodes at which a limit was reached.
         """
         one_of(direction, "a direction", _EDGE_CODES)
         hops, nodes_max = as_int(hops, "hops"), as_int(nodes_max, "nodes_max", least=1, most=NODES_MAX)
         root = id_of(ref)
         revision, stop = await self._db.at(at), as_text("a filter", stop)
         stopping = await self._finder.build_plan(None, None, stop, "id", revision) if stop.strip() else None
-        (found,) = await self._reader.objects_at([root], revision)
-        if found is None:
-            raise NotFound(f"there is no object {root} at revision {revision}")
-        nodes: dict[int, AnyObject] = {root: found}
-        depth = {root: 0}
-        edges: dict[tuple[int, int, str], Edge] = {}
-        cut: set[int] = set()
+        graph = _Graph(revision, nodes_max, {root: await self._reader.get(root, at=revision)}, {root: 0})
         for code in _EDGE_CODES[direction]:
             frontier, seen = [root], {root}
             for hop in range(hops + 1):
                 if stopping is not None:
-                    ends = {
-                        each.id
-                        for each in await self._candidates.apply_filter(stopping, [nodes[each] for each in frontier])
-                    }
-                    frontier = [each for each in frontier if each not in ends]
+                    ends = await self._candidates.apply_filter(stopping, [graph.nodes[each] for each in frontier])
+                    stopped = {each.id for each in ends}
+                    frontier = [each for each in frontier if each not in stopped]
                 if not frontier:
                     break
                 if hop == hops:
                     for begin in range(0, len(frontier), EDGE_BATCH):
-                        some = frontier[begin : begin + EDGE_BATCH]
-                        more = await asyncio.gather(*(self._has_edges(each, code, revision) for each in some))
-                        cut.update(each for each, there in zip(some, more, strict=True) if there)
+                        batch = frontier[begin : begin + EDGE_BATCH]
+                        more = await asyncio.gather(*(self._has_edges(each, code, revision) for each in batch))
+                        graph.cut.update(compress(batch, more))
                     break
-                frontier = await self._expand(
-                    frontier=frontier,
-                    code=code,
-                    revision=revision,
-                    nodes=nodes,
-                    depth=depth,
-                    edges=edges,
-                    seen=seen,
-                    cut=cut,
-                    hop=hop,
-                    nodes_max=nodes_max,
-                )
+                frontier = await self._expand(graph, frontier, code, seen)
+                for each in frontier:
+                    graph.depth.setdefault(each, hop + 1)
+        edges, cut = tuple(graph.edges.values()), frozenset(graph.cut)
         return Lineage(
             root=root,
             direction=direction,
-            nodes=nodes,
-            edges=tuple(edges.values()),
-            depth=depth,
-            cut=frozenset(cut),
+            nodes=graph.nodes,
+            edges=edges,
+            depth=graph.depth,
+            cut=cut,
             revision=revision,
         )
 
-    async def _expand(
-        self,
-        *,
-        frontier: list[int],
-        code: bytes,
-        revision: int,
-        nodes: dict[int, AnyObject],
-        depth: dict[int, int],
-        edges: dict[tuple[int, int, str], Edge],
-        seen: set[int],
-        cut: set[int],
-        hop: int,
-        nodes_max: int,
-    ) -> list[int]:
-        """One hop: the edges of all nodes of the front, and the nodes at their ends that are new."""
+    async def _expand(self, graph: _Graph, frontier: list[int], code: bytes, seen: set[int]) -> list[int]:
+        """Add the edges of the frontier to the graph, and return the nodes that they newly reach."""
+        nodes, edges, revision = graph.nodes, graph.edges, graph.revision
         reached: dict[int, None] = {}
         for begin in range(0, len(frontier), EDGE_BATCH):
-            some = frontier[begin : begin + EDGE_BATCH]
-            read = await asyncio.gather(*(self._reader.read_edges(each, code, revision) for each in some))
-            for each, edge in ((each, edge) for each, found in zip(some, read, strict=True) for edge in found):
+            batch = frontier[begin : begin + EDGE_BATCH]
+            read = await asyncio.gather(*(self._reader.read_edges(each, code, revision) for each in batch))
+            for each, edge in ((each, edge) for each, found in zip(batch, read, strict=True) for edge in found):
                 other = edge.target if edge.source == each else edge.source
                 if other not in seen and other not in reached:
-                    if len(nodes) + len(reached) >= nodes_max:
-                        cut.add(each)
+                    if len(nodes) + len(reached) >= graph.nodes_max:
+                        graph.cut.add(each)
                         continue
                     reached[other] = None
                 edges[edge.source, edge.target, edge.kind] = edge
@@ -135,12 +120,10 @@ class LineageWalker:
             if found is not None:
                 nodes[each] = found
                 continue
-            # An output that is staged and not yet published: its edges are written before it is.
+            # A staged output: its edges are written before it is published.
             del reached[each]
             for key in [key for key in edges if each in key[:2]]:
                 del edges[key]
-        for each in reached:
-            depth.setdefault(each, hop + 1)
         return list(reached)
 
     async def _has_edges(self, identity: int, code: bytes, revision: int) -> bool:

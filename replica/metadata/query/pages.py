@@ -1,7 +1,7 @@
-"""The first objects in an order, by the quickest way that is sure to find them.
+"""Top-N scan: finds the first page of a query in its sort order, by the cheapest strategy that is exact.
 
-A page in the order of ids, of revisions or of an index is read from its beginning and no further than it goes; without
-any of these everything is read, and the first are kept.
+In the order of ids, revisions or an index, it reads only as far as the page reaches. Otherwise it reads all candidates
+and keeps the first. Each strategy returns up to ``limit + 1`` objects after the sort key ``after``.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import asyncio
 import heapq
 from collections.abc import AsyncIterator
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -20,46 +20,51 @@ from replica.metadata.model import AnyObject
 from replica.metadata.query.candidates import CANDIDATE_BATCH, EDGE_BATCH, CandidateScanner
 from replica.metadata.query.creation_order import CreationOrder
 from replica.metadata.query.indexes import Index, IndexSelector
-from replica.metadata.query.plan import (
-    NULL_RANK,
-    QueryPlan,
-    RelatedData,
-    has_ambiguous_order,
-)
+from replica.metadata.query.plan import NULL_RANK, QueryPlan, RelatedData, has_ambiguous_order
 from replica.metadata.query.range_cache import Pairs
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import encode_value, trailing_id
 
+Cursor: TypeAlias = tuple[Any, ...] | None
+
 WALKED_MAX: Final = 4 * CANDIDATE_BATCH
-"""Candidates that are taken from an index for its order alone; if they are not enough, everything is read in a scan,
-which is several times quicker an object."""
+"""Candidates read from an index only for its order, before falling back to a scan, which is several times faster per
+object.
+"""
 
 KEYS_PER_OBJECT: Final = 32
-"""So many keys of an index are told in the time that it takes to read an object and what stands beside it."""
+"""Index keys that can be read in the time of one object with its related data."""
 
 REVISION_FIELDS: Final = frozenset({"created", "revision"})
-"""Fields that the store keeps beside every key."""
+"""Fields that the key-value store returns with every key."""
 
 REVISION_BATCH: Final = 2048
-"""So many places in their order are held at once; more than objects come to be in one transaction."""
+"""Positions held at once in revision order; more than the objects that one transaction can create."""
 
 NARROWED_BATCH_MIN: Final = 256
-"""So many, or more, where only some objects can be meant."""
+"""The smallest such batch when the candidate ids are known."""
 
 LISTED_MAX: Final = 2 * PAGE_KEYS_MAX
-"""So many ids are listed from an index to be looked for in another order. A filter that holds of more holds often
-enough of the first objects in any order."""
+"""Ids listed from an index to filter a scan in another order. With more matches, any order finds enough early."""
 
 SELECTIVE_RATIO: Final = 16
-"""A filter that holds of fewer than one in so many of the first objects holds of few, most likely."""
+"""A filter is considered selective if fewer than one in this many of the first objects match."""
 
 PROBE_BATCHES: Final = 4
-"""In so many parts the first objects are looked at, before an index is read that holds very many."""
+"""Batches of the first objects that are tried before a large index range is read."""
 
 
 def _batch_size(limit: int, plan: QueryPlan | None = None) -> int:
-    """Candidates that most likely suffice for a page, and show that they do; fewer where hardly one is in vain."""
+    """Return how many candidates probably fill a page and show that more follow; fewer if nearly all match."""
     return limit + limit // (8 if plan is None or plan.possible is None else 32) + 2
+
+
+def _merge(plan: QueryPlan, kept: list[AnyObject], new: list[AnyObject], limit: int, after: Cursor) -> list[AnyObject]:
+    """Merge new matches into the first ``limit + 1``, and drop the related data of the rest."""
+    new = [each for each in new if after is None or plan.sort_key(each) > after]
+    kept = heapq.nsmallest(limit + 1, kept + new, key=plan.sort_key)
+    plan.retain(kept)
+    return kept
 
 
 class PageScanner:
@@ -71,14 +76,11 @@ class PageScanner:
         self._candidates = candidates
         self._creation_orders: dict[int, CreationOrder] = {}
 
-    async def first_objects(self, plan: QueryPlan, limit: int, after: tuple[Any, ...] | None) -> list[AnyObject]:
-        """The first ``limit + 1`` objects behind a place."""
-        if (
-            len(plan.types) > 1
-            and not plan.by_id
-            and all(self._indexes.index_of(typedef, plan.order) for typedef in plan.types)
-        ):
-            # Each type has an index of its own.
+    async def first_objects(self, plan: QueryPlan, limit: int, after: Cursor) -> list[AnyObject]:
+        """Choose a strategy, and return the first ``limit + 1`` matches after a sort key."""
+        indexed = (self._indexes.index_of(typedef, plan.order) for typedef in plan.types)
+        if len(plan.types) > 1 and not plan.by_id and all(indexed):
+            # Each type has its own index, so scan them separately and merge.
             best: list[AnyObject] = []
             related: dict[int, RelatedData] = {}
             for typedef in plan.types:
@@ -104,22 +106,17 @@ class PageScanner:
         kept: list[AnyObject] = []
         page = min(limit + 1, CANDIDATE_BATCH) if by_id and plan.residual is None else CANDIDATE_BATCH
         first = _batch_size(limit) if by_id else CANDIDATE_BATCH
-        async for some in self._candidates.matches(
-            plan, after[-1] if by_id and after is not None else None, page, first
-        ):
-            new = [each for each in some if after is None or plan.sort_key(each) > after]
-            kept = heapq.nsmallest(limit + 1, kept + new, key=plan.sort_key)
-            plan.retain(kept)
+        begin = after[-1] if by_id and after is not None else None
+        async for batch in self._candidates.matches(plan, begin, page, first):
+            kept = _merge(plan, kept, batch, limit, after)
             if by_id and len(kept) > limit:
                 break
         return kept
 
-    async def _probe_in_id_order(
-        self, plan: QueryPlan, limit: int, after: tuple[Any, ...] | None
-    ) -> list[AnyObject] | None:
-        """The first ``limit + 1`` objects in the order of ids if the filter holds of many; None where it may not.
+    async def _probe_in_id_order(self, plan: QueryPlan, limit: int, after: Cursor) -> list[AnyObject] | None:
+        """Try to fill the page from the first objects in id order. Returns None if too few of them match.
 
-        An index has another order, so all that it holds for the filter would have to be read and sorted.
+        This avoids reading and sorting a large index range, which is in value order.
         """
         if plan.lookup is not None or plan.possible is not None:
             return None
@@ -128,26 +125,22 @@ class PageScanner:
         chosen = self._indexes.best_range(plan.types[0], plan.node)
         if chosen is None or not await self._is_large(*chosen[1:], plan.revision, PAGE_KEYS_MAX):
             return None
-        plain = msgspec.structs.replace(plan, node=None, related={})
+        unindexed = msgspec.structs.replace(plan, node=None, related={})
         kept: list[AnyObject] = []
         batches = 0
-        async for some in self._candidates.matches(
-            plain, None if after is None else after[-1], CANDIDATE_BATCH // PROBE_BATCHES
-        ):
-            kept += [each for each in some if after is None or plan.sort_key(each) > after]
+        begin = None if after is None else after[-1]
+        async for batch in self._candidates.matches(unindexed, begin, CANDIDATE_BATCH // PROBE_BATCHES):
+            kept += [each for each in batch if after is None or plan.sort_key(each) > after]
             batches += 1
             if len(kept) > limit:
-                plan.related = plain.related
+                plan.related = unindexed.related
                 return kept[: limit + 1]
             if batches == PROBE_BATCHES:
                 break
         return None
 
-    async def _by_revision(self, plan: QueryPlan, limit: int, after: tuple[Any, ...] | None) -> list[AnyObject]:
-        """The first ``limit + 1`` objects behind a place, in the order of revisions.
-
-        The store tells these with the keys alone: all of them are looked at, and only objects that come first are read.
-        """
+    async def _by_revision(self, plan: QueryPlan, limit: int, after: Cursor) -> list[AnyObject]:
+        """Fill the page in revision order. Keys carry their revisions, so only the first objects have to be read."""
         begin = None if after is None else after[1]
         kept: list[AnyObject] = []
         read, next_read = 0, _batch_size(limit, plan)
@@ -155,20 +148,14 @@ class PageScanner:
             most = REVISION_BATCH if plan.possible is None else max(NARROWED_BATCH_MIN, 2 * next_read)
             first = await self._first_by_revision(plan, begin, most)
             complete = len(first) < most
-            # Of what shares the last revision some may be missing.
+            # The objects of the last revision may be incomplete.
             left = first if complete else [each for each in first if each[0] != first[-1][0]]
             while left:
                 end = min(CANDIDATE_BATCH, next_read)
                 while 0 < end < len(left) and left[end][0] == left[end - 1][0]:
                     end += 1
                 ids = [identity for _, identity in left[:end]]
-                kept += [
-                    each
-                    for each in await self._candidates.read_matching(plan, ids)
-                    if after is None or plan.sort_key(each) > after
-                ]
-                kept = heapq.nsmallest(limit + 1, kept, key=plan.sort_key)
-                plan.retain(kept)
+                kept = _merge(plan, kept, await self._candidates.read_matching(plan, ids), limit, after)
                 if len(kept) > limit:
                     return kept
                 left = left[end:]
@@ -182,7 +169,7 @@ class PageScanner:
             begin = first[-1][0]
 
     async def _selective_ids(self, plan: QueryPlan) -> set[int] | None:
-        """The ids of all objects of which the filter may hold, if an index has them and they are few enough to list."""
+        """Return the candidate ids from an index, or None if there is no index or there are too many."""
         if len(plan.types) != 1 or (chosen := self._indexes.best_range(plan.types[0], plan.node)) is None:
             return None
         found: set[int] = set()
@@ -193,33 +180,33 @@ class PageScanner:
         return found
 
     async def _first_by_revision(self, plan: QueryPlan, begin: int | None, most: int) -> Pairs:
-        """Revisions and ids of the first objects from ``begin`` on. Where the greatest come first they are negative."""
+        """Return the revisions and ids of the first objects from ``begin`` on; revisions are negated if descending."""
         sign, possible = -1 if plan.descending else 1, plan.possible
         created = plan.order.name == "created"
         first: Pairs = []
         for typedef in plan.types:
             if created and (known := await self._creation_order(typedef.number, plan.revision)) is not None:
-                some = known.first(plan.revision, begin, most, descending=plan.descending, among=possible)
-                first = heapq.nsmallest(most, first + some)
+                batch = known.first(plan.revision, begin, most, descending=plan.descending, among=possible)
+                first = heapq.nsmallest(most, first + batch)
                 continue
             pages = self._db.scan(
                 *self._keys.objects_of(typedef.number), plan.revision, keys_only=True, page=PAGE_KEYS_MAX
             )
             async for page in pages:
-                places = (
+                pairs = (
                     (sign * (item.create_revision if created else item.mod_revision), trailing_id(item.key))
                     for item in page
                 )
                 first += [
                     each
-                    for each in places
+                    for each in pairs
                     if (begin is None or each[0] >= begin) and (possible is None or each[1] in possible)
                 ]
                 first = heapq.nsmallest(most, first)
         return first
 
     async def _creation_order(self, number: int, revision: int) -> CreationOrder | None:
-        """The objects of a type in the order in which they came to be; None where that is not known."""
+        """Return the cached creation order of a type, or None if it cannot serve the revision."""
 
         async def read(until: int, since: int) -> Pairs:
             interval = self._keys.objects_of(number)
@@ -230,10 +217,9 @@ class PageScanner:
         return known if await known.advance(revision, read) else None
 
     async def _without_large_context(self, plan: QueryPlan) -> QueryPlan:
-        """The same question without its narrowing to a context that has very many members.
+        """Replace the lookup of a large context with a filter on each object.
 
-        To walk an index in the order that is wanted, and to ask of each object whether it belongs there, is quicker
-        then than to read all members.
+        Walking the index of the sort field and testing membership is then faster than reading all members.
         """
         lookup = plan.lookup
         if lookup is None or not lookup.field.multiple or len(plan.types) != 1:
@@ -248,17 +234,17 @@ class PageScanner:
         return plan
 
     async def _is_large(self, first: bytes, last: bytes, revision: int, keys: int | None = None) -> bool:
-        """Does an interval hold more than is read and judged at once, or so many keys?"""
+        """Return True if a range holds at least ``keys`` keys, by default one batch of candidates."""
         most = CANDIDATE_BATCH if keys is None else keys
         async for page in self._db.scan(first, last, revision, keys_only=True, page=most):
             return len(page) == most
         return False
 
-    async def _walk_index(self, plan: QueryPlan, limit: int, after: tuple[Any, ...] | None) -> list[AnyObject] | None:
-        """The first ``limit + 1`` objects behind a place, from an index that has their order; None where none has.
+    async def _walk_index(self, plan: QueryPlan, limit: int, after: Cursor) -> list[AnyObject] | None:
+        """Fill the page by walking the index of the sort field. Returns None if that is impossible or too slow.
 
-        Values of one place in the index (long text, large integers) have any order there, so what is found ends only
-        where the index has gone beyond the place of the last.
+        Values with the same encoding (long strings, large integers) are unordered in the index, so the walk continues
+        until it has passed the encoding of the last result.
         """
         typedef, field = plan.types[0] if len(plan.types) == 1 else None, plan.order
         index = None if typedef is None else self._indexes.index_of(typedef, field)
@@ -272,9 +258,9 @@ class PageScanner:
             else:
                 few = len(possible) <= _batch_size(limit)
             if few:
-                return None  # they are all read
+                return None  # reading them all is cheaper
             chosen = None
-        # A comparison of the field itself holds of nothing that has no value, nothing that is not in the index.
+        # If the filter compares the sort field, objects without a value cannot match, so the index is complete.
         bounded = chosen is not None
         first, last = chosen[1:] if chosen is not None else (begin, prefix_end(begin))
         if after is not None:
@@ -295,12 +281,8 @@ class PageScanner:
                 return None
             ids = list(dict.fromkeys(identity for _, identity in entries if identity not in seen))
             seen.update(ids)
-            for each in await self._candidates.read_matching(plan, ids):
-                place = plan.sort_key(each)
-                if place[0] != NULL_RANK and (after is None or place > after):
-                    kept.append(each)
-            kept = heapq.nsmallest(limit + 1, kept, key=plan.sort_key)
-            plan.retain(kept)
+            matches = await self._candidates.read_matching(plan, ids)
+            kept = _merge(plan, kept, [each for each in matches if plan.sort_key(each)[0] != NULL_RANK], limit, after)
             if entries and len(kept) > limit:
                 bound = begin + encode_value(plan.value(kept[-1], field))
                 if entries[-1][0] < bound if plan.descending else entries[-1][0] > bound:
@@ -313,22 +295,19 @@ class PageScanner:
     async def _index_entries(
         self, plan: QueryPlan, index: Index, first: bytes, last: bytes, batch_size: int
     ) -> AsyncIterator[tuple[int, list[tuple[bytes, int]]]]:
-        """What keys of an index begin with, and their ids, in the order of the search, and how many keys were read.
-
-        Only what can be meant is told, some at a time.
-        """
+        """Yield the number of keys read and a batch of candidates' (key up to the id, id), in the query's order."""
         possible, descending = plan.possible, plan.descending
-        column = None
+        cached = None
         if possible is not None and self._indexes.numeric_index(plan.types[0], plan.order) is not None:
-            column = await self._indexes.cached_index(index, plan.revision)
-        if column is not None and possible is not None:
-            known = (each for each in column.entries(first, last, descending=descending) if each[1] in possible)
-            while some := list(islice(known, batch_size)):
-                yield 0, some
+            cached = await self._indexes.cached_index(index, plan.revision)
+        if cached is not None and possible is not None:
+            known = (each for each in cached.entries(first, last, descending=descending) if each[1] in possible)
+            while batch := list(islice(known, batch_size)):
+                yield 0, batch
             return
         size = batch_size if possible is None else PAGE_KEYS
         async for page in self._db.scan(first, last, plan.revision, keys_only=True, reverse=descending, page=size):
-            parts = (item.key[: -index.tail] for item in page)
+            parts = (item.key[: -index.suffix_bytes] for item in page)
             entries = [
                 each for each in zip(parts, index.ids(page), strict=True) if possible is None or each[1] in possible
             ]

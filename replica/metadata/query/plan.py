@@ -1,7 +1,4 @@
-"""A question understood: what an order means, where an object stands in it, what part of an index is concerned.
-
-Nothing in here reads the store.
-"""
+"""The query plan of a `find`: normalized filter, sort order, sort keys, index ranges and page tokens. No I/O."""
 
 from __future__ import annotations
 
@@ -16,12 +13,7 @@ import msgspec
 from replica.kv.operations import prefix_end
 from replica.metadata.arguments import as_text, as_tuple
 from replica.metadata.errors import FilterError, InvalidValue
-from replica.metadata.model import (
-    AnyObject,
-    Context,
-    MetricSummary,
-    TypeDef,
-)
+from replica.metadata.model import AnyObject, Context, MetricSummary, TypeDef
 from replica.metadata.properties import INDEXABLE_ATTRIBUTES, is_nan
 from replica.metadata.query.filters import (
     ATTRIBUTES,
@@ -41,104 +33,102 @@ from replica.metadata.query.filters import (
 from replica.metadata.storage.keys import encode_value
 
 ORDERS_MAX: Final = 8
-"""Fields of one order."""
+"""Maximum number of sort fields."""
 
 NULL_RANK: Final = 2
-"""The place in an order of what has no value."""
+"""The first element of the sort key of a missing value; it sorts last."""
 
 
 class PageToken(msgspec.Struct, frozen=True, array_like=True):
-    """Where a page ends: the revision, the question, and the place of the last object in the order."""
+    """The position after a page: its revision, the query, and the sort key of its last object."""
 
     revision: int
     query: str
-    place: list[Any]
+    sort_key: list[Any]
 
 
 class RelatedData(msgspec.Struct, frozen=True):
-    """What is known of an object and does not stand in it."""
+    """The data about an object that is stored under other keys."""
 
     contexts: Sequence[Context] = ()
     metrics: Mapping[str, MetricSummary] = {}
     tags: Mapping[str, str] = {}
     every_metric: bool = False
-    """All metrics are here, and not only those that were asked for."""
+    """True if ``metrics`` is complete, rather than limited to those that the query uses."""
     params: Mapping[str, Any] = {}
 
 
 NO_RELATED_DATA: Final = RelatedData()
 
 Order: TypeAlias = tuple[Field, bool]
-"""A field, and whether the greatest comes first."""
+"""A sort field, and whether it is descending."""
 
 
 class QueryPlan(msgspec.Struct):
-    """A find, understood."""
+    """A validated query, and the state of its execution."""
 
     types: list[TypeDef]
     node: Node | None
     revision: int
     orders: tuple[Order, ...]
-    """The first decides; where it does not, the next."""
     lookup: Comparison | None
-    """What names the only objects that can be meant."""
+    """A comparison that identifies the candidates directly, by id, name or context."""
     residual: Node | None
-    """What is to be asked of those."""
+    """The filter to evaluate on each candidate."""
     possible: set[int] | None = None
-    """The ids of all objects that can be meant, and of few others, where that is known."""
+    """A close superset of the ids of all matches, if the indexes give one."""
     every_metric: bool = False
-    """Those of what is found are wanted, whatever filter and order ask for."""
+    """True if the caller wants all metrics of the results, not only those that the query uses."""
     related: dict[int, RelatedData] = {}
-    """Of the objects that were found so far, where filter or order need it."""
+    """The related data of the results so far, if the filter or order needs it."""
 
     @property
     def order(self) -> Field:
-        """What decides first."""
+        """The primary sort field."""
         return self.orders[0][0]
 
     @property
     def descending(self) -> bool:
-        """Does the greatest come first?"""
         return self.orders[0][1]
 
     @property
     def by_id(self) -> bool:
-        """Is the order that of ids?"""
+        """True if the results are sorted by id."""
         return self.order.name == "id" and not self.order.of
 
     @property
     def needs_contexts(self) -> bool:
-        """Does the filter ask for them?"""
+        """True if the residual filter tests contexts."""
         return any(each.field.multiple for each in predicates(self.residual))
 
-    def names(self, of: str) -> list[str]:
-        """The metrics, tags or parameters that filter and order ask for."""
+    def names(self, namespace: str) -> list[str]:
+        """Return the names in one namespace that the filter and order use."""
         fields = [*(each.field for each in predicates(self.residual)), *(field for field, _ in self.orders)]
-        return list(dict.fromkeys(field.name for field in fields if field.of == of))
+        return list(dict.fromkeys(field.name for field in fields if field.of == namespace))
 
     def value(self, obj: AnyObject, field: Field) -> Any:
-        """The value of a field."""
+        """Return the value of an object's field."""
         return field_getter(obj, self.related.get(obj.id, NO_RELATED_DATA))(field)
 
     def retain(self, found: Iterable[AnyObject]) -> None:
-        """Forget what stands beside all others."""
+        """Drop the related data of all other objects."""
         if self.related:
             self.related = {each.id: self.related[each.id] for each in found if each.id in self.related}
 
     def sort_key(self, obj: AnyObject) -> tuple[Any, ...]:
-        """Where an object stands in the order; ends with its id, so that no two stand in one place."""
-        place: list[Any] = []
+        """Return an object's sort key. It ends with the id, so it is unique."""
+        key: list[Any] = []
         for field, descending in self.orders:
             if field.name == "id" and not field.of:
-                place.append(-obj.id if descending else obj.id)
-                break  # nothing is left to decide
-            place += _rank(self.value(obj, field), descending)
-        return (*place, obj.id)
+                key.append(-obj.id if descending else obj.id)
+                break  # ids are unique
+            key += _rank(self.value(obj, field), descending)
+        return (*key, obj.id)
 
-    def value_at(self, place: tuple[Any, ...], boolean: bool) -> Any:
-        """The value of the first field that stands at a place, which is not `NULL_RANK`."""
-        value = place[1]
-        if place[0] == 1:
+    def value_at(self, key: tuple[Any, ...], boolean: bool) -> Any:
+        """Return the primary field's value in a sort key whose rank is not `NULL_RANK`."""
+        value = key[1]
+        if key[0] == 1:
             return "".join(chr(-each) for each in value[:-1]) if self.descending else value
         if boolean:
             return bool(value)
@@ -146,7 +136,7 @@ class QueryPlan(msgspec.Struct):
 
 
 def _rank(value: Any, descending: bool) -> tuple[int, Any]:
-    """Numbers, then text, then what has no value."""
+    """Sort numbers first, then strings, then missing values."""
     if value is None or is_nan(value) or not isinstance(value, bool | int | float | str):
         return NULL_RANK, 0
     if isinstance(value, str):
@@ -155,13 +145,13 @@ def _rank(value: Any, descending: bool) -> tuple[int, Any]:
 
 
 def is_direct_lookup(each: Comparison) -> bool:
-    """It names the only objects that can be meant."""
+    """Return True if a comparison identifies its matches by id, name or context."""
     named = {"id", "name", "external_id", "context", "context_id"}
     return not each.field.of and each.field.name in named and each.relation in {"=", "IN"}
 
 
 def remove_conjunct(node: Node | None, known: Comparison) -> Node | None:
-    """A filter without one of its conjuncts."""
+    """Return the filter without one of its conjuncts."""
     if node is known:
         return None
     if not isinstance(node, And):
@@ -171,7 +161,7 @@ def remove_conjunct(node: Node | None, known: Comparison) -> Node | None:
 
 
 def index_covers(typedef: TypeDef, field: Field) -> bool:
-    """An index of the field's name is one of this field: a property may bear the name of an attribute, and has it."""
+    """Return True if an index of this name covers the field. A property shadows an attribute of the same name."""
     if field.of == "properties":
         return field.name in typedef.properties
     return (
@@ -183,17 +173,17 @@ def index_covers(typedef: TypeDef, field: Field) -> bool:
 
 
 def has_ambiguous_order(key: bytes) -> bool:
-    """Text with a zero byte within: there the order of keys is not that of values."""
+    """Return True if a key encodes a string with a zero byte, for which key order is not value order."""
     return b"\x00" in key[:-1]
 
 
 def _descending_key(text: str) -> tuple[int, ...]:
-    """Sorts the other way round: the greatest text first, a longer one before what it begins with."""
+    """Return a key that sorts strings in reverse, each before its own prefixes."""
     return (*(-ord(character) for character in text), 1)
 
 
 def field_getter(obj: AnyObject, related: RelatedData) -> Callable[[Field], Any]:
-    """The fields of an object."""
+    """Return a function that gives the values of an object's fields."""
 
     def value(field: Field) -> Any:
         match field.of:
@@ -215,14 +205,14 @@ def field_getter(obj: AnyObject, related: RelatedData) -> Callable[[Field], Any]
         if field.name == "context_id":
             return [each.id for each in related.contexts]
         found = getattr(obj, field.name, None)
-        # Text that was never given is absent.
+        # An empty attribute counts as NULL.
         return None if found == "" else found
 
     return value
 
 
 def get_nested(values: Mapping[str, Any], name: str) -> Any:
-    """The value of a dotted name: that of the whole name if there is one, else the value within nested objects."""
+    """Look up a dotted name: first as a whole, then as a path through nested objects."""
     if name in values:
         return values[name]
     dot = name.find(".")
@@ -235,7 +225,7 @@ def get_nested(values: Mapping[str, Any], name: str) -> Any:
 
 
 def normalize_filter(node: Node | None, source: str, types: Sequence[TypeDef]) -> Node | None:
-    """The filter with the best value of a metric by its direction, and with times in milliseconds."""
+    """Replace ``best`` with ``min`` or ``max``, and dates with milliseconds."""
 
     def change(each: Comparison | IsNull) -> Comparison | IsNull:
         field = each.field
@@ -243,25 +233,25 @@ def normalize_filter(node: Node | None, source: str, types: Sequence[TypeDef]) -
             return msgspec.structs.replace(each, field=resolve_best(field, types, source))
         if field.of or field.name not in TIMES:
             return each
-        place = Field("", TIMES[field.name], field.position)
+        stored = Field("", TIMES[field.name], field.position)
         if isinstance(each, IsNull):
-            return IsNull(place, each.position)
+            return IsNull(stored, each.position)
         values = each.value if each.relation == "IN" else (each.value,)
         moments = tuple(_milliseconds(value, source, each.position) for value in values)
-        return Comparison(place, each.relation, moments if each.relation == "IN" else moments[0], each.position)
+        return Comparison(stored, each.relation, moments if each.relation == "IN" else moments[0], each.position)
 
     return map_predicates(node, change)
 
 
 def resolve_best(field: Field, types: Sequence[TypeDef], source: str) -> Field:
-    """The figure that is a metric's best. Raises `FilterError` where nobody said which."""
+    """Replace ``best`` by the metric's declared direction. Raises `FilterError` if there is no single one."""
     if not field.part.startswith("best"):
         return field
     known = {typedef.metrics[field.name] for typedef in types if field.name in typedef.metrics}
     if len(known) != 1:
         raise FilterError(
-            f"nobody said whether the smallest or the greatest {field.name!r} is the best: ask for metrics.NAME.min or "
-            ".max, or say so in define_type(…, metrics={NAME: 'max'})",
+            f"the best direction of {field.name!r} is not declared: use metrics.NAME.min or .max, "
+            "or declare it with define_type(…, metrics={NAME: 'max'})",
             source,
             field.position,
         )
@@ -269,26 +259,26 @@ def resolve_best(field: Field, types: Sequence[TypeDef], source: str) -> Field:
 
 
 def _milliseconds(value: Any, source: str, position: int) -> int:
-    """A date, or a date and a time, in ISO 8601; without a zone it is UTC."""
+    """Parse an ISO 8601 date or time; without a zone it is UTC."""
     try:
         moment = datetime.fromisoformat(value)
     except (TypeError, ValueError):
         raise FilterError(
-            "a time is compared with text such as '2026-01-31' or '2026-01-31T12:00'", source, position
+            "a time must be compared with a string such as '2026-01-31' or '2026-01-31T12:00'", source, position
         ) from None
     return round((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000)
 
 
 def parse_orders(order_by: str | Sequence[str], types: Sequence[TypeDef]) -> tuple[Order, ...]:
-    """The fields of an order. Raises `FilterError`."""
+    """Parse the sort fields. Raises `FilterError`."""
     given = (order_by,) if isinstance(order_by, str) else as_tuple(order_by, "fields of an order")
     if not 0 < len(given) <= ORDERS_MAX:
-        raise InvalidValue(f"an order has 1 to {ORDERS_MAX} fields, not {len(given)}")
+        raise InvalidValue(f"an order must have 1 to {ORDERS_MAX} fields, not {len(given)}")
     found = []
     for each in given:
         field, descending = parse_order(each)
         if field.part == "best":
-            # The best first, whichever that is.
+            # The best value comes first, in either direction.
             best = resolve_best(field, types, each)
             field, descending = best, (best.part == "max") != descending
         found.append((resolve_best(field, types, each), descending))
@@ -296,24 +286,24 @@ def parse_orders(order_by: str | Sequence[str], types: Sequence[TypeDef]) -> tup
 
 
 def parse_order(order_by: str) -> tuple[Field, bool]:
-    """The field of an order, and whether the greatest comes first. Raises `FilterError`."""
+    """Parse one sort field, and whether it is descending. Raises `FilterError`."""
     order = as_text("an order", order_by)
     descending = order.startswith("-")
     name = order[1:] if descending else order
-    of, dot, rest = name.partition(".")
-    if of == "metrics" and rest:
+    namespace, dot, rest = name.partition(".")
+    if namespace == "metrics" and rest:
         metric, dot, part = rest.rpartition(".")
         named = bool(dot) and part in STATISTICS
         metric, part = (metric, part) if named else (rest, "last")
-        return Field(of, unquote(metric), int(descending), part), descending
-    if dot and of in NAMESPACES and rest:
-        return Field(of, unquote(rest), int(descending)), descending
+        return Field(namespace, unquote(metric), int(descending), part), descending
+    if dot and namespace in NAMESPACES and rest:
+        return Field(namespace, unquote(rest), int(descending)), descending
     name = unquote(name)
     name = TIMES.get(name, name)
     if name not in ATTRIBUTES or Field("", name).multiple:
         known = ", ".join(each for each in ATTRIBUTES if not Field("", each).multiple)
         raise FilterError(
-            f"nothing is ordered by {name!r}; there are {', '.join(f'{each}.NAME' for each in NAMESPACES)}, {known}",
+            f"cannot order by {name!r}; available: {', '.join(f'{each}.NAME' for each in NAMESPACES)}, {known}",
             order,
             int(descending),
         )
@@ -321,14 +311,14 @@ def parse_order(order_by: str) -> tuple[Field, bool]:
 
 
 def index_range(begin: bytes, each: Comparison) -> tuple[bytes, bytes] | None:
-    """Where in an index everything lies of which a comparison may hold. Wider is allowed, narrower is not."""
+    """Return a key range that holds all matches of a comparison. It may be too wide, never too narrow."""
     if each.relation == "LIKE":
         prefix = begin + encode_value(literal_prefix(each.value))[:-1]
         return prefix, prefix_end(prefix)
     if each.relation in {"IN", "!="}:
         return None
     part = encode_value(each.value)
-    # Long text counts with its beginning alone: what is equal there may lie on either side.
+    # Long strings are indexed by a prefix, so an equal entry may lie on either side of the bound.
     same = begin + (part[:-1] if part[:1] == b"s" else part)
     kind = begin + part[:1]
     match each.relation:
@@ -345,14 +335,15 @@ def encode_token(token: PageToken) -> str:
 
 
 def decode_token(text: str | None, query: str, at: int | None) -> PageToken | None:
-    """Raises `InvalidValue`."""
+    """Decode a page token and check that it belongs to the query. Raises `InvalidValue`."""
     if text is None:
         return None
     try:
         content = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
         token = msgspec.msgpack.decode(content, type=PageToken)
     except (ValueError, binascii.Error, msgspec.MsgspecError, AttributeError, TypeError):
-        raise InvalidValue(f"{text!r} is no page token of this store") from None
+        raise InvalidValue(f"{text!r} is not a valid page token") from None
     if token.query != query or at not in {None, token.revision}:
-        raise InvalidValue("the page token belongs to another question: ask the same with it, or leave it out")
-    return msgspec.structs.replace(token, place=[tuple(x) if isinstance(x, list) else x for x in token.place])
+        raise InvalidValue("the page token belongs to another query: repeat that query, or leave the token out")
+    key = [tuple(each) if isinstance(each, list) else each for each in token.sort_key]
+    return msgspec.structs.replace(token, sort_key=key)

@@ -1,8 +1,8 @@
-"""Something that a client keeps of very many keys, and brings up to date by asking what was written since.
+"""Incremental refresh of a client-side cache of a key range, by reading the keys changed since its last revision.
 
-What is kept at one revision, a *point*, is all that was there then. It may be more: what was deleted is not told, so it
-stays, and whoever goes by it looks at the objects themselves. Between two points a key may have come and gone, so
-another revision in the past is not answered.
+At each revision in `RangeCache.revisions`, the cache holds every key that existed then. Deletions are not reported, so
+it may hold more, and callers recheck the objects. It cannot serve other past revisions, because a key may have been
+created and deleted between two refreshes.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from typing import Final, Protocol, TypeAlias
 from replica.metadata.errors import StaleRevision
 
 REVISIONS_MAX: Final = 256
-"""So many revisions are remembered at which everything is known: those of pages that somebody may go on from."""
+"""Complete revisions that are remembered, for queries that continue from a page token."""
 
 REVISIONS_PER_READ: Final = 4096
-"""A replica tells what changed within so many revisions without looking at every key."""
+"""A replica can list the changes within this many revisions without scanning every key."""
 
 CONCURRENT_READS: Final = 8
 KEYS_PER_READ: Final = 4000
-"""Of all keys, about so many are told at once."""
+"""The approximate number of keys that one read of a full scan returns."""
 
 Pairs: TypeAlias = list[tuple[int, int]]
-"""What is told of each key: two numbers, the second of them an id."""
+"""For each key, a number and an object id."""
 
 ReadChanges: TypeAlias = Callable[[int, int], Awaitable[Pairs]]
-"""What there is at one revision that was written after another; all there is, if that is 0."""
+"""Reads the keys at one revision that were written after another; all keys if that is 0."""
 
 
 class RangeCache(Protocol):
@@ -47,7 +47,9 @@ class RangeCache(Protocol):
 
 
 async def catch_up(cache: RangeCache, revision: int, read: ReadChanges) -> bool:
-    """Know everything at ``revision`` by what was written since the last point; False where that does not do."""
+    """Update a cache to ``revision``. Returns False if it is empty, ahead, too far behind, or changes were
+    compacted.
+    """
     while revision not in cache.revisions:
         last = cache.revisions[-1] if cache.revisions else 0
         behind = -(-(revision - last) // REVISIONS_PER_READ)
@@ -60,7 +62,7 @@ async def catch_up(cache: RangeCache, revision: int, read: ReadChanges) -> bool:
         except StaleRevision:
             cache.clear()
             return False
-        if cache.revisions and cache.revisions[-1] == last:  # nobody else was quicker
+        if cache.revisions and cache.revisions[-1] == last:  # no other task advanced it meanwhile
             if found := [pair for part in parts for pair in part]:
                 cache.add(found, last)
             cache.revisions.append(until)

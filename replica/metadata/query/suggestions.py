@@ -15,10 +15,10 @@ from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import hexadecimal
 
-NOUNS: Final = {"metrics": "metric", "params": "parameter", "tags": "tag", "custom": "free property"}
+NOUNS: Final = {"metrics": "metric", "params": "parameter", "tags": "tag", "custom": "custom property"}
 
 NAMES_MAX: Final = 50_000
-"""Names that are compared with the unknown one."""
+"""Maximum number of names that are compared with the unknown one."""
 
 SHOWN_MAX: Final = 5
 
@@ -50,7 +50,7 @@ def _suggest(name: str, known: set[str]) -> str:
     if near:
         return f"did you mean {' or '.join(map(repr, near[:SHOWN_MAX]))}?"
     more = ", …" if len(known) > SHOWN_MAX else ""
-    return f"there are: {', '.join(sorted(known)[:SHOWN_MAX]) or 'none'}{more}"
+    return f"available: {', '.join(sorted(known)[:SHOWN_MAX]) or 'none'}{more}"
 
 
 async def _names(db: Database, types: Sequence[TypeDef], namespace: str, revision: int) -> AsyncIterator[str]:

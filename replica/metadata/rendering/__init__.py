@@ -1,0 +1,1 @@
+"""Text, HTML, pandas and Graphviz renderings of metadata objects and query results."""

@@ -1,7 +1,7 @@
-"""Lineage for people: as a tree of text, as a Graphviz graph, and, where Graphviz is installed, as an SVG picture.
+"""Render a lineage graph as a text tree, as Graphviz DOT, or as SVG if Graphviz is installed.
 
-Artifacts are boxes, executions rounded, contexts dashed; colour says the state, and a node beyond which there is more
-ends in "…". The graph runs from left to right, downstream.
+Artifacts are boxes, executions are rounded and contexts dashed. Colour shows the state, and "…" marks a node at which
+the traversal was cut off. Downstream is to the right.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from replica.metadata.model import SERIAL_BITS, AnyObject, Artifact, Context, Ed
 from replica.metadata.results import Lineage
 
 LINES_MAX: Final = 10_000
-"""Lines of a tree."""
+"""Maximum number of lines in a tree."""
 
 DRAWING_TIMEOUT_S: Final = 60.0
 VALUE_CHARACTERS_MAX: Final = 24
@@ -38,13 +38,13 @@ COLOURS: Final[Mapping[str, str]] = {
 
 
 class NoGraphviz(NotCommitted):
-    """There is no program ``dot``, or it would not draw."""
+    """The Graphviz program ``dot`` is missing, or failed."""
 
-    advice = "install Graphviz, or use the graph itself (--dot)"
+    advice = "install Graphviz, or write the DOT source instead (--dot)"
 
 
 def line(obj: AnyObject) -> str:
-    """An object in a line: label, state, and what it was made with."""
+    """Describe an object in one line: label, id, state and the first properties."""
     state = getattr(obj, "state", "")
     values = " ".join(f"{name}={_abbreviate(value)}" for name, value in sorted(obj.properties.items())[:VALUES_SHOWN])
     quiet = state in {"", "LIVE", "COMPLETE"}
@@ -52,7 +52,7 @@ def line(obj: AnyObject) -> str:
 
 
 def tree(found: Lineage) -> list[str]:
-    """The lineage as lines, from its root; what was shown already is named and not gone into again."""
+    """Return the lines of a tree, from the root. A node that appears again is not expanded again."""
     lines = [line(found.nodes[found.root])]
     directions = {"up": ("up",), "down": ("down",), "both": ("up", "down")}[found.direction]
     for direction in directions:
@@ -63,14 +63,14 @@ def tree(found: Lineage) -> list[str]:
 
 
 def _append_branches(found: Lineage, direction: str, lines: list[str]) -> None:
-    beyond: dict[int, list[tuple[Edge, int]]] = {}
+    adjacent: dict[int, list[tuple[Edge, int]]] = {}
     for edge in found.edges:
         here, there = (edge.target, edge.source) if direction == "up" else (edge.source, edge.target)
-        beyond.setdefault(here, []).append((edge, there))
+        adjacent.setdefault(here, []).append((edge, there))
     seen = {found.root}
     # A stack rather than recursion: a chain of models may be long.
-    stack = [(edge, there, "", at == len(beyond[found.root]) - 1) for at, (edge, there) in
-             enumerate(beyond.get(found.root, []))][::-1]  # fmt: skip
+    stack = [(edge, there, "", at == len(adjacent[found.root]) - 1) for at, (edge, there) in
+             enumerate(adjacent.get(found.root, []))][::-1]  # fmt: skip
     while stack:
         edge, node, indent, last = stack.pop()
         if len(lines) >= LINES_MAX:
@@ -78,18 +78,18 @@ def _append_branches(found: Lineage, direction: str, lines: list[str]) -> None:
             return
         again = node in seen
         role = f"[{edge.role}] " if edge.role else ""
-        more = " (see above)" if again and beyond.get(node) else " …" if node in found.cut else ""
+        more = " (see above)" if again and adjacent.get(node) else " …" if node in found.cut else ""
         lines.append(f"{indent}{'└─ ' if last else '├─ '}{role}{line(found.nodes[node])}{more}")
         if again:
             continue
         seen.add(node)
         inner = indent + ("   " if last else "│  ")
-        branches = beyond.get(node, [])
+        branches = adjacent.get(node, [])
         stack += [(each, there, inner, at == len(branches) - 1) for at, (each, there) in enumerate(branches)][::-1]
 
 
 def dot(found: Lineage) -> str:
-    """The lineage in the language of Graphviz."""
+    """Return the lineage as Graphviz DOT source."""
     lines = [
         "digraph lineage {",
         '  rankdir=LR; bgcolor="white"; nodesep=0.25; ranksep=0.5;',
@@ -113,16 +113,16 @@ def dot(found: Lineage) -> str:
 
 
 def svg(graph: str) -> bytes:
-    """A picture of a graph. Raises `NoGraphviz`."""
+    """Render DOT source as SVG. Raises `NoGraphviz`."""
     program = shutil.which("dot")
     if program is None:
-        raise NoGraphviz("there is no program dot on the path")
+        raise NoGraphviz("the Graphviz program dot is not on the PATH")
     try:
         drawn = subprocess.run(
             [program, "-Tsvg"], input=graph.encode(), capture_output=True, timeout=DRAWING_TIMEOUT_S, check=True
         )
     except (OSError, subprocess.SubprocessError) as error:
-        raise NoGraphviz(f"dot would not draw: {error}") from None
+        raise NoGraphviz(f"dot failed: {error}") from None
     return drawn.stdout
 
 
@@ -137,7 +137,7 @@ def _node_style(node: AnyObject) -> tuple[str, str]:
 
 
 def _label(node: AnyObject, cut: bool) -> str:
-    """What stands in a node, as Graphviz has text with fonts: the type, the name, a few values, the state."""
+    """Return a node's HTML-like Graphviz label: type, name, the first properties and state."""
     state = getattr(node, "state", "")
     parts = [f"<b>{_escape(node.type)}</b>", _escape(node.name or f"#{node.id & (1 << SERIAL_BITS) - 1}")]
     values = [f"{name} = {_abbreviate(value)}" for name, value in sorted(node.properties.items())[:VALUES_SHOWN]]
@@ -152,7 +152,7 @@ def _escape(text: str) -> str:
 
 
 def _printable(text: str) -> str:
-    """Text as XML can carry it."""
+    """Replace the characters that XML cannot hold."""
     return "".join(each if each.isprintable() else "\N{REPLACEMENT CHARACTER}" for each in text)
 
 

@@ -1,4 +1,4 @@
-"""Things as people and notebooks want them: a line, a table in HTML, a frame of pandas."""
+"""Render objects and results as one-line reprs, HTML tables and pandas DataFrames."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     import pandas as pd
 
 ROWS_SHOWN: Final = 50
-"""Rows of a table in a notebook; the rest are counted."""
+"""Rows of an HTML table; the rest are only counted."""
 
 VALUE_CHARACTERS_MAX: Final = 60
 PROPERTIES_SHOWN: Final = 4
@@ -21,7 +21,7 @@ Row = Mapping[str, Any]
 
 
 def object_repr(kind: str, label: str, identity: int, state: str, properties: Mapping[str, Any]) -> str:
-    """An object in a line."""
+    """Format an object's repr."""
     facts = [state] if state else []
     facts += [f"{name}={_cell(value)}" for name, value in sorted(properties.items())[:PROPERTIES_SHOWN]]
     if len(properties) > PROPERTIES_SHOWN:
@@ -30,17 +30,17 @@ def object_repr(kind: str, label: str, identity: int, state: str, properties: Ma
 
 
 def to_frame(rows: Sequence[Row], index: str | None = "id") -> pd.DataFrame:
-    """A frame with a column for everything that a row has. Raises `MissingLibrary`."""
+    """Return the rows as a DataFrame. Raises `MissingLibrary`."""
     try:
         import pandas as pd
     except ImportError:
-        raise MissingLibrary("frames are those of pandas: pip install 'synod[data]'") from None
-    made = pd.DataFrame(list(rows), columns=_columns(rows) or ([index] if index else None))
-    return made if index is None else made.set_index(index)
+        raise MissingLibrary("to_pandas needs pandas: pip install 'synod[data]'") from None
+    frame = pd.DataFrame(list(rows), columns=_columns(rows) or ([index] if index else None))
+    return frame if index is None else frame.set_index(index)
 
 
 def html_table(rows: Sequence[Row]) -> str:
-    """A table for notebooks. Whatever is in it is text."""
+    """Return an HTML table for notebooks, with all content escaped."""
     columns = _columns(rows)
     head = "".join(f"<th>{html_text(name)}</th>" for name in columns)
     body = "".join(

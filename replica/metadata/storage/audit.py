@@ -1,8 +1,13 @@
-"""The audit trail from its end: the newest records first, without reading the rest."""
+"""Readers of the audit log, oldest first or newest first.
+
+A record's key starts with a *hint*: the newest revision that its writer had seen when it began, which precedes the
+commit. Key order is therefore only roughly commit order.
+"""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from operator import attrgetter
 
 import msgspec
 
@@ -11,6 +16,7 @@ from replica.metadata.model import AuditRecord, Ref
 from replica.metadata.storage.database import Database
 
 _records = msgspec.msgpack.Decoder(AuditRecord)
+_REVISION = attrgetter("revision")
 
 
 class AuditLog:
@@ -22,56 +28,49 @@ class AuditLog:
     async def audit(
         self, ref: Ref | None = None, *, since: int = 0, until: int | None = None, at: int | None = None
     ) -> AsyncIterator[AuditRecord]:
-        """Who did what, in the order in which it took effect; of one object, or of all.
+        """Yield the audit records of one object, or of all, in commit order.
 
-        Args:
-            since, until: revisions; the first included, the last not.
+        ``since`` (inclusive) and ``until`` (exclusive) are revisions.
         """
         identity = None if ref is None else id_of(ref)
         since, until = as_int(since, "since"), None if until is None else as_int(until, "until")
         revision = await self._db.at(at)
-        # Records stand by the newest revision that their writer had heard of when it began, which is before theirs:
-        # what is held here is what others did meanwhile.
-        held: list[AuditRecord] = []
+        # Buffer each record until the hints pass its revision; no later key can have committed before it.
+        buffered: list[AuditRecord] = []
         begin = len(self._keys.audit)
         async for page in self._db.scan_prefix(self._keys.audit, revision):
             for item in page:
                 hint = int(item.key[begin : begin + 16], 16)
-                ready = sorted((each for each in held if each.revision <= hint), key=_revision)
-                held = [each for each in held if each.revision > hint]
+                ready = sorted((each for each in buffered if each.revision <= hint), key=_REVISION)
+                buffered = [each for each in buffered if each.revision > hint]
                 for each in ready:
                     yield each
                 record = msgspec.structs.replace(_records.decode(item.value), revision=item.create_revision)
                 wanted = since <= record.revision and (until is None or record.revision < until)
                 if wanted and (identity is None or identity in record.objects):
-                    held.append(record)
-        for each in sorted(held, key=_revision):
+                    buffered.append(record)
+        for each in sorted(buffered, key=_REVISION):
             yield each
 
 
 async def latest_records(
     db: Database, limit: int, *, before: int | None = None, at: int | None = None
 ) -> tuple[list[AuditRecord], int | None]:
-    """At most about ``limit`` records, the newest first, and the ``before`` that asks for those behind them (or None).
+    """Return about ``limit`` records, newest first, and the ``before`` of the next page or None.
 
-    Records stand under the newest revision that their writers had heard of, so a writer that was slow may stand
-    further down than when it took effect; within an answer the order is exact.
+    The order is exact within a page, but the record of a slow writer may appear on a later page.
     """
     revision = await db.at(at)
     first = db.keys.audit
     last = db.keys.audit_record(before, 0) if before is not None else first[:-1] + b"0"
     found: list[AuditRecord] = []
-    heard = 0
+    last_hint = 0
     async for page in db.scan(first, last, revision, reverse=True, page=limit):
         for item in page:
-            here = int(item.key[len(first) : len(first) + 16], 16)
-            # Records of one place stay together, for the next answer begins before it.
-            if len(found) >= limit and here != heard:
-                return sorted(found, key=_revision, reverse=True), heard
-            heard = here
+            hint = int(item.key[len(first) : len(first) + 16], 16)
+            # Records with the same hint stay on one page, because the next page starts before that hint.
+            if len(found) >= limit and hint != last_hint:
+                return sorted(found, key=_REVISION, reverse=True), last_hint
+            last_hint = hint
             found.append(msgspec.structs.replace(_records.decode(item.value), revision=item.create_revision))
-    return sorted(found, key=_revision, reverse=True), None
-
-
-def _revision(record: AuditRecord) -> int:
-    return record.revision
+    return sorted(found, key=_REVISION, reverse=True), None

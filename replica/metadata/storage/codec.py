@@ -3,46 +3,42 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Final
 
 import msgspec
 
 from replica.client import KeyValue
 from replica.metadata.errors import UnitTooLarge
-from replica.metadata.model import OBJECT_BYTES_MAX, PURGED, AnyObject, Artifact, TypeDef
+from replica.metadata.model import OBJECT_BYTES_MAX, PURGED, AnyObject, Artifact, Point, TypeDef
 from replica.metadata.storage.keys import Keys, type_number
 
 _objects: msgspec.msgpack.Decoder[AnyObject] = msgspec.msgpack.Decoder(AnyObject)
 _types = msgspec.msgpack.Decoder(TypeDef)
-_encoder = msgspec.msgpack.Encoder()
-
-
-def encode(value: Any) -> bytes:
-    """As it is stored."""
-    return _encoder.encode(value)
+decode_points: Final = msgspec.msgpack.Decoder(list[Point]).decode
+encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def decode_object(item: KeyValue) -> AnyObject:
-    """The object in a key, with its revisions."""
-    found = _objects.decode(item.value)
-    if isinstance(found, Artifact) and found.asset:
-        # Nobody declares the properties of versions: they are kept with the free ones, and known under both names.
-        found = msgspec.structs.replace(found, properties=found.custom)
-    return msgspec.structs.replace(found, created=item.create_revision, revision=item.mod_revision)
+    """Decode an object, and fill in its revisions from the key."""
+    obj = _objects.decode(item.value)
+    if isinstance(obj, Artifact) and obj.asset:
+        # A version's properties are undeclared: they are stored as custom ones, and exposed under both names.
+        obj = msgspec.structs.replace(obj, properties=obj.custom)
+    return msgspec.structs.replace(obj, created=item.create_revision, revision=item.mod_revision)
 
 
-def encode_object(found: AnyObject) -> bytes:
-    """An object without its revisions, which the store keeps. Raises `UnitTooLarge`."""
-    if isinstance(found, Artifact) and found.asset:
-        found = msgspec.structs.replace(found, properties={})
-    content = encode(msgspec.structs.replace(found, created=0, revision=0))
+def encode_object(obj: AnyObject) -> bytes:
+    """Encode an object without its revisions, which the key-value store keeps. Raises `UnitTooLarge`."""
+    if isinstance(obj, Artifact) and obj.asset:
+        obj = msgspec.structs.replace(obj, properties={})
+    content = encode(msgspec.structs.replace(obj, created=0, revision=0))
     if len(content) > OBJECT_BYTES_MAX:
-        raise UnitTooLarge(f"{found.label} has {len(content)} bytes of metadata; an object has {OBJECT_BYTES_MAX}")
+        raise UnitTooLarge(f"{obj.label} has {len(content)} bytes of metadata; the limit is {OBJECT_BYTES_MAX}")
     return content
 
 
 def decode_type(item: KeyValue) -> TypeDef:
-    """The type in a key, with its revision."""
+    """Decode a type, and fill in its revision from the key."""
     return msgspec.structs.replace(_types.decode(item.value), revision=item.mod_revision)
 
 

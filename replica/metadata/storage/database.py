@@ -1,4 +1,4 @@
-"""What all of the metadata store stands on: opening it, ids, types as the client knows them, and carrying units out."""
+"""Access to the keys of one metadata store: layout check, reads at a revision, id allocation and transactions."""
 
 from __future__ import annotations
 
@@ -7,38 +7,19 @@ import getpass
 import os
 import random
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final, TypeVar
 
 import msgspec
 
 from replica.client import AsyncStore, Compare, Get, KeyValue, Put, Range, Unchanged
-from replica.client.errors import (
-    Compacted,
-    Conflict,
-    Indefinite,
-    NotCommitted,
-    Overloaded,
-    Unavailable,
-    Unsupported,
-)
+from replica.client.errors import Compacted, Conflict, Indefinite, NotCommitted, Overloaded, Unavailable, Unsupported
 from replica.client.ranges import FEW_KEYS, PAGE_KEYS
 from replica.kv.operations import Added, Got, Ranged, Transacted, Transaction, prefix_end
 from replica.metadata.arguments import as_int, as_text, storable_text
-from replica.metadata.errors import (
-    NeedsTotalOrder,
-    StaleRevision,
-    UnknownProperty,
-    WrongLayout,
-)
-from replica.metadata.model import (
-    SERIAL_BITS,
-    Artifact,
-    AuditRecord,
-    Context,
-    Execution,
-    now_ms,
-)
+from replica.metadata.errors import NeedsTotalOrder, StaleRevision, UnknownProperty, WrongLayout
+from replica.metadata.model import SERIAL_BITS, Artifact, AuditRecord, Context, Execution, now_ms
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, Keys, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -46,21 +27,21 @@ from replica.metadata.storage.transaction import TransactionBuilder
 R = TypeVar("R")
 
 ATTEMPTS: Final = 64
-"""How often a unit is built anew before a `Conflict` is let through."""
+"""Attempts at a transaction before `Conflict` is raised."""
 
 RESENDS: Final = 4
-"""How often a transaction whose answer was lost is sent again before that is let through."""
+"""Sends of an unanswered request before its error is raised."""
 
 PAUSE_FIRST_S: Final = 0.001
 PAUSE_MAX_S: Final = 0.1
 
 BLOCK_SERIALS: Final = 256
-"""Serial numbers taken at once. What a client does not use of a block is never used."""
+"""Serial numbers allocated at once. Those that a client does not use are wasted."""
 
 SERIAL_MAX: Final = (1 << SERIAL_BITS) - 1
 
 FETCHES_MAX: Final = 256
-"""Reads that one query has on their way at once."""
+"""Maximum number of concurrent reads of one query."""
 
 PREFIX: Final = "md/"
 
@@ -83,11 +64,8 @@ class Database:
         self._random = random.Random()
 
     async def open(self) -> None:
-        """See that there is a store under the prefix, laid out as this package has it. Other calls do it themselves.
-
-        Raises:
-            NeedsTotalOrder: the cluster's protocol orders keys one by one.
-            WrongLayout: another version of this package has laid it out.
+        """Initialize the store if the prefix is empty, and check its layout. Raises `NeedsTotalOrder`,
+        `WrongLayout`.
         """
         if not self.layout_revision:
             async with self._open_lock:
@@ -99,8 +77,8 @@ class Database:
             try:
                 got = await self.store.read(Get(key))
                 if isinstance(got, Got) and got.item is None:
-                    # That nothing was written there since can be asked only where revisions are those of the whole
-                    # store; elsewhere all of this is refused, and nothing written.
+                    # Only a protocol with store-wide revisions supports `Unchanged`. Any other rejects the whole
+                    # transaction, so nothing is written.
                     unwritten = Unchanged(key, key + b"\x00", got.revision)
                     begin = Transaction(
                         (unwritten, Compare(key, "exists", "=", 0)),
@@ -116,7 +94,7 @@ class Database:
             self.check_layout(got.item)
 
     def check_layout(self, item: KeyValue | None) -> None:
-        """Raises `WrongLayout` unless it is as this package has it, or had it."""
+        """Record the layout key's revision. Raises `WrongLayout` if this release does not support the layout."""
         found = None if item is None else item.value
         if item is None or found not in {b"%d" % each for each in range(FIRST_LAYOUT, LAYOUT + 1)}:
             raise WrongLayout(
@@ -125,25 +103,25 @@ class Database:
         self.layout_revision = item.mod_revision
 
     async def upgrade_layout(self) -> None:
-        """Have the store in the present layout. Programs of releases that do not know it are refused from then on."""
-        key, present = self.keys.layout, b"%d" % LAYOUT
+        """Upgrade the store to the current layout, which locks out the releases that do not support it."""
+        key, current = self.keys.layout, b"%d" % LAYOUT
         while True:
             item = await self.get_key(key)
             self.check_layout(item)
-            if item is None or item.value == present:
+            if item is None or item.value == current:
                 return
             unchanged = Compare(key, "mod", "=", item.mod_revision)
-            upgrade = Transaction((unchanged,), (Put(key, present),), ())
+            upgrade = Transaction((unchanged,), (Put(key, current),), ())
             await self.execute(upgrade)
 
     async def revision(self) -> int:
-        """The newest revision: what is read at it shows every change that was acknowledged before."""
+        """Return the newest revision. A read at it sees every write that was acknowledged before this call."""
         await self.open()
         got = await self.fetch(Get(self.keys.layout))
         return got.revision
 
     async def at(self, revision: int | None) -> int:
-        """The revision to read at: the one given, or the newest."""
+        """Validate a revision to read at; for None, return the newest."""
         if revision is None:
             return await self.revision()
         revision = as_int(revision, "a revision", least=1)
@@ -159,25 +137,21 @@ class Database:
         return (await self.fetch(Get(key, revision))).item
 
     async def fetch(self, operation: Get) -> Got:
-        """One read. Raises `StaleRevision`."""
-        try:
+        """Perform one read. Raises `StaleRevision`."""
+        with _compacted_as_stale():
             got = await self.store.read(operation)
-        except Compacted as error:
-            raise _stale(error) from None
         assert isinstance(got, Got)
         self.observe(got.revision)
         return got
 
     async def fetch_all(self, keys: Sequence[bytes], revision: int) -> list[KeyValue | None]:
-        """Many reads at one revision, `FETCHES_MAX` on their way at once."""
+        """Read many keys concurrently at one revision."""
         found: list[KeyValue | None] = []
         for begin in range(0, len(keys), FETCHES_MAX):
-            some = keys[begin : begin + FETCHES_MAX]
-            try:
-                # The store's own futures: a task for each would cost more than the read.
-                got = await asyncio.gather(*[self.store.read(Get(key, revision)) for key in some])
-            except Compacted as error:
-                raise _stale(error) from None
+            batch = keys[begin : begin + FETCHES_MAX]
+            # Gather the client's futures directly: a task for each would cost more than the read.
+            with _compacted_as_stale():
+                got = await asyncio.gather(*[self.store.read(Get(key, revision)) for key in batch])
             for each in got:
                 assert isinstance(each, Got)
                 found.append(each.item)
@@ -185,17 +159,14 @@ class Database:
         return found
 
     async def fetch_prefixes(self, prefixes: Sequence[bytes], revision: int) -> list[list[KeyValue]]:
-        """What lies behind each of many prefixes at one revision, where that is not much."""
+        """Read the items under each of many prefixes at one revision. Meant for prefixes with few keys."""
         found: list[list[KeyValue]] = []
         for begin in range(0, len(prefixes), FETCHES_MAX):
-            some = [(each, prefix_end(each)) for each in prefixes[begin : begin + FETCHES_MAX]]
-            try:
-                got = await asyncio.gather(
-                    *[self.store.read(Range(first, last, FEW_KEYS, revision=revision)) for first, last in some]
-                )
-            except Compacted as error:
-                raise _stale(error) from None
-            for page, (_, last) in zip(got, some, strict=True):
+            batch = [(each, prefix_end(each)) for each in prefixes[begin : begin + FETCHES_MAX]]
+            ranges = [Range(first, last, FEW_KEYS, revision=revision) for first, last in batch]
+            with _compacted_as_stale():
+                got = await asyncio.gather(*map(self.store.read, ranges))
+            for page, (_, last) in zip(got, batch, strict=True):
                 assert isinstance(page, Ranged)
                 items = list(page.items)
                 if page.more and items:
@@ -215,18 +186,16 @@ class Database:
         page: int = PAGE_KEYS,
         changed_since: int = 0,
     ) -> AsyncIterator[list[KeyValue]]:
-        """An interval at one revision, page by page; only what was written after another revision, if that is given."""
+        """Yield the pages of a key range at one revision; with ``changed_since``, only the keys written after it."""
         left, right = first, last
         while True:
             operation = Range(left, right, page, reverse, keys_only, revision=revision, changed_since=changed_since)
-            try:
+            with _compacted_as_stale():
                 found = await self.store.read(operation)
-            except Compacted as error:
-                raise _stale(error) from None
-            items: list[KeyValue] = list(found.items)  # type: ignore[union-attr]
-            if items:
+            assert isinstance(found, Ranged)
+            if items := list(found.items):
                 yield items
-            if not found.more or not items:  # type: ignore[union-attr]
+            if not found.more or not items:
                 return
             if reverse:
                 right = items[-1].key
@@ -236,7 +205,7 @@ class Database:
     async def scan_prefix(
         self, prefix: bytes, revision: int, *, keys_only: bool = False
     ) -> AsyncIterator[list[KeyValue]]:
-        """All keys with a prefix at one revision, page by page."""
+        """Yield the pages of all keys with a prefix at one revision."""
         async for page in self.scan(prefix, prefix_end(prefix), revision, keys_only=keys_only):
             yield page
 
@@ -250,12 +219,12 @@ class Database:
         return [trailing_id(item.key) async for page in pages for item in page]
 
     async def serial(self) -> int:
-        """A number that no client of this store has had before."""
+        """Allocate a serial number that is unique in this store."""
         if not self._serials:
             await self.open()
             async with self._serials_lock:
                 if not self._serials:
-                    # If the answer is lost the block is, too: nobody minds.
+                    # A lost response only wastes a block.
                     added = await self.retry(lambda: self.store.add(self.keys.serials, BLOCK_SERIALS))
                     assert isinstance(added, Added)
                     self._serials = range(added.value - BLOCK_SERIALS + 1, added.value + 1)
@@ -266,16 +235,15 @@ class Database:
     async def transact(
         self, action: str, build: Callable[[TransactionBuilder], Awaitable[R]], *, reading: bool = False
     ) -> R:
-        """Build a unit and commit it, anew as long as somebody else is quicker; what ``build`` returned comes back.
+        """Build a transaction and commit it, rebuilding it after each conflict. Returns the result of ``build``.
 
         Raises:
-            Conflict: it was overtaken `ATTEMPTS` times. Nothing was changed.
-            MaybeCommitted: the answer was lost `RESENDS` times.
+            Conflict: all `ATTEMPTS` attempts conflicted with other writers. Nothing was changed.
+            MaybeCommitted: the response was lost `RESENDS` times.
         """
         await self.open()
         marker = self.keys.audit_record(self._newest_revision, await self.serial())
-        results: dict[int, R] = {}
-        """By attempt."""
+        results: dict[int, R] = {}  # by attempt
         pause_s = PAUSE_FIRST_S
         for attempt in range(ATTEMPTS):
             txn = TransactionBuilder(self, reading=reading or attempt > 0)
@@ -287,10 +255,10 @@ class Database:
             except UnknownProperty:
                 if txn.reading:
                     raise
-                # Others may have declared it since this object saw the type.
+                # The cached type may be stale.
                 continue
             except NotCommitted:
-                # An attempt whose answer was lost may have been the one: then there is nothing to complain about.
+                # An earlier attempt may have committed although its response was lost.
                 if attempt and (done := await self._committed_attempt(marker)) in results:
                     return results[done]
                 raise
@@ -300,12 +268,12 @@ class Database:
             record = AuditRecord(
                 action=action, actor=self.actor, objects=tuple(txn.touched), time_ms=now_ms(), attempt=attempt
             )
-            answer = await self.execute(txn.build(marker, encode(record)))
-            assert isinstance(answer, Transacted)
-            self.observe(answer.revision)
-            if answer.succeeded:
-                return self._with_revision(result, answer.revision)
-            (got,) = answer.results
+            response = await self.execute(txn.build(marker, encode(record)))
+            assert isinstance(response, Transacted)
+            self.observe(response.revision)
+            if response.succeeded:
+                return self._with_revision(result, response.revision)
+            (got,) = response.results
             assert isinstance(got, Got)
             if got.item is not None:
                 done = _records.decode(got.item.value).attempt
@@ -313,14 +281,14 @@ class Database:
             if attempt > 0:
                 await asyncio.sleep(pause_s * (0.5 + self._random.random()))
                 pause_s = min(2 * pause_s, PAUSE_MAX_S)
-        raise Conflict(f"{action} was overtaken by others {ATTEMPTS} times")
+        raise Conflict(f"{action} conflicted with other writers {ATTEMPTS} times")
 
     async def _committed_attempt(self, marker: bytes) -> int | None:
         item = await self.get_key(marker)
         return None if item is None else _records.decode(item.value).attempt
 
     def _with_revision(self, result: R, revision: int) -> R:
-        """Objects that a unit has written learn the revision at which it took effect."""
+        """Fill in the commit revision of an object that the transaction wrote."""
         if isinstance(result, Artifact | Execution | Context) and result.revision == 0:
             return msgspec.structs.replace(result, revision=revision, created=result.created or revision)
         return result
@@ -330,7 +298,7 @@ class Database:
         return await self.retry(lambda: self.store.execute(operation))
 
     async def retry(self, send: Callable[[], Awaitable[R]]) -> R:
-        """Send something that takes effect at most once however often it is sent; again where nobody answered."""
+        """Send an idempotent request, and resend it if the cluster does not answer."""
         resends = 0
         while True:
             try:
@@ -350,5 +318,9 @@ def _default_actor() -> str:
     return storable_text(f"{name}@{socket.gethostname()}")
 
 
-def _stale(error: Compacted) -> StaleRevision:
-    return StaleRevision(error.reason, error.revision)
+@contextmanager
+def _compacted_as_stale() -> Iterator[None]:
+    try:
+        yield
+    except Compacted as error:
+        raise StaleRevision(error.reason, error.revision) from None

@@ -1,8 +1,9 @@
-"""Where everything is kept; the layout itself is told in the package's text.
+"""The key layout of a metadata store, which ``docs/internals/metadata.md`` tabulates.
 
-Ids are sixteen hexadecimal digits, so that their order is that of the keys. Names stand in keys as they are up to
-`PLAIN_BYTES_MAX` bytes, behind ``=``; longer ones as their SHA-256, behind ``#``. Both are injective, and no name can
-look like the hash of another.
+Ids are 16 hexadecimal digits, so keys sort in id order. A name of up to `PLAIN_BYTES_MAX` bytes appears literally after
+``=``, a longer one as its SHA-256 after ``#``, so no name can collide with the hash of another.
+
+A method named ``*_of`` returns the prefix or range of several keys.
 """
 
 from __future__ import annotations
@@ -17,20 +18,19 @@ from replica.metadata.errors import InvalidValue
 from replica.metadata.model import KINDS, REPEATED_NAMES, SERIAL_BITS, EdgeKind, TypeDef, Version
 
 LAYOUT: Final = 2
-"""The version of this layout; raised when it changes otherwise than by additions."""
+"""The layout version; incremented by any change other than an addition."""
 
 FIRST_LAYOUT: Final = 1
-"""Whose stores are used as they are. They lack summaries of metrics, which the first question about those brings."""
+"""The oldest supported layout. It lacks metric summaries, which the first query of metrics backfills."""
 
 PREFIX_BYTES_MAX: Final = 40
 PLAIN_BYTES_MAX: Final = 96
-"""Names up to so many bytes stand in keys as they are."""
 
 INDEXED_BYTES_MAX: Final = 64
-"""Text counts in an index with its first bytes; find checks the objects themselves."""
+"""Strings are indexed by a prefix of this length; queries recheck the objects."""
 
 WINDOW_STEPS: Final = 4096
-"""Points of a metric are kept in chunks that do not cross multiples of this."""
+"""A chunk of metric points never crosses a multiple of this number of steps."""
 
 EDGE_CODES: Final[dict[EdgeKind, tuple[bytes, bytes]]] = {
     "input": (b"di", b"ui"),
@@ -40,21 +40,20 @@ EDGE_CODES: Final[dict[EdgeKind, tuple[bytes, bytes]]] = {
     "parent": (b"pp", b"pc"),
     "part": (b"rw", b"rp"),
 }
-"""How an edge stands at its source, and at its target. ``d`` and ``u`` run down and up the lineage."""
+"""The code of each kind of edge at its source and at its target. In lineage, ``d`` is down and ``u`` is up."""
 
 KIND_AT_SOURCE: Final = {code[0]: kind for kind, code in EDGE_CODES.items()}
 KIND_AT_TARGET: Final = {code[1]: kind for kind, code in EDGE_CODES.items()}
 ALIAS: Final = b"xa"
-"""An alias that points at a node, as it stands at the node."""
+"""The edge code of an alias's back reference at its target."""
 
 
 def hexadecimal(number: int) -> bytes:
-    """A number of up to 64 bits in a key."""
     return b"%016x" % number
 
 
 def encode_text(text: str) -> bytes:
-    """A name in a key."""
+    """Encode a name for use in a key."""
     content = as_text("a name", text).encode()
     if len(content) <= PLAIN_BYTES_MAX:
         return b"=" + content
@@ -62,12 +61,12 @@ def encode_text(text: str) -> bytes:
 
 
 def type_number(identity: int) -> int:
-    """Which type an object has, from its id."""
+    """Return the number of an object's type, given its id."""
     return identity >> SERIAL_BITS
 
 
 def encode_number(value: float) -> bytes:
-    """A number such that the order of bytes is that of numbers. Integers beyond 2**53 share places."""
+    """Encode a number so that byte order is numeric order. Integers beyond 2**53 may collide."""
     try:
         number = float(value) + 0.0
     except OverflowError:
@@ -78,7 +77,7 @@ def encode_number(value: float) -> bytes:
 
 
 def encode_value(value: Any) -> bytes:
-    """A property's value in an index, in the order of values."""
+    """Encode a property value for an index, preserving order."""
     if isinstance(value, bool):
         return b"b1" if value else b"b0"
     if isinstance(value, int | float):
@@ -93,7 +92,9 @@ class Keys:
     def __init__(self, prefix: str) -> None:
         content = as_text("the prefix of a metadata store", prefix).encode()
         if not content or len(content) > PREFIX_BYTES_MAX or content.startswith(b"\x00"):
-            raise InvalidValue(f"the prefix of a metadata store has 1 to {PREFIX_BYTES_MAX} bytes, not {prefix!r}")
+            raise InvalidValue(
+                f"the prefix of a metadata store must have 1 to {PREFIX_BYTES_MAX} bytes, not {prefix!r}"
+            )
         self.prefix = content
         self.layout = content + b"layout"
         self.serials = content + b"ids"
@@ -125,23 +126,19 @@ class Keys:
         self.stagings = content + b"u/"
 
     def type(self, kind: str, name: str) -> bytes:
-        """A type's definition."""
         return self.types + one_of(kind, "a kind", KINDS)[:1].encode() + encode_text(name)
 
     def object(self, identity: int) -> bytes:
-        """An object."""
         return self.objects + hexadecimal(identity)
 
     def objects_of(self, number: int) -> tuple[bytes, bytes]:
-        """The interval of a type's objects."""
         return self.object(number << SERIAL_BITS), self.object((number + 1) << SERIAL_BITS)
 
     def name(self, number: int, name: str) -> bytes:
-        """Whose name it is, among those of a type."""
         return self.names + b"%04x/" % number + encode_text(name)
 
     def name_entry(self, typedef: TypeDef, name: str, identity: int) -> bytes:
-        """The key that records an object's name. Where names may repeat, it ends with the id."""
+        """The key that maps an object's name to its id. If names may repeat, it ends with the id."""
         if typedef.name in REPEATED_NAMES:
             return self.shared_name(typedef.number, name) + hexadecimal(identity)
         return self.name(typedef.number, name)
@@ -151,120 +148,101 @@ class Keys:
         return self.name(number, name) + b"\x00"
 
     def external(self, external_id: str) -> bytes:
-        """Whose external id it is."""
         return self.externals + encode_text(external_id)
 
     def index(self, number: int, field: str) -> bytes:
-        """Where the entries of one indexed field begin."""
+        """The prefix of a property index."""
         return self.indexes + b"%04x/" % number + hashlib.sha256(field.encode()).hexdigest()[:12].encode() + b"/"
 
     def index_entry(self, number: int, field: str, value: Any, identity: int) -> bytes:
-        """One entry of an index."""
         return self.index(number, field) + encode_value(value) + hexadecimal(identity)
 
     def edge(self, kind: EdgeKind, source: int, target: int) -> tuple[bytes, bytes]:
-        """An edge as it stands at its source and at its target."""
+        """The keys of an edge at its source and at its target."""
         there, back = EDGE_CODES[kind]
-        return (
-            self.edges_of(source, there) + hexadecimal(target),
-            self.edges_of(target, back) + hexadecimal(source),
-        )
+        return (self.edges_of(source, there) + hexadecimal(target), self.edges_of(target, back) + hexadecimal(source))
 
     def edges_of(self, identity: int, code: bytes = b"") -> bytes:
-        """Where the edges of a node begin: all, those with a letter, or those of one kind."""
+        """The prefix of a node's edges: all, or those whose code starts with ``code``."""
         return self.edges + hexadecimal(identity) + b"/" + code
 
     def alias_at(self, identity: int, alias: str) -> bytes:
-        """An alias, as it stands at the node that it points at."""
+        """The back reference from an alias's target to the alias."""
         return self.edges_of(identity, ALIAS) + encode_text(alias)
 
     def asset(self, identity: int) -> bytes:
-        """An asset."""
         return self.assets + hexadecimal(identity)
 
     def asset_name(self, name: str) -> bytes:
-        """Which asset has the name."""
         return self.asset_names + encode_text(name)
 
     def version(self, asset: int, version: Version) -> bytes:
-        """A published version of an asset."""
         return self.version_list(asset) + b"%09d.%09d.%09d" % (version.schema, version.revision, version.patch)
 
     def version_list(self, asset: int) -> bytes:
-        """Where the published versions of an asset begin."""
+        """The prefix of an asset's published versions."""
         return self.versions + hexadecimal(asset) + b"/"
 
     def draft(self, asset: int, identity: int) -> bytes:
-        """A draft of an asset."""
         return self.drafts_of(asset) + hexadecimal(identity)
 
     def drafts_of(self, asset: int) -> bytes:
-        """Where the drafts of an asset begin."""
         return self.drafts + hexadecimal(asset) + b"/"
 
     def alias(self, alias: str) -> bytes:
-        """Where an alias points."""
         return self.aliases + encode_text(alias)
 
     def tombstone(self, identity: int) -> bytes:
-        """That an object was purged."""
+        """Marks an object as purged."""
         return self.tombstones + hexadecimal(identity)
 
     def run_markers(self, identity: int) -> tuple[bytes, bytes]:
-        """That an execution is running, and that it lives (the second key lives with its lease)."""
+        """The key that marks an execution as running, and its liveness key, which expires with its lease."""
         return self.running + hexadecimal(identity), self.liveness + hexadecimal(identity)
 
     def fence(self, identity: int) -> bytes:
-        """That an execution was resumed; its revision tells the turns apart."""
+        """Marks an execution as resumed. Its revision is the fencing token."""
         return self.fences + hexadecimal(identity)
 
     def deletion(self, identity: int) -> bytes:
-        """That an object was deleted, and some of what stood beside it may still be there."""
+        """Marks a deleted object whose related keys may still exist."""
         return self.deletions + hexadecimal(identity)
 
     def metrics_of(self, owner: int) -> bytes:
-        """Where the points of an object begin."""
         return self.metrics + hexadecimal(owner) + b"/"
 
     def metric(self, owner: int, name: str, window: int | None = None) -> bytes:
-        """Where the points of a metric begin, those of one window, if that is given."""
-        begin = self.metrics + hexadecimal(owner) + b"/" + encode_text(name) + b"\x00"
+        """The prefix of a metric's points: all, or those of one window."""
+        begin = self.metrics_of(owner) + encode_text(name) + b"\x00"
         if window is None:
             return begin
-        # Negative ones stand before the others, and the lower before the higher.
+        # Negative windows sort first, in ascending order.
         return begin + (b"%013x/" % window if window >= 0 else b"-%012x/" % ((1 << 48) + window))
 
     def summary(self, owner: int, name: str, writer: int) -> bytes:
-        """What one writer's points of a metric come to."""
         return self.summaries_of(owner, name) + hexadecimal(writer)
 
     def summaries_of(self, owner: int, name: str | None = None) -> bytes:
-        """Where the summaries of an object's metrics begin, or those of one."""
         begin = self.summaries + hexadecimal(owner) + b"/"
         return begin if name is None else begin + encode_text(name) + b"\x00"
 
     def tag(self, owner: int, name: str) -> bytes:
-        """A tag of an object."""
         return self.tags_of(owner) + encode_text(name)
 
     def tags_of(self, owner: int) -> bytes:
-        """Where the tags of an object begin."""
         return self.tags + hexadecimal(owner) + b"/"
 
     def param(self, owner: int, name: str) -> bytes:
-        """A parameter of a run."""
         return self.params_of(owner) + encode_text(name)
 
     def params_of(self, owner: int) -> bytes:
-        """The prefix of a run's parameters."""
         return self.params + hexadecimal(owner) + b"/"
 
     def cursor(self, owner: int, writer: int) -> bytes:
-        """How much of one writer's spool has been committed."""
+        """The committed position in one writer's spool log."""
         return self.cursors_of(owner) + hexadecimal(writer)
 
     def cursors_of(self, owner: int) -> bytes:
-        """The prefix of a run's spool cursors."""
         return self.cursors + hexadecimal(owner) + b"/"
 
     def staging(self, owner: int) -> bytes:
@@ -272,28 +250,30 @@ class Keys:
         return self.stagings + hexadecimal(owner)
 
     def value_index(self, number: int, field: str) -> bytes:
-        """Where the index of a tag or of a figure of a metric begins, for the objects of a type."""
+        """The prefix of the index of a tag or a metric statistic, for one type."""
         return self.values + b"%04x/" % number + hashlib.sha256(field.encode()).hexdigest()[:12].encode() + b"/"
 
     def value_entry(self, field: str, value: Any, owner: int, writer: int = 0) -> bytes:
-        """One entry of it. Writers have entries of their own, so that none removes another's."""
+        """An entry of such an index. Each writer has its own entries, so it never removes another's."""
         begin = self.value_index(type_number(owner), field)
         return begin + encode_value(value) + hexadecimal(owner) + hexadecimal(writer)
 
     def audit_record(self, hint: int, identity: int) -> bytes:
-        """A record of the audit trail."""
+        """An audit record; ``hint`` is a revision before its commit."""
         return self.audit + hexadecimal(hint) + hexadecimal(identity)
 
 
 def trailing_id(key: bytes) -> int:
-    """The id at the end of a key."""
+    """Return the id at the end of a key."""
     return int(key[-16:], 16)
 
 
 def validate_text(what: str, text: object, bytes_max: int) -> str:
-    """``text``, if it may be a name. Raises `InvalidValue`."""
+    """Return ``text`` if it is a valid name. Raises `InvalidValue`."""
     text = as_text(what, text)
     size = len(text.encode())
     if not 0 < size <= bytes_max or "\x00" in text:
-        raise InvalidValue(f"{what} has 1 to {bytes_max} bytes and no zero byte, not {text[:40]!r} ({size} bytes)")
+        raise InvalidValue(
+            f"{what} must have 1 to {bytes_max} bytes and no zero byte, not {text[:40]!r} ({size} bytes)"
+        )
     return text

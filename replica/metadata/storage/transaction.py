@@ -1,13 +1,12 @@
-"""A unit of work: everything that one call changes, as one transaction of the store.
+"""Builder for the optimistic transaction that holds all changes of one API call.
 
-A unit first tries its luck. What it needs to hold (this object exists, that name is free, this type is as I know it) is
-put as conditions, not read beforehand, so that a create is one message to the cluster and back. Where a condition does
-not hold nothing has happened, and the work is built anew, this time reading what it depends on, all at one revision; so
-the reading attempt finds the reason and raises the proper error, or finds that somebody was merely quicker and goes on.
+The first attempt is blind: its assumptions (an object exists, a name is free, a type is unchanged) become conditions
+instead of reads, so a create takes one round trip. If a condition fails, nothing has changed, and the next attempt is
+*reading*: it reads its dependencies at one revision, and either raises the specific error or, after a mere race, goes
+on.
 
-Every unit writes a *record* of itself, for the audit trail, under a key that it chose before its first attempt and on
-condition that the key is absent. That makes retries harmless: of all attempts of one call, those whose answer was lost
-included, at most one takes effect, and the record says which.
+Every transaction also writes an audit record, under a key that is chosen before the first attempt and must be absent.
+This makes retries idempotent: at most one attempt commits, even if responses are lost, and the record says which.
 """
 
 from __future__ import annotations
@@ -22,14 +21,14 @@ from replica.metadata.errors import UnitTooLarge, missing_object
 from replica.metadata.storage.keys import Keys
 
 OPERATIONS_MAX: Final = TRANSACTION_OPERATIONS_MAX
-"""Conditions and writes of one unit."""
+"""Maximum number of conditions and writes in one transaction."""
 
 Missing = Callable[[], NotCommitted]
 Taken = Callable[[KeyValue | None], NotCommitted]
 
 
 class Reader(Protocol):
-    """Where a unit reads; see `Core`."""
+    """The read methods of `Database` that a transaction uses."""
 
     store: AsyncStore
 
@@ -38,23 +37,23 @@ class Reader(Protocol):
 
 
 class TransactionBuilder:
-    """One attempt. ``reading`` says that it reads what it depends on; the first attempt does not, unless it must."""
+    """One attempt at a transaction. If ``reading``, requirements are also checked by reads as they are added."""
 
     def __init__(self, reader: Reader, *, reading: bool) -> None:
         self._reader = reader
         self.reading = reading
         self.revision = 0
-        """Where it reads; 0 before the first read."""
+        """The revision of its reads; 0 before the first one."""
         self.touched: dict[int, None] = {}
-        """Objects that it creates or changes, for the audit trail."""
+        """The objects that it creates or changes, for the audit record."""
         self.created: set[int] = set()
-        """Objects that come to be with it."""
+        """The objects that it creates."""
         self._conditions: dict[tuple[bytes, str], Condition] = {}
         self._writes: dict[bytes, Put | Delete] = {}
         self._read_cache: dict[bytes, KeyValue | None] = {}
 
     async def peek(self, key: bytes) -> KeyValue | None:
-        """The key at this unit's revision, without depending on it."""
+        """Read a key at this attempt's revision, without adding a condition."""
         if key not in self._read_cache:
             got = await self._reader.fetch(Get(key, self.revision))
             self.revision = self.revision or got.revision
@@ -62,20 +61,20 @@ class TransactionBuilder:
         return self._read_cache[key]
 
     async def prefetch(self, keys: Iterable[bytes]) -> None:
-        """Read many keys at once that will be looked at, at this unit's revision."""
+        """Read many keys concurrently, for later `peek` and `get` calls."""
         missing = [key for key in dict.fromkeys(keys) if key not in self._read_cache]
         if missing and not self.revision:
             await self.peek(missing.pop())
         self._read_cache.update(zip(missing, await self._reader.fetch_all(missing, self.revision), strict=True))
 
     async def get(self, key: bytes) -> KeyValue | None:
-        """The key at this unit's revision; the unit takes effect only if it is unchanged since."""
+        """Read a key, and require that it is unchanged at commit."""
         item = await self.peek(key)
         self.require_unchanged(key, item.mod_revision if item is not None else 0)
         return item
 
     async def get_prefix(self, prefix: bytes) -> list[KeyValue]:
-        """All keys with ``prefix``; the unit takes effect only if none was written, added or deleted since."""
+        """Read all keys with a prefix, and require that none is changed, added or deleted before the commit."""
         found = self._reader.store.range(prefix, revision=self.revision)
         items = await found.all()
         self.revision = self.revision or found.revision or 0
@@ -84,11 +83,11 @@ class TransactionBuilder:
         return items
 
     def require_unchanged(self, key: bytes, revision: int) -> None:
-        """Only if the key was last modified at ``revision`` (0: there is none)."""
+        """Require that a key was last modified at ``revision``, or for 0 that it is absent."""
         self._conditions[key, "mod"] = Compare(key, "mod", "=", revision)
 
     async def require_present(self, key: bytes, missing: Missing) -> None:
-        """Only if there is such a key, whatever becomes of its value meanwhile."""
+        """Require that a key exists, with any value."""
         if isinstance(self._writes.get(key), Put):
             return
         if self.reading and await self.peek(key) is None:
@@ -100,7 +99,7 @@ class TransactionBuilder:
         await self.require_present(keys.object(identity), lambda: missing_object(identity))
 
     async def require_absent(self, key: bytes, taken: Taken) -> None:
-        """Only if there is no such key."""
+        """Require that a key does not exist."""
         if isinstance(self._writes.get(key), Put):
             raise taken(None)
         if self.reading and (item := await self.peek(key)) is not None:
@@ -108,11 +107,9 @@ class TransactionBuilder:
         self._conditions[key, "exists"] = Compare(key, "exists", "=", 0)
 
     def put(self, key: bytes, value: bytes = b"", *, lease: int = 0) -> None:
-        """Set a key."""
         self._writes[key] = Put(key, value, lease)
 
     def delete(self, key: bytes) -> None:
-        """Remove a key."""
         self._writes[key] = Delete(key)
 
     @property
@@ -122,18 +119,14 @@ class TransactionBuilder:
 
     @property
     def empty(self) -> bool:
-        """There is nothing to write."""
+        """True if there is nothing to write."""
         return not self._writes
 
     def build(self, marker: bytes, record: bytes) -> Transaction:
-        """The transaction. When it does not take effect it answers what stands at ``marker``.
-
-        Raises:
-            UnitTooLarge: it has more parts than the store takes.
-        """
+        """Return the transaction, which reads ``marker`` if its conditions fail. Raises `UnitTooLarge`."""
         conditions = (*self._conditions.values(), Compare(marker, "exists", "=", 0))
         writes: tuple[Simple, ...] = (*self._writes.values(), Put(marker, record))
         operations = len(conditions) + len(writes) + 1
         if operations > OPERATIONS_MAX:
-            raise UnitTooLarge(f"this is {operations} conditions and writes; one transaction takes {OPERATIONS_MAX}")
+            raise UnitTooLarge(f"the transaction has {operations} conditions and writes; the limit is {OPERATIONS_MAX}")
         return Transaction(conditions, writes, (Get(marker),))

@@ -1,4 +1,4 @@
-"""Artifact files on their way to storage and back, through `replica.datasets.content`. Everything here blocks."""
+"""Upload and download of a run's artifact files, through `replica.datasets.content`. All functions block."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from replica.metadata.tracking.records import LoggedFile
 from replica.metadata.tracking.settings import artifact_location
 
 MANIFEST_BYTES_MAX: Final = 16 << 10
-"""A larger manifest is stored beside the files, which keeps lists of artifacts quick to read."""
+"""A larger manifest is stored with the files, which keeps lists of artifacts fast to read."""
 
 
 class UploadFailed(Exception):
@@ -30,11 +30,11 @@ class UploadFailed(Exception):
 
 
 class UnusableSource(UploadFailed):
-    """The files themselves are at fault, so that no other location would take them."""
+    """The source files are invalid, so another location would not help."""
 
 
 def validate_artifact_name(name: object) -> str:
-    """The name of an artifact: a relative path that stays within its directory. Raises `InvalidValue`."""
+    """Check that a name is a relative path within its directory. Raises `InvalidValue`."""
     from replica.datasets.content import ContentError
     from replica.datasets.content.listing import check_name
 
@@ -102,7 +102,7 @@ def fetch_files(artifact: Artifact, target: str | os.PathLike[str] | None, optio
 
 @contextmanager
 def as_path(source: Any, name: str) -> Iterator[Path]:
-    """A path that holds ``source``: itself, or a temporary file for bytes, a figure or an image.
+    """Yield a path for ``source``: itself, or a temporary file for bytes, a figure or an image.
 
     Raises:
         InvalidValue: there is no such file, or the object is of no supported kind.

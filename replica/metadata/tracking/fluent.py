@@ -1,4 +1,4 @@
-"""The short way to track a training: `start_run`, `set_alias` and `download`, on the objects of the typed API."""
+"""The top-level functions of `synod`: `start_run`, `set_alias`, `download` and `connect`."""
 
 from __future__ import annotations
 
@@ -34,22 +34,22 @@ from replica.metadata.tracking.system_metrics import SystemMonitor
 
 
 def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
-    """As `replica.client.connect`, with defaults from the environment.
+    """Like `replica.client.connect`, with defaults from the environment.
 
-    Without ``url`` it is ``SYNOD_ENDPOINTS``, and without that the local store. ``SYNOD_TOKEN`` and ``SYNOD_TLS_*``
-    apply as they do for the command line.
+    ``url`` defaults to ``SYNOD_ENDPOINTS``, or else to the local store. ``SYNOD_TOKEN`` and ``SYNOD_TLS_*`` apply as
+    they do for the command line.
     """
     return Store(_url(url), make_options(_options(options)))
 
 
 def connect_async(url: str | None = None, **options: Unpack[OptionFields]) -> AsyncStore:
-    """As `connect`, for asyncio."""
+    """Like `connect`, for asyncio."""
     return AsyncStore(_url(url), make_options(_options(options)))
 
 
 def _url(url: str | None) -> str:
     found = url if url is not None else os.environ.get("SYNOD_ENDPOINTS") or LOCAL_URL
-    # In full, so that workers and `synod md sync` find the same store from another environment.
+    # Use an absolute path, so that workers and `synod md sync` find the same store from another environment.
     return f"{LOCAL_URL}{local_store(found)}" if scheme_of(str(found)) == "local" else found
 
 
@@ -85,14 +85,14 @@ def start_run(
 ) -> SyncRun:
     """Start a run of the type ``synod.run``. It ends with its ``with`` block, with `SyncRun.finish`, or at exit.
 
-    If the store is unreachable, the run starts all the same and is uploaded when the store is back.
+    If the store is unreachable, the run still starts, and is uploaded when the store is back.
 
     Args:
         name: need not be unique.
         params: a mapping, dataclass or argparse namespace; nested values get dotted names.
-        parent: the run that this one is a part of.
+        parent: the parent run.
         resume: the id of a failed or cancelled run to continue instead; its points from ``step`` on are removed.
-        endpoints: as `connect` takes them.
+        endpoints: as for `connect`.
         artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or a local directory.
         storage_options: passed to fsspec.
         offline: contact nothing, and leave the run for ``synod md sync``; by default ``SYNOD_OFFLINE``.
@@ -101,7 +101,7 @@ def start_run(
     if offline is None:
         offline = os.environ.get("SYNOD_OFFLINE", "").lower() not in {"", "0", "false", "no", "off"}
     if resume is None and step is not None:
-        raise InvalidValue("step= says where a resumed run goes on; it needs resume=")
+        raise InvalidValue("step= is the step at which a resumed run continues, so it needs resume=")
     if resume is not None and offline:
         raise InvalidValue("a run cannot be resumed offline: that needs the store")
     location = "" if artifacts is None else as_text("the location of artifacts", path_to_text(artifacts))
@@ -123,8 +123,6 @@ def start_run(
         return Run(
             metadata.backend,
             type=RUN_TYPE,
-            inputs=[],
-            custom=None,
             ttl_s=ttl_s,
             reclaim=reclaim,
             config=run_config(
@@ -171,16 +169,16 @@ def download(
     Args:
         ref: ``"classifier@production"``, ``"classifier@2"``, ``"classifier"`` (the latest), an artifact; or a run.
         name: with a run, the name under which it logged the file.
-        endpoints: as `connect` takes them; for a run from `start_run`, by default the run's own store and prefix.
+        endpoints: as for `connect`; for a run from `start_run`, by default the run's own store and prefix.
         target: the directory that receives it; by default one in the cache.
 
     Raises:
-        NotFound: nothing is called so.
+        NotFound: nothing has that name.
         replica.datasets.content.ContentError: the files are missing, changed or unreachable.
     """
     if isinstance(ref, SyncRun):
         if endpoints is None:
-            header = ref._begun._current_handle().header
+            header = ref._started._current_handle().header
             endpoints, prefix = header.url, header.prefix
         ref = ref.id or ref.execution  # the latter explains that the run is not in the store yet
     with connect(endpoints) as store:
@@ -202,7 +200,9 @@ def set_alias(
     """
     model, _, word = as_text("an alias", alias).rpartition("@")
     if not model:
-        raise InvalidValue(f"an alias begins with its model's name, as in 'classifier@production'; {alias!r} does not")
+        raise InvalidValue(
+            f"an alias must begin with its model's name, as in 'classifier@production'; {alias!r} does not"
+        )
     model_aliases(model, word)
     with connect(endpoints) as store:
         metadata = Metadata(store, prefix=prefix)
@@ -216,7 +216,7 @@ def set_alias(
 
 
 def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:
-    """The artifact that `download` means. Raises `NotFound`."""
+    """Return the artifact that the arguments of `download` refer to. Raises `NotFound`."""
     found = metadata.lookup(ref) if isinstance(ref, str) else metadata.get(ref)
     if isinstance(found, Artifact):
         if name is not None:
@@ -225,5 +225,5 @@ def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artif
     files = metadata.files(found)
     if name is None or name not in files:
         known = ", ".join(list(files)[:20]) or "none"
-        raise NotFound(f"{found.label} has no file called {name!r} (there are: {known})")
+        raise NotFound(f"{found.label} has no file called {name!r} (available: {known})")
     return files[name]

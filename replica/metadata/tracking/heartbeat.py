@@ -1,8 +1,8 @@
-"""The lease that shows a run to be alive, and what happens when it ends under a live process.
+"""The heartbeat of a run: renews its lease, and reclaims the run if the lease expires while the process lives.
 
-If the process kept trying to renew and the store did not answer, that is an *outage*: the run is always taken back. If
-the process itself stood still (SIGSTOP, a C call that holds the GIL), others may rightly have given it up, so it takes
-the run back only with ``reclaim``.
+If the process kept trying to renew and the store did not answer, that is an *outage*, and the run is always reclaimed.
+If the process itself was paused (SIGSTOP, a C call that holds the GIL), other clients may rightly have presumed it
+dead, so it reclaims the run only with ``reclaim``.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Heartbeat:
 
     @property
     def held(self) -> bool:
-        """True if the lease exists for certain."""
+        """True if the lease is known to be valid."""
         return self.attached and now() < self._deadline
 
     @property
@@ -82,7 +82,7 @@ class Heartbeat:
             except Closed:
                 return
             except SynodError:
-                # A renewal that overran its timeout by far was cut by a pause, and says nothing about the store.
+                # A renewal that far overran its timeout was interrupted by a pause, and says nothing about the store.
                 if sent < self._deadline and now() - sent < interval_s + max(interval_s, 1.0):
                     self.outage = True
                 await asyncio.sleep(min(RETRY_S, interval_s))

@@ -1,4 +1,4 @@
-"""The transactions that create a run, take it back after its lease ended, and end it without outputs."""
+"""The transactions that create a run, reclaim it after its lease expired, and end it without outputs."""
 
 from __future__ import annotations
 
@@ -89,10 +89,10 @@ async def create_run(backend: Backend, begin: Begin, lease: int) -> Execution:
         for tag, value in begin.tags.items():
             if value is not None:
                 backend.tags.write_tag(txn, created.id, tag, None, value)
-        running, living = backend.keys.run_markers(created.id)
+        running, liveness = backend.keys.run_markers(created.id)
         txn.put(running)
         if lease:
-            txn.put(living, lease=lease)
+            txn.put(liveness, lease=lease)
         return created
 
     return await backend.db.transact("begin execution", build)
@@ -130,17 +130,17 @@ async def require_owned_run(backend: Backend, txn: TransactionBuilder, header: H
 
 
 def missing_run(header: Header) -> RunLost:
-    """The error for a run that the store does not have."""
+    """Return the error for a run that the store does not have."""
     return RunLost(f"execution {header.id} was deleted, or belongs to another store")
 
 
 def is_unfinished(run: Execution) -> bool:
-    """Return True unless the run has a result. The end of its lease is not one."""
+    """Return True unless the run has a result. The expiry of its lease is not one."""
     return run.state == RUNNING or (run.state, run.error) == (FAILED, LEASE_ENDED)
 
 
 def lease_ended(identity: int) -> RunLost:
-    """The error for a run whose process was paused for longer than its lease."""
+    """Return the error for a run whose process was paused for longer than its lease."""
     return RunLost(
         f"execution {identity} is not running any more: its lease ended. md.resume({identity}) continues it, "
         "and with reclaim=True a paused process takes its run back by itself"
@@ -170,9 +170,9 @@ async def end_run(
 
     async def build(txn: TransactionBuilder) -> Execution | None:
         item = await txn.peek(backend.keys.object(identity))
-        life = await txn.get(backend.keys.run_markers(identity)[1])
+        liveness_item = await txn.get(backend.keys.run_markers(identity)[1])
         before = None if item is None else decode_object(item)
-        if not isinstance(before, Execution) or not is_unfinished(before) or (dead and life is not None):
+        if not isinstance(before, Execution) or not is_unfinished(before) or (dead and liveness_item is not None):
             return None
         if (before.state, before.error) == (state, error):
             return None
@@ -190,14 +190,14 @@ async def end_run(
 async def write_state(
     backend: Backend, txn: TransactionBuilder, before: Execution, after: Execution, time_ms: int = 0
 ) -> Execution:
-    """Write a run's new state with the keys that mark it as running, if the run is unchanged since it was read."""
+    """Write a run's new state and its run markers, on condition that the run is unchanged since it was read."""
     txn.require_unchanged(backend.keys.object(before.id), before.revision)
     after = msgspec.structs.replace(after, update_time_ms=time_ms or now_ms(), revision=0)
     backend.writer.write(txn, await backend.types.type_in(txn, "execution", before.type), before, after)
-    running, living = backend.keys.run_markers(before.id)
+    running, liveness = backend.keys.run_markers(before.id)
     if after.state == RUNNING:
         txn.put(running)
     else:
         txn.delete(running)
-        txn.delete(living)
+        txn.delete(liveness)
     return after

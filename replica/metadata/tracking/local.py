@@ -37,7 +37,7 @@ class LocalPort:
 
     @property
     def endpoints(self) -> Sequence[str]:
-        """The one endpoint, which stands for whatever address the replica has at the moment."""
+        """A single endpoint, which stands for the replica's current address."""
         return (f"{LOCAL_URL}{self._directory}",)
 
     async def attach(self, _endpoint: str, hello: Hello) -> ClientStream:

@@ -1,8 +1,7 @@
-"""Runs as the store offers them: starting, resuming, cancelling and reaping them, and reading what they logged.
+"""The run methods of `AsyncMetadata`: start, resume, cancel and reap runs, and read their parameters and files.
 
-A run is an execution in state ``RUNNING`` and a key that lives with a lease. When the key goes, because the process
-died, readers see the execution as failed from that revision on, and `reap` writes that down.
-`replica.metadata.tracking` has the live run itself._metadata.
+A run is an execution in state ``RUNNING`` plus a liveness key under a lease. When the process dies, the key expires,
+and readers see the execution as failed from that revision on. `RunManager.reap` makes that permanent.
 """
 
 from __future__ import annotations
@@ -15,33 +14,23 @@ from replica.metadata.arguments import as_dict, as_text, as_tuple, id_of, storab
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, WrongState
 from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import (
-    CANCELED,
-    FAILED,
-    LEASE_ENDED,
-    NAME_BYTES_MAX,
-    Artifact,
-    Context,
-    Execution,
-    Ref,
-)
+from replica.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Artifact, Context, Execution, Ref
 from replica.metadata.objects.deletion import ObjectDeleter
 from replica.metadata.objects.params import batches, read_params, write_params
 from replica.metadata.objects.staging import roll_back_dead
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_custom, validate_name
-from replica.metadata.storage.keys import trailing_id, validate_text
+from replica.metadata.storage.keys import trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import run as live
 from replica.metadata.tracking.lifecycle import end_run
 from replica.metadata.tracking.recorder import RunConfig, validate_params
-from replica.metadata.tracking.registry import files_of
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.uploader import ERROR_CHARACTERS_MAX
 
 TTL_S: Final = 10.0
-"""A process that died is known to be dead after so long."""
+"""The default time to live of a run's lease."""
 
 
 def run_config(
@@ -52,10 +41,10 @@ def run_config(
     location: str = "",
     options: Mapping[str, Any] | None = None,
 ) -> RunConfig:
-    """The checked settings of a run. Raises `InvalidValue`."""
+    """Validate the settings of a run. Raises `InvalidValue`."""
     timeout_s: object = live.EXIT_TIMEOUT_S if exit_timeout_s is None else exit_timeout_s
     if not isinstance(timeout_s, int | float) or not 0 < timeout_s < math.inf:
-        raise InvalidValue(f"exit_timeout_s is a positive number of seconds, not {timeout_s!r}")
+        raise InvalidValue(f"exit_timeout_s must be a positive number of seconds, not {timeout_s!r}")
     return RunConfig(
         options=backend.db.store.options,
         exit_timeout_s=timeout_s,
@@ -65,16 +54,20 @@ def run_config(
     )
 
 
+def _context_ref(context: Ref | str) -> int | str:
+    return validate_name("the name of an experiment", context) if isinstance(context, str) else id_of(context)
+
+
 class RunManager:
     """Starts, resumes, cancels and reaps runs."""
 
     def __init__(self, backend: Backend, deleter: ObjectDeleter) -> None:
-        self._backend = backend
+        self._backend, self._db = backend, backend.db
         self._deleter = deleter
 
     def execution(
         self,
-        type: str,  # noqa: A002 - the word for it
+        type: str,
         *,
         inputs: Iterable[Ref] | Mapping[str, Ref] = (),
         context: Ref | str | Iterable[Ref | str] = (),
@@ -89,33 +82,31 @@ class RunManager:
         reclaim: bool = False,
         exit_timeout_s: float | None = None,
     ) -> Run:
-        """A run, to be entered: it is ``RUNNING`` within the block, and its outputs are published at the end.
-
-        ::
+        """Return a run as a context manager. It is ``RUNNING`` in the block, and publishes its outputs at the end.
 
             async with md.execution("Train", inputs=[data], context="exp7") as run:
                 run.output("Model", uri="s3://…", properties={"acc": 0.93})
 
-        An exception ends it as ``FAILED``, a cancellation as ``CANCELED``; neither publishes anything.
-        ``sys.exit(0)`` completes it. After SIGTERM it ends as ``CANCELED``. An outage of the store does not end it.
+        An exception ends it as ``FAILED``, and cancellation or SIGTERM as ``CANCELED``; neither publishes outputs.
+        ``sys.exit(0)`` completes it. An outage of the store does not end it.
 
         Args:
             inputs: artifacts; a mapping gives their roles.
-            context: contexts that the run and its outputs belong to; text names one of type ``synod.experiment``, which
-                comes to be if it is not there.
-            parent: an execution that this one is a part of: the search that it is a trial of, for example.
-            machine: log what the program and its machine are doing meanwhile, as metrics ``machine/…``; that needs
-                ``synod[machine]``.
-            ttl_s: after so long without a sign of life the run has failed.
+            context: the contexts of the run and its outputs. A string names a ``synod.experiment``, which is created
+                if necessary.
+            parent: the parent run, such as the hyperparameter search that this is a trial of.
+            machine: log CPU, memory and GPU usage as metrics ``machine/…``; needs ``synod[machine]``.
+            ttl_s: the run counts as failed after this long without a heartbeat.
             params: up to 10,000 parameters: a mapping, dataclass or argparse namespace, flattened to dotted names.
             reclaim: take the run back after the process was paused for longer than ``ttl_s``, unless it was resumed,
                 cancelled or deleted meanwhile.
             exit_timeout_s: how long the end of the block waits for an unreachable store (30 s) before it leaves the
                 result in the spool for ``synod md sync``.
 
-        Raises, at the end of the block:
-            RunLost: the run is no longer this process's, and nothing was published.
-            AlreadyExists and others: an output cannot be; nothing was published, and the execution failed.
+        Raises:
+            RunLost: at the end of the block, if this process no longer owns the run. Nothing was published.
+            MetadataError: at the end of the block, if an output is rejected, for example with `AlreadyExists`.
+                Nothing was published, and the execution failed.
         """
         given: list[tuple[str, Any]] = (
             list(inputs.items()) if isinstance(inputs, Mapping) else [("", each) for each in as_tuple(inputs, "inputs")]
@@ -125,7 +116,7 @@ class RunManager:
             identity = id_of(each)
             if roles.setdefault(identity, as_text("a role", role)) != role:
                 raise InvalidValue(
-                    f"artifact {identity} is given as {roles[identity]!r} and as {role!r}: an execution takes it as one"
+                    f"artifact {identity} is given as {roles[identity]!r} and as {role!r}, but an input has only one role"
                 )
         one = isinstance(context, str | Artifact | Execution | Context) or hasattr(context, "__index__")
         contexts: list[Any] = [context] if one else [*as_tuple(context, "contexts")]  # type: ignore[arg-type]
@@ -133,14 +124,7 @@ class RunManager:
             self._backend,
             type=type,
             inputs=[(role, identity) for identity, role in roles.items()],
-            contexts=list(
-                dict.fromkeys(
-                    validate_text("the name of an experiment", each, NAME_BYTES_MAX)
-                    if isinstance(each, str)
-                    else id_of(each)
-                    for each in contexts
-                )
-            ),
+            contexts=list(dict.fromkeys(map(_context_ref, contexts))),
             name=None if name is None else validate_name("a name", name),
             properties=as_dict(properties, "properties"),
             custom=validate_custom(custom),
@@ -163,25 +147,15 @@ class RunManager:
         reclaim: bool = False,
         exit_timeout_s: float | None = None,
     ) -> Run:
-        """Go on with a run that did not end well, under its own id: ``async with md.resume(run, step=1200) as run``.
+        """Continue an unfinished, failed or cancelled run: ``async with md.resume(run, step=1200) as run``.
 
-        Whoever ran it before can write no more, should it still be there. What it had said of outputs is forgotten, for
-        outputs come to be at the end. What it left in this host's spool is uploaded first.
-
-        Args:
-            step: where it goes on: its points from there on are taken away, and come anew.
-
-        Raises, at the beginning of the block:
-            WrongState: it is complete.
+        The previous process is fenced off, and the outputs that it declared are lost. What it left in this host's spool
+        is uploaded first. With ``step``, the points from that step on are removed. Entering the block raises
+        `WrongState` if the run is complete.
         """
         return Run(
             self._backend,
             type="",
-            inputs=[],
-            contexts=[],
-            name=None,
-            properties=None,
-            custom=None,
             resumed=id_of(ref),
             step=None if step is None else validate_step(step),
             machine=SystemMonitor() if machine else None,
@@ -191,17 +165,17 @@ class RunManager:
         )
 
     async def child_runs(self, ref: Ref, *, at: int | None = None) -> list[Execution]:
-        """The executions that are parts of one, by id."""
+        """Return the child runs of an execution, in id order."""
         return await self._backend.reader.neighbours(ref, b"rp", at, Execution)
 
     async def parent_run(self, ref: Ref, *, at: int | None = None) -> Execution | None:
-        """The execution that one is a part of."""
+        """Return the parent run of an execution, or None."""
         return next(iter(await self._backend.reader.neighbours(ref, b"rw", at, Execution)), None)
 
     async def params(self, ref: Ref, *, at: int | None = None) -> dict[str, Any]:
-        """The parameters of a run, by their dotted names."""
+        """Return the parameters of a run, by dotted name."""
         identity = id_of(ref)
-        return (await read_params(self._backend.db, [identity], await self._backend.db.at(at)))[identity]
+        return (await read_params(self._db, [identity], await self._db.at(at)))[identity]
 
     async def log_params(self, ref: Ref, params: object) -> None:
         """Add or replace parameters of an execution in any state, 200 to a transaction. Raises `NotFound`."""
@@ -210,20 +184,23 @@ class RunManager:
         for batch in batches(validate_params(params)):
 
             async def build(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
-                await txn.require_object(self._backend.keys, identity)
-                write_params(self._backend.db, txn, identity, batch)
+                await txn.require_object(self._db.keys, identity)
+                write_params(self._db, txn, identity, batch)
 
-            await self._backend.db.transact("log parameters", build)
+            await self._db.transact("log parameters", build)
 
     async def files(self, ref: Ref, *, at: int | None = None) -> dict[str, Artifact]:
-        """The files and directories that a run has logged, by name; of those with one name, the last."""
-        return await files_of(self._backend, id_of(ref), at)
+        """Return the files and directories that a run has logged, by name; of several with one name, the last."""
+        files = [
+            each for each in await self._backend.reader.neighbours(ref, b"do", at, Artifact) if each.type == FILE_TYPE
+        ]
+        files.sort(key=lambda each: (each.name, each.create_time_ms, each.created))
+        return {each.name or "": each for each in files}
 
     async def cancel(self, ref: Ref, reason: str = "cancelled from outside") -> Execution:
-        """End a run as ``CANCELED``. Its process is not stopped, but can neither reclaim the run nor publish outputs.
+        """End a run as ``CANCELED``. Its process keeps running, but can neither reclaim it nor publish outputs.
 
-        Raises:
-            WrongState: it is no run that is unfinished.
+        Raises `WrongState` unless it is an unfinished run.
         """
         ended = await end_run(self._backend, id_of(ref), CANCELED, storable_text(reason)[:ERROR_CHARACTERS_MAX])
         if ended is None:
@@ -232,20 +209,18 @@ class RunManager:
         return ended
 
     async def reap(self) -> list[Execution]:
-        """Write down that executions have failed whose lease has ended. Any client may, at any time.
+        """Mark the executions whose lease has expired as ``FAILED``, and return them. Any client may call it.
 
-        Also finishes the deletions, and rolls back the publications, that dead processes have begun.
+        It also finishes the deletions, and rolls back the publications, that dead processes left incomplete.
         """
         await self._deleter.finish_deletions()
-        await roll_back_dead(self._backend.db)
-        revision = await self._backend.db.revision()
+        await roll_back_dead(self._db)
+        revision = await self._db.revision()
         found: list[Execution] = []
-        async for page in self._backend.db.scan_prefix(self._backend.keys.running, revision, keys_only=True):
+        async for page in self._db.scan_prefix(self._db.keys.running, revision, keys_only=True):
             ids = [trailing_id(item.key) for item in page]
-            living = await self._backend.db.fetch_all(
-                [self._backend.keys.run_markers(each)[1] for each in ids], revision
-            )
-            for identity, item in zip(ids, living, strict=True):
+            liveness = await self._db.fetch_all([self._db.keys.run_markers(each)[1] for each in ids], revision)
+            for identity, item in zip(ids, liveness, strict=True):
                 if item is None:
                     ended = await end_run(self._backend, identity, FAILED, LEASE_ENDED, dead=True)
                     found += [ended] if ended is not None else []

@@ -1,4 +1,4 @@
-"""The outputs of a run: checked when they are declared, and published all or none when the run ends."""
+"""The outputs of a run: validated when they are declared, and published atomically when the run completes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from replica.metadata.tracking.records import OutputSpec
 OUTPUTS_MAX: Final = 200
 
 BYTES_MAX: Final = 2 << 20
-"""The encoded outputs of one run together: their objects are written by one transaction."""
+"""Maximum encoded size of all outputs of a run, since one transaction writes their objects."""
 
 END_OPERATIONS: Final = 14
 """Conditions and writes of the end of a run, without its outputs and its own index entries."""
@@ -35,18 +35,18 @@ class Output(msgspec.Struct):
     artifact: Artifact | None = None
     """The artifact, once it is published."""
     parts: int = 0
-    """The number of keys beside its object, at least."""
+    """A lower bound on the number of its secondary keys."""
 
 
 class OutputList:
-    """The outputs that a run has declared. It refuses one that could not be published with the others."""
+    """The outputs that a run has declared. It rejects one that could not be published with the others."""
 
     def __init__(self) -> None:
         self.items: list[Output] = []
         self._bytes = 0
 
     def add(self, backend: Backend, output: Output, run_type: TypeDef | None, contexts: int) -> None:
-        """Raises `AlreadyExists`, `UnitTooLarge` or `InvalidValue`, as far as the cached types tell."""
+        """Add an output. Raises `AlreadyExists`, `UnitTooLarge` or `InvalidValue`, based on the cached types."""
         arguments = output.arguments
         names = [each for each in ("name", "external_id") if arguments[each] is not None]
         for other in (each.arguments for each in self.items):
@@ -69,17 +69,17 @@ class OutputList:
         outputs = [*self.items, output]
         if len(outputs) > OUTPUTS_MAX:
             raise UnitTooLarge(f"a run has at most {OUTPUTS_MAX} outputs; log a directory, or use log_artifact")
-        # A property of the run that changes leaves one place in its index and takes another.
+        # Each indexed property of the run that changes deletes one index entry and adds another.
         indexed = 0 if run_type is None else 2 * len(run_type.index + run_type.building)
-        parts = END_OPERATIONS + indexed + len(outputs) + len({each.arguments["type"] for each in outputs})
+        operations = END_OPERATIONS + indexed + len(outputs) + len({each.arguments["type"] for each in outputs})
         size = self._bytes + len(encode((arguments, output.role, output.role)))
-        if parts > OPERATIONS_MAX or size > BYTES_MAX or sum(each.parts for each in outputs) > staging.KEYS_MAX:
+        if operations > OPERATIONS_MAX or size > BYTES_MAX or sum(each.parts for each in outputs) > staging.KEYS_MAX:
             raise UnitTooLarge("with this output, the run's outputs are more than can be published atomically")
         self.items.append(output)
         self._bytes = size
 
     def specs(self) -> list[OutputSpec]:
-        """The outputs as the spool records them."""
+        """Return the outputs in the spool's format."""
         return [OutputSpec(each.arguments, each.role) for each in self.items]
 
 
@@ -88,7 +88,7 @@ async def check_unclaimed(backend: Backend, type_name: str, name: str | None, ex
     typedef = backend.types.known_type("artifact", type_name)
     claims: dict[bytes, str] = {}
     if name is not None and typedef is not None:
-        claims[backend.keys.name(typedef.number, name)] = f"the name {name!r} is taken among {type_name!r}"
+        claims[backend.keys.name(typedef.number, name)] = f"the name {name!r} is taken in type {type_name!r}"
     if external_id is not None:
         claims[backend.keys.external(external_id)] = f"the external id {external_id!r} is taken"
     for key, text in claims.items():
@@ -113,7 +113,7 @@ class Publication:
         self._staging_revision = 0
 
     async def stage(self) -> None:
-        """Write everything but the objects ahead."""
+        """Stage the secondary keys of the outputs."""
         backend = self._backend
         draft = TransactionBuilder(backend.db, reading=False)
         names = dict.fromkeys(each.arguments["type"] for each in self._outputs)
@@ -156,14 +156,14 @@ class Publication:
 
 
 async def contexts_of(backend: Backend, run: int) -> list[int]:
-    """The ids of the contexts that a run belongs to."""
+    """Return the ids of the contexts that a run belongs to."""
     return await backend.db.read_ids(backend.keys.edges_of(run, b"mc"), 0)
 
 
 async def link_output(
     backend: Backend, txn: TransactionBuilder, run: int, created: int, *, role: str, contexts: Sequence[int]
 ) -> None:
-    """Link a new artifact to the run that made it, and to the run's contexts."""
+    """Link a new artifact to the run that produced it, and to the run's contexts."""
     await backend.writer.link(txn, "output", run, created, role)
     for context in contexts:
         await backend.writer.link(txn, "member", created, context)

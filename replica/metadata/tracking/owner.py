@@ -1,4 +1,4 @@
-"""The process that started a run: it keeps the lease, uploads in the background, and alone may end the run."""
+"""The owner of a run: the process that started it, which renews its lease, uploads its spool, and alone may end it."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ RETRY_S: Final = 0.2
 FILES_RETRY_S: Final = 30.0
 
 ANSWER_TIMEOUT_S: Final = 5.0
-"""How long a call that wants an answer waits before it goes on without the store."""
+"""How long a call waits for a response before it continues without the store."""
 
 TERMINATED: Final = "terminated by SIGTERM"
 
@@ -75,7 +75,7 @@ class Owner:
         self._uploading = asyncio.Lock()
         self._tasks: list[asyncio.Task[None]] = []
         self._earlier_s = earlier_s
-        """Of the turns before the run was resumed."""
+        """The run's duration before it was resumed."""
 
     def start(self) -> None:
         """Start the background tasks."""
@@ -96,7 +96,7 @@ class Owner:
             self.recorder.identify(self.uploader.header)
             await self._upload_workers()
             cursor = await self.uploader.upload(self.recorder.log.reader)
-            self.unreachable = self.heartbeat.outage  # with nothing to upload, the store was not asked
+            self.unreachable = self.heartbeat.outage  # an empty upload does not contact the store
             return cursor
 
     async def _upload_workers(self) -> None:
@@ -115,7 +115,7 @@ class Owner:
             self.recorder.files_uploaded(waiting)
 
     async def within(self, work: Coroutine[Any, Any, R], timeout_s: float) -> R | None:
-        """The result of ``work``, or None once the store has committed nothing for ``timeout_s``."""
+        """Return the result of ``work``, or None once the store has committed nothing for ``timeout_s``."""
         task, began = asyncio.create_task(work), now()
         try:
             while not task.done() and (left_s := max(began, self.uploader.progress_at) + timeout_s - now()) > 0:
@@ -159,7 +159,7 @@ class Owner:
         """Warn, once, that the run is being spooled."""
         self.unreachable = True
         self.recorder.warn_once(
-            "outage", f"the store cannot be written ({reason}). The run goes on, and is spooled in {self.directory}"
+            "outage", f"the store cannot be written ({reason}). The run continues, and is spooled in {self.directory}"
         )
 
     def _warn_lost(self, error: RunLost) -> None:
@@ -194,7 +194,7 @@ class Owner:
         """Upload the result and release everything. Returns None if the result is left in the spool.
 
         Raises:
-            RunLost, and the error for which the outputs were refused.
+            RunLost, or the error with which the outputs were rejected.
         """
         result, uploaded = None, False
         timeout_s = self._config.exit_timeout_s
@@ -234,7 +234,7 @@ class Owner:
                 if not persisted and now() - began > UPLOAD_EVERY_S:
                     persisted = True
                     self.recorder.log.sync()
-                    logger.warning("waiting for the store to take the result of the run")
+                    logger.warning("waiting for the store to accept the result of the run")
                 await asyncio.sleep(RETRY_S)
 
     def close(self, *, uploaded: bool) -> None:

@@ -1,4 +1,4 @@
-"""Turn spooled points into transactions: chunks, summaries and index entries, always together."""
+"""Conversion of spooled metric points to transactions, each with its chunks, summaries and index entries."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from replica.metadata.storage.keys import WINDOW_STEPS, hexadecimal
 from replica.metadata.tracking.records import Points
 
 WRITES_MAX: Final = 244
-"""Writes of one transaction, beside the cursor and the conditions."""
+"""Writes in one transaction, in addition to the cursor and the conditions."""
 
 METRIC_WRITES: Final = 7
-"""What a metric needs beside its chunks: its summary, and three index entries each added and removed."""
+"""Writes for a metric besides its chunks: its summary, and three index entries each added and removed."""
 
 Chunk = tuple[str, list[Point]]
 
@@ -46,19 +46,19 @@ def split(records: Sequence[Points], skip: int) -> Iterator[list[Chunk]]:
         points.sort(key=_step)
         rest, skip = points[skip:], max(0, skip - len(points))
         for _, window in groupby(rest, key=lambda each: each.step // WINDOW_STEPS):
-            some = list(window)
-            for at in range(0, len(some), CHUNK_POINTS):
+            in_window = list(window)
+            for at in range(0, len(in_window), CHUNK_POINTS):
                 if writes + 1 + METRIC_WRITES > WRITES_MAX:
                     yield group
                     group, writes = [], 0
                 writes += 1 if group and group[-1][0] == name else 1 + METRIC_WRITES
-                group.append((name, some[at : at + CHUNK_POINTS]))
+                group.append((name, in_window[at : at + CHUNK_POINTS]))
     if group:
         yield group
 
 
 async def writes_for(backend: Backend, run: int, writer: int, chunks: Sequence[Chunk]) -> list[Simple]:
-    """The writes that append chunks. They are valid only while the writer's cursor is unchanged."""
+    """Return the writes that append chunks. They are valid only while the writer's cursor is unchanged."""
     keys = backend.keys
     names = list(dict.fromkeys(name for name, _ in chunks))
     # Only transactions that advance the cursor write these summaries, so the newest revision is the right one.

@@ -15,7 +15,7 @@ DELAY_S: Final = 1.0
 
 REDRAW_S: Final = 0.2
 LOG_LINE_S: Final = 30.0
-"""Where standard error is a file, as in a batch job, a line is printed so often."""
+"""The interval between lines if standard error is a file, as in a batch job."""
 
 WIDTH: Final = 24
 

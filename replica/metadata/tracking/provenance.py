@@ -1,4 +1,4 @@
-"""Where a run comes from: its command line, git commit, host and user."""
+"""The provenance of a run: its command line, git commit, host and user."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _SECRET_FLAG: Final = re.compile(
 
 
 def provenance() -> dict[str, Any]:
-    """The properties that `start_run` records. Those that cannot be determined are left out."""
+    """Return the properties that `start_run` records, without those that cannot be determined."""
     found: dict[str, Any] = {"command": command_line(sys.orig_argv), "host": storable_text(socket.gethostname())}
     with suppress(OSError, KeyError, ImportError):
         found["user"] = storable_text(getpass.getuser())
@@ -39,7 +39,7 @@ def provenance() -> dict[str, Any]:
 
 
 def command_line(arguments: Sequence[str]) -> str:
-    """A command as a shell would take it, with the values of flags such as ``--hf-token`` masked."""
+    """Quote a command for a shell, with the values of flags such as ``--hf-token`` masked."""
     masked = []
     hide = False
     for each in arguments:

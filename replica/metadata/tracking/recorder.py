@@ -1,4 +1,4 @@
-"""One process's side of a run: validates what is logged and appends it to the spool. Nothing here uses the store."""
+"""The per-process recorder of a run: validates what is logged and appends it to the spool, without using the store."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Recorder:
         return [self.log] if self.files_log is None else [self.log, self.files_log]
 
     def identify(self, header: Header) -> None:
-        """Record the id that the run has got."""
+        """Record the id that the store assigned to the run."""
         if header != self.header:
             self.header = header
             for log in self.logs:
@@ -142,7 +142,7 @@ class Recorder:
         self.transfers.add(external_id)
         try:
             with as_path(source, name) as path:
-                # Behind files that are waiting, so that versions are numbered in the order in which they were logged.
+                # Queue behind waiting files, so that versions are numbered in the order in which they were logged.
                 if not config.offline and not self.files_waiting:
                     try:
                         record = store_files(record, path, self.header.key, config.storage_options)
@@ -159,7 +159,7 @@ class Recorder:
                 else:
                     self._defer(record, path)
         except UploadFailed as error:
-            logger.error("%s. The run goes on without it.", error)
+            logger.error("%s. The run continues without it.", error)
         finally:
             self.transfers.discard(external_id)
         return None

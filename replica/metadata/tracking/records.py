@@ -1,4 +1,4 @@
-"""The records of the spool, format 1: MessagePack of the structs below, which only ever gain fields with defaults."""
+"""The record format of the spool, version 1: MessagePack structs that may only gain fields with defaults."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):
-    """Which run a log belongs to. It holds no credentials."""
+    """The header of a spool log, which identifies its run. It holds no credentials."""
 
     key: str
     """Random; names the run's directory in the spool."""
@@ -36,9 +36,9 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     id: int = 0
     """0 while the run is not known to exist in the store."""
     created_ms: int = 0
-    """The run's creation time, which tells it from an object with the same id in another store."""
+    """The run's creation time, which distinguishes it from an object with the same id in another store."""
     turn: int = 0
-    """The revision at which the run was resumed; writes are fenced by it."""
+    """The fencing token: the revision at which the run was resumed, or 0."""
     begin: Begin | None = None
     """For a run that may have started without the store."""
     format: int = FORMAT
@@ -117,6 +117,8 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True):
     offset: int = 0
     end: int = 0
     points: int = 0
-    """If not 0: the records from ``offset`` to ``end`` take several transactions, and so many points are committed."""
+    """If not 0, the records from ``offset`` to ``end`` take several transactions, and this many points are
+    committed.
+    """
     outputs: list[int] = []
     """After `End`: the ids of the published outputs."""

@@ -1,4 +1,4 @@
-"""Upload what processes have left in the spool: offline runs, results that met an outage, and killed runs."""
+"""Recovery of runs left in the spool: offline runs, results that an outage held back, and killed processes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from replica.metadata.tracking.uploader import Uploader
 
 
 class SpooledRun(msgspec.Struct, kw_only=True):
-    """A run's directory in the spool, and what became of it."""
+    """A run's directory in the spool, and the outcome of its upload."""
 
     directory: Path
     header: Header | None = None
@@ -41,7 +41,7 @@ class SpooledRun(msgspec.Struct, kw_only=True):
 
 
 def spooled_runs(paths: Iterable[Path] = ()) -> list[SpooledRun]:
-    """The runs in spools or run directories, by default in this user's spool; parents before their children."""
+    """List the runs in spools or run directories, by default in this user's spool; parents before children."""
     found = []
     for path in list(paths) or [spool_root()]:
         headers = (*path.glob(f"*-*/{HEADER_FILE}"), *path.glob(f"*/*-*/{HEADER_FILE}"))

@@ -1,4 +1,4 @@
-"""Logged files as artifacts of the store, and models as numbered versions with aliases."""
+"""Registration of logged files as artifacts, and of logged models as numbered versions with aliases."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from replica.metadata.tracking.outputs import contexts_of, link_output
 from replica.metadata.tracking.records import LoggedFile
 
 ALIASES_MAX = 16
-"""Aliases that one call sets."""
+"""Maximum number of aliases in one call."""
 
 
 def model_aliases(name: str, aliases: str | Iterable[str]) -> list[str]:
@@ -27,7 +27,7 @@ def model_aliases(name: str, aliases: str | Iterable[str]) -> list[str]:
         raise InvalidValue(f"one call sets at most {ALIASES_MAX} aliases, not {len(given)}")
     for each in given:
         if not isinstance(each, str) or not each or "@" in each or each.isdecimal() or each == LATEST:
-            raise InvalidValue(f"an alias of a model is a word such as 'production', not {each!r}")
+            raise InvalidValue(f"an alias of a model must be a word such as 'production', not {each!r}")
         validate_alias(f"{name}@{each}")
     return [f"{name}@{each}" for each in dict.fromkeys(given)]
 
@@ -88,10 +88,3 @@ class Registration:
         for alias in record.aliases:
             await assets.write_alias(txn, alias, created.id)
         return created
-
-
-async def files_of(backend: Backend, run: int, at: int | None) -> dict[str, Artifact]:
-    """The files that a run has logged, by name; of those with one name, the last."""
-    files = [each for each in await backend.reader.neighbours(run, b"do", at, Artifact) if each.type == FILE_TYPE]
-    files.sort(key=lambda each: (each.name, each.create_time_ms, each.created))
-    return {each.name or "": each for each in files}

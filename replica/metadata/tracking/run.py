@@ -1,4 +1,4 @@
-"""A live run, for asyncio. Its methods validate their arguments and append to the spool; few wait for the store."""
+"""`Run`, the asyncio API of a live run. Its methods validate and append to the spool; few wait for the store."""
 
 from __future__ import annotations
 
@@ -46,13 +46,13 @@ from replica.metadata.tracking.worker import RunHandle, Worker, worker_for
 EXIT_TIMEOUT_S: Final = 30.0
 """How long the end of a run waits for a store that commits nothing."""
 
-NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
+EMPTY: Final[Mapping[str, Any]] = MappingProxyType({})
 
 OUTAGE: Final = (Unavailable, Indefinite, Overloaded, TimeoutError)
 
 
 class Run:
-    """An execution that is under way; made by `AsyncMetadata.execution` and `AsyncMetadata.resume`.
+    """A live run, created by `AsyncMetadata.execution` or `AsyncMetadata.resume`.
 
     Forked children and processes that unpickle it are *workers*: they log to it, and cannot declare outputs or end it.
     """
@@ -61,19 +61,19 @@ class Run:
         self,
         store: Backend | BackendOwner,
         *,
-        type: str,  # noqa: A002
-        inputs: list[tuple[str, int]],
-        contexts: list[int | str],
-        name: str | None,
-        properties: Mapping[str, Any] | None,
-        custom: Mapping[str, Any] | None,
+        type: str,
         ttl_s: float,
+        inputs: Iterable[tuple[str, int]] = (),
+        contexts: Iterable[int | str] = (),
+        name: str | None = None,
+        properties: Mapping[str, Any] | None = None,
+        custom: Mapping[str, Any] | None = None,
         parent: int | str | None = None,
-        tags: Mapping[str, str | None] = NOTHING,
+        tags: Mapping[str, str | None] = EMPTY,
         resumed: int | None = None,
         step: int | None = None,
         machine: SystemMonitor | None = None,
-        params: Mapping[str, Any] = NOTHING,
+        params: Mapping[str, Any] = EMPTY,
         reclaim: bool = False,
         config: RunConfig | None = None,
         deferrable: bool = False,
@@ -85,8 +85,8 @@ class Run:
             type=type,
             name=name,
             external_id=self._key if deferrable else None,
-            inputs=inputs,
-            contexts=contexts,
+            inputs=list(inputs),
+            contexts=list(contexts),
             properties=dict(properties or {}),
             custom=dict(custom or {}),
             parent=parent,
@@ -112,7 +112,7 @@ class Run:
         """The execution, as this process last saw it."""
         if self._execution is None:
             if self._handle is None:
-                raise WrongState("the run has not begun: it does with its block")
+                raise WrongState("the run has not started; use it in a with block")
             raise WrongState(f"run {self._key} is not in the store yet; flush() waits for that")
         return self._execution
 
@@ -123,12 +123,12 @@ class Run:
 
     @property
     def ref(self) -> int | str:
-        """What names this run as a parent: its id, or until it has one, its external id."""
+        """The reference to this run as a parent: its id, or until it has one, its external id."""
         return self.id or self._key
 
     @property
     def held(self) -> bool:
-        """True if the run's lease exists for certain, and is this process's."""
+        """True if this process is known to hold the run's lease."""
         return self.is_owner and self._heartbeat.held
 
     @property
@@ -146,7 +146,7 @@ class Run:
     async def begin(self) -> Self:
         """Start the run: the execution is ``RUNNING`` from here on."""
         if self._handle is not None:
-            raise WrongState(f"execution {self.id} has begun already; every run is one of its own")
+            raise WrongState(f"execution {self.id} has already started; a run can be entered only once")
         backend = self._backend
         header = Header(
             key=self._key, url=backend.db.store.url, prefix=backend.keys.prefix.decode(), actor=backend.db.actor
@@ -205,11 +205,11 @@ class Run:
         self.record_points(step, values)
 
     def record_points(self, step: int, values: Mapping[str, float]) -> None:
-        """`log`, as a plain function."""
+        """Like `log`, but not a coroutine."""
         self._next_step = self.recorder().points(step, values) + 1
 
     def log_metrics(self, metrics: Mapping[str, float], step: int | None = None) -> None:
-        """As `log`, but an invalid value is left out with one warning. The default step is the last one plus 1."""
+        """Like `log`, but skip an invalid value with one warning. The default step is the last one plus 1."""
         step = self._next_step if step is None else step
         self._next_step = self.recorder().points(step, metrics, skip_invalid=True) + 1
 
@@ -273,7 +273,7 @@ class Run:
     ) -> str | None:
         """The blocking half of `log_model`."""
         if not isinstance(path, str | os.PathLike):
-            raise InvalidValue(f"a model is a file or directory, not a {type(path).__name__}: save it first")
+            raise InvalidValue(f"a model must be a file or directory, not a {type(path).__name__}: save it first")
         full = model_aliases(validate_artifact_name(name), aliases)
         return self.recorder().file(path, name, model=True, aliases=full, properties=validate_custom(properties))
 
@@ -317,7 +317,7 @@ class Run:
 
     def output(
         self,
-        type: str,  # noqa: A002 - the word for it
+        type: str,
         *,
         role: str = "",
         name: str | None = None,
@@ -329,7 +329,7 @@ class Run:
     ) -> Output:
         """Declare an output. It is published when the run completes, with all the others or not at all.
 
-        This does not contact the store: a taken name, or a type or property that this object has not seen, is refused
+        This does not contact the store: a taken name, or a type or property that this object has not seen, is rejected
         only at the end. ``await run.add_output(...)`` checks those at the call.
 
         Raises:
@@ -351,8 +351,8 @@ class Run:
         self._outputs.add(self._backend, output, run_type, len(self._begin.contexts))
         return output
 
-    async def add_output(self, type: str, **fields: Any) -> Output:  # noqa: A002
-        """As `output`, after checking with the store, if it is reachable, that the type fits and the name is free."""
+    async def add_output(self, type: str, **fields: Any) -> Output:
+        """Like `output`, but first check the type and the name against the store, if it is reachable."""
         self._expect_owner("declare outputs")
         name, external_id = fields.get("name"), fields.get("external_id")
         if not self.knows("artifact", type, fields.get("properties")):
@@ -400,7 +400,7 @@ class Run:
             InvalidValue: a value is invalid; nothing was set.
         """
         self._expect_owner("set properties")
-        given, free_ones = as_dict(properties, "properties"), validate_custom(custom)
+        given, custom_values = as_dict(properties, "properties"), validate_custom(custom)
         typedef = self._backend.types.known_type("execution", self._begin.type)
         # A property that this object has not seen may have been declared by others.
         known = (
@@ -409,10 +409,10 @@ class Run:
             else validate_properties(typedef, {name: given[name] for name in given.keys() & typedef.properties.keys()})
         )
         given = {name: known[name] if name in known else validate_json(name, value) for name, value in given.items()}
-        if len(self._custom.keys() | free_ones.keys()) > PROPERTIES_MAX:
-            raise InvalidValue(f"an execution has at most {PROPERTIES_MAX} free properties; log_params takes more")
+        if len(self._custom.keys() | custom_values.keys()) > PROPERTIES_MAX:
+            raise InvalidValue(f"an execution has at most {PROPERTIES_MAX} custom properties; use log_params for more")
         self._properties.update(given)
-        self._custom.update(free_ones)
+        self._custom.update(custom_values)
 
     # ---------------------------------------------------------------------------------------------------------- ending
 
@@ -431,7 +431,7 @@ class Run:
     async def abort(self, state: str, error: str) -> None:
         """End as ``FAILED`` or ``CANCELED``; no outputs are published."""
         if state not in {FAILED, CANCELED}:
-            raise InvalidValue(f"a run ends badly as {FAILED} or {CANCELED}, not as {state!r}")
+            raise InvalidValue(f"an aborted run must be {FAILED} or {CANCELED}, not {state!r}")
         if not self._owned().ended:
             self._expect_owner("end the run").end(End(state, storable_text(error)[:ERROR_CHARACTERS_MAX]))
             await self.upload_end(failing=True)
@@ -500,12 +500,12 @@ class Run:
     # ----------------------------------------------------------------------------------------------- owner and workers
 
     def recorder(self) -> Recorder:
-        """This process's writer. Raises `WrongState` if the run has not begun or has ended."""
+        """Return this process's recorder. Raises `WrongState` if the run has not started or has ended."""
         owner = self._owner
         if owner is None or owner.pid != os.getpid():
             recorder = worker_for(self._current_handle()).recorder
         elif owner.ended:
-            raise WrongState(f"execution {self.ref} has ended: what is said of it now would be lost")
+            raise WrongState(f"execution {self.ref} has ended, so nothing more can be logged to it")
         else:
             recorder = owner.recorder
             owner.warn_if_fenced()
@@ -513,7 +513,7 @@ class Run:
         return recorder
 
     def worker(self) -> Worker | None:
-        """This process's worker; None in the owner."""
+        """Return this process's worker, or None in the owner."""
         return None if self.is_owner else worker_for(self._current_handle())
 
     def _owned(self) -> Owner:
@@ -531,7 +531,7 @@ class Run:
 
     def _current_handle(self) -> RunHandle:
         if self._handle is None:
-            raise WrongState("the run has not begun: it does with its block")
+            raise WrongState("the run has not started; use it in a with block")
         if self._owner is not None and self._handle.header is not self._owner.uploader.header:
             self._handle = self._handle._replace(header=self._owner.uploader.header)
         return self._handle
@@ -545,15 +545,15 @@ def _as_worker(handle: RunHandle, execution: Execution | None) -> Run:
     header = handle.header
     backend = Backend(AsyncStore(header.url, handle.config.options), prefix=header.prefix, actor=header.actor)
     kind = RUN_TYPE if execution is None else execution.type
-    run = Run(backend, type=kind, inputs=[], contexts=[], name=None, properties=None, custom=None, ttl_s=0)
+    run = Run(backend, type=kind, ttl_s=0)
     run._key, run._handle, run._execution = header.key, handle, execution
     return run
 
 
 def _reason(error: BaseException) -> str:
-    """An exception in a line. Its text is the application's code, which may fail in turn."""
+    """Format an exception in one line. Its ``__str__`` is application code, which may itself fail."""
     kind = type(error).__name__
     try:
         return storable_text(f"{kind}: {error}")[:ERROR_CHARACTERS_MAX]
     except Exception as problem:  # noqa: BLE001 - the user's own error matters more
-        return f"{kind} (its text could not be had: {type(problem).__name__})"
+        return f"{kind} (its message could not be formatted: {type(problem).__name__})"

@@ -1,4 +1,4 @@
-"""Where tracking keeps things on this machine, as the environment configures it."""
+"""The local directories that tracking uses, and the environment variables that configure them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keep a connection usable in ``atexit`` handlers, when Python's thread pools no longer take work."""
+"""An executor that keeps a connection usable in ``atexit`` handlers, when thread pools no longer accept work."""
 
 from __future__ import annotations
 

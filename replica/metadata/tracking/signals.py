@@ -1,4 +1,4 @@
-"""SIGTERM for processes with live runs: record it, then do what the application or the default would have done."""
+"""SIGTERM handling for live runs: record the signal, then chain to the application's handler or the default action."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ class Listener(Protocol):
     """The owner or a worker of a run."""
 
     def on_sigterm(self) -> None:
-        """Note the signal. The process may go on."""
+        """Record the signal. The process may continue."""
 
     def before_death(self) -> None:
-        """Save what can be saved: the process is about to die of the signal."""
+        """Save the run's state: the signal is about to terminate the process."""
 
 
 class _Handler:
-    """Stands in front of one earlier handler."""
+    """A signal handler that notifies the listeners and then chains to the previous handler."""
 
     def __init__(self, listeners: list[Listener], previous: Any) -> None:
         self._listeners = listeners
@@ -70,7 +70,7 @@ class SigtermWatch:
         self.uninstall()
 
     def install(self) -> None:
-        """Get in front of the current handler. Cheap, and called often: frameworks install theirs within the run."""
+        """Wrap the current handler. This is cheap and called often, as frameworks install handlers during a run."""
         current = _getsignal(signal.SIGTERM)
         if current is self._seen or not self._listeners or threading.current_thread() is not threading.main_thread():
             return

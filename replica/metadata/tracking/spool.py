@@ -1,12 +1,12 @@
 """The spool: append-only logs on local disk that hold what a run has logged until the store has committed it.
 
-::
-
-    SPOOL/RUN-KEY/KIND-WRITER/header.json      which run; the writer holds an exclusive flock on it while it lives
+    SPOOL/RUN-KEY/KIND-WRITER/header.json      identifies the run; the writer holds an exclusive flock on it while it
+                                               lives
                              /00000000.log     segments of frames: length, its complement, CRC-32 (4 bytes each), record
 
 Each log has one writing process. A frame is one ``write`` call, so it survives ``kill -9``; an incomplete frame at the
-end of a segment is ignored. Segments are deleted once they are committed. If the disk fails, it goes on in memory.
+end of a segment is ignored. Segments are deleted once they are committed. If the disk fails, the log continues in
+memory.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _records: Final[msgspec.msgpack.Decoder[Record]] = msgspec.msgpack.Decoder(Recor
 
 
 class Batch(NamedTuple):
-    """Consecutive `Points` records, or one record of another kind, and their place in the log."""
+    """Consecutive `Points` records, or one record of another kind, and their position in the log."""
 
     records: list[Record]
     segment: int
@@ -72,7 +72,7 @@ class Log:
         self._memory = {} if memory is None else memory
 
     def header(self) -> Header:
-        """Raises `OSError`, `msgspec.DecodeError`, and `WrongLayout` for the format of a later release."""
+        """Read the header. Raises `OSError`, `msgspec.DecodeError`, or `WrongLayout` for a later format."""
         fields = msgspec.json.decode((self.path / HEADER_FILE).read_bytes(), type=dict)
         if fields.get("format") != FORMAT:
             raise WrongLayout(f"{self.path} has spool format {fields.get('format')!r}; this release reads {FORMAT}")
@@ -90,7 +90,7 @@ class Log:
         return False
 
     def read(self, cursor: Cursor) -> Batch | None:
-        """The next batch after a cursor, or None if there is none yet."""
+        """Return the next batch after a cursor, or None if there is none yet."""
         # Listed before reading: a segment that has a successor is complete.
         for segment in [each for each in self.segments() if each >= cursor.segment]:
             here = segment == cursor.segment
@@ -137,13 +137,13 @@ class Log:
         at = 0
         while at + _FRAME.size <= len(data):
             size, complement, checksum = _FRAME.unpack_from(data, at)
-            record, behind = None, at + _FRAME.size + size
+            record, frame_end = None, at + _FRAME.size + size
             if size ^ complement == _ONES:
-                if not at and behind > len(data):
-                    data = self._bytes(segment, offset, behind)
-                if behind > len(data):
+                if not at and frame_end > len(data):
+                    data = self._bytes(segment, offset, frame_end)
+                if frame_end > len(data):
                     break
-                record = _decode(data[at + _FRAME.size : behind], checksum)
+                record = _decode(data[at + _FRAME.size : frame_end], checksum)
             if records and not isinstance(record, Points):
                 break
             if record is None:
@@ -151,7 +151,7 @@ class Log:
                 at += 1  # search for the next frame
                 continue
             records.append(record)
-            at = behind
+            at = frame_end
             if not isinstance(record, Points):
                 break
         if at and not records:
@@ -187,7 +187,7 @@ class LogWriter:
         try:
             self._create()
         except OSError as error:
-            self._leave_disk(error)
+            self._fall_back_to_memory(error)
 
     def append(self, record: Record) -> None:
         """Add a record. Never waits for the network, and raises no I/O error."""
@@ -205,7 +205,7 @@ class LogWriter:
                     while written < len(frame):
                         written += os.write(self._file, frame[written:])
                 except OSError as error:
-                    self._leave_disk(error)
+                    self._fall_back_to_memory(error)
                     self._roll()
             if not self.on_disk:
                 self._memory[self._segment] += frame
@@ -270,7 +270,7 @@ class LogWriter:
         self._write_header()
 
     def _write_header(self) -> None:
-        """Locked before it gets its name, so that no other process sees a live log unlocked."""
+        """Lock the header before renaming it into place, so that no process sees a live log unlocked."""
         temporary = self.path / "header"
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
@@ -291,7 +291,7 @@ class LogWriter:
             try:
                 opened = os.open(self.reader.segment_path(segment), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
             except OSError as error:
-                self._leave_disk(error)
+                self._fall_back_to_memory(error)
             else:
                 previous, self._file = self._file, opened
                 if previous >= 0:
@@ -300,10 +300,10 @@ class LogWriter:
             self._memory[segment] = bytearray()
         self._segment, self._size = segment, 0
 
-    def _leave_disk(self, error: OSError) -> None:
+    def _fall_back_to_memory(self, error: OSError) -> None:
         self.on_disk = False
         logger.warning(
-            "cannot write the spool in %s (%s). The run goes on and buffers in memory, so a crash loses what is not "
+            "cannot write the spool in %s (%s). The run continues and buffers in memory, so a crash loses what is not "
             "uploaded yet. Free some space or set SYNOD_SPOOL to another directory.",
             self.path.parent.parent,
             error.strerror or error,
@@ -330,7 +330,7 @@ class LogWriter:
 
 
 def logs_in(run_directory: Path) -> list[Log]:
-    """The logs of a run in upload order: workers first, so that their points precede the owner's end of the run."""
+    """Return the logs of a run in upload order: workers first, so that their points precede the end of the run."""
     found: list[Log] = []
     for header in run_directory.glob(f"*-*/{HEADER_FILE}"):
         with suppress(ValueError):

@@ -1,4 +1,4 @@
-"""A live run for programs without an event loop. Logging stays on the caller's thread; waiting uses the store's."""
+"""`SyncRun`, the blocking API of a live run. Logging stays on the caller's thread; waits use the store's event loop."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class SyncMetadata(Protocol):
 
 
 class SyncRun:
-    """An execution that is under way; made by `start_run`, `Metadata.execution` and `Metadata.resume`. See `Run`."""
+    """A live run, created by `start_run`, `Metadata.execution` or `Metadata.resume`. See `Run`."""
 
     def __init__(
         self,
@@ -43,59 +43,59 @@ class SyncRun:
         self._run = run
 
     @property
-    def _begun(self) -> Run:
+    def _started(self) -> Run:
         if self._run is None:
-            raise WrongState("the run has not begun: it does with its block")
+            raise WrongState("the run has not started; use it in a with block")
         return self._run
 
     @property
     def execution(self) -> Execution:
         """See `Run.execution`."""
-        return self._begun.execution
+        return self._started.execution
 
     @property
     def id(self) -> int:
         """See `Run.id`."""
-        return self._begun.id
+        return self._started.id
 
     @property
     def ref(self) -> int | str:
         """See `Run.ref`."""
-        return self._begun.ref
+        return self._started.ref
 
     @property
     def held(self) -> bool:
         """See `Run.held`."""
-        return self._begun.held
+        return self._started.held
 
     @property
     def pending(self) -> bool:
         """True once the run has ended with its result left in the spool, for ``synod md sync``."""
-        return self._begun.pending
+        return self._started.pending
 
     def log(self, step: int, values: Mapping[str, float]) -> None:
         """See `Run.log`."""
-        self._begun.record_points(step, values)
+        self._started.record_points(step, values)
 
     def log_metrics(self, metrics: Mapping[str, float], step: int | None = None) -> None:
         """See `Run.log_metrics`."""
-        self._begun.log_metrics(metrics, step)
+        self._started.log_metrics(metrics, step)
 
     def log_params(self, params: object) -> None:
         """See `Run.log_params`."""
-        self._begun.log_params(params)
+        self._started.log_params(params)
 
     def set_tags(self, tags: Mapping[str, str | None]) -> None:
         """See `Run.set_tags`."""
-        self._begun.set_tags(tags)
+        self._started.set_tags(tags)
 
     def log_input(self, ref: Ref | str, *, role: str = "") -> None:
         """See `Run.log_input`."""
-        self._begun.log_input(ref, role=role)
+        self._started.log_input(ref, role=role)
 
     def log_artifact(self, source: Any, name: str | None = None) -> Artifact | None:
         """See `Run.log_artifact`."""
-        return self._published(self._begun.store_artifact(source, name))
+        return self._published(self._started.store_artifact(source, name))
 
     def log_model(
         self,
@@ -106,10 +106,10 @@ class SyncRun:
         properties: Mapping[str, Any] | None = None,
     ) -> Artifact | None:
         """See `Run.log_model`."""
-        return self._published(self._begun.store_model(path, name, aliases, properties))
+        return self._published(self._started.store_model(path, name, aliases, properties))
 
     def _published(self, external_id: str | None) -> Artifact | None:
-        run = self._begun
+        run = self._started
         if external_id is None:
             return None
         if (worker := run.worker()) is not None:
@@ -118,7 +118,7 @@ class SyncRun:
 
     def output(
         self,
-        type: str,  # noqa: A002 - the word for it
+        type: str,
         *,
         role: str = "",
         name: str | None = None,
@@ -129,31 +129,23 @@ class SyncRun:
         external_id: str | None = None,
     ) -> Output:
         """See `Run.add_output`."""
-        run = self._begun
-        run.knows("artifact", type, properties)  # refuses a worker before it connects
+        run = self._started
+        run.knows("artifact", type, properties)  # raises in a worker before it connects
+        fields = {"role": role, "name": name, "uri": uri, "digest": digest, "external_id": external_id}
         return self._metadata.store.call(
-            lambda _store: run.add_output(
-                type,
-                role=role,
-                name=name,
-                uri=uri,
-                digest=digest,
-                properties=properties,
-                custom=custom,
-                external_id=external_id,
-            )
+            lambda _store: run.add_output(type, properties=properties, custom=custom, **fields)
         )
 
     def set(self, *, properties: Mapping[str, Any] | None = None, custom: Mapping[str, Any] | None = None) -> None:
         """See `Run.set`."""
-        run = self._begun
+        run = self._started
         if properties and not run.knows("execution", run.type, properties):
             self._metadata.store.call(lambda _store: run.verify("execution", run.type, properties))
         run.set(properties=properties, custom=custom)
 
     def flush(self) -> None:
         """See `Run.flush`."""
-        run = self._begun
+        run = self._started
         if (worker := run.worker()) is not None:
             worker.flush()
         elif not run.ended:
@@ -161,16 +153,16 @@ class SyncRun:
 
     def complete(self) -> None:
         """See `Run.complete`."""
-        self._begun.record_completion()
+        self._started.record_completion()
         self._upload_end(COMPLETE)
 
     def finish(self, error: BaseException | None = None) -> None:
         """End the run as leaving its block does; for a run that is used without ``with``."""
-        if (state := self._begun.record_end(error)) is not None:
+        if (state := self._started.record_end(error)) is not None:
             self._upload_end(state)
 
     def _upload_end(self, state: str) -> None:
-        run = self._begun
+        run = self._started
         try:
             self._metadata.store.call(lambda _store: run.upload_end(failing=state != COMPLETE))
         except Closed:
@@ -193,9 +185,9 @@ class SyncRun:
         self.finish(error)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _as_worker, (self._metadata, self._begun)
+        return _as_worker, (self._metadata, self._started)
 
 
 def _as_worker(metadata: SyncMetadata, run: Run) -> SyncRun:
-    """Rebuild a pickled run. Its block neither begins nor ends it."""
+    """Unpickle a run. Its ``with`` block neither starts nor ends it."""
     return SyncRun(metadata, lambda _: run, on_end=lambda: None, run=run)

@@ -1,6 +1,6 @@
-"""What a program and its machine are doing while a run lives, as metrics of the run.
+"""System metrics of a run: CPU, memory and GPU usage, sampled periodically.
 
-Steps are seconds since the execution was created, so that a run that was resumed goes on where it was.
+The step is the number of seconds since the execution was created, so a resumed run continues its curves.
 """
 
 from __future__ import annotations
@@ -21,25 +21,25 @@ Log = Callable[[int, Mapping[str, float]], Awaitable[None]]
 
 
 class SystemMonitor:
-    """Looks at the machine every `INTERVAL_S`. Raises `MissingLibrary`."""
+    """Samples resource usage every `INTERVAL_S`. Raises `MissingLibrary` without psutil."""
 
     def __init__(self) -> None:
         try:
             import psutil
         except ImportError:
-            raise MissingLibrary("the machine is watched with psutil: pip install 'synod[machine]'") from None
+            raise MissingLibrary("machine=True needs psutil: pip install 'synod[machine]'") from None
         self._psutil = psutil
         self._process = psutil.Process()
         self._gpus = _gpus()
         self._task: asyncio.Task[None] | None = None
 
     def start(self, began_ms: int, log: Log) -> None:
-        """Begin, for a run that was created then."""
-        self._sample()  # processor time counts from the look before
+        """Start sampling for a run that was created at ``began_ms``."""
+        self._sample()  # CPU usage is measured since the previous sample
         self._task = asyncio.get_running_loop().create_task(self._run(began_ms, log))
 
     async def stop(self) -> None:
-        """Look once more, and end."""
+        """Stop sampling."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
@@ -49,7 +49,7 @@ class SystemMonitor:
     async def _run(self, began_ms: int, log: Log) -> None:
         while True:
             await asyncio.sleep(INTERVAL_S)
-            # A run is not ended for what nobody could write of its machine.
+            # A failure to log system metrics must not end the run.
             with suppress(SynodError):
                 await log(max(0, now_ms() - began_ms) // 1000, self._sample())
 
@@ -66,7 +66,7 @@ class SystemMonitor:
 
 
 def _gpus() -> list[Callable[[], dict[str, float]]]:
-    """One question for each of NVIDIA's graphics processors, where its library and a driver are there."""
+    """Return a sampler for each NVIDIA GPU, if pynvml and a driver are installed."""
     try:
         import pynvml
     except ImportError:
@@ -75,13 +75,10 @@ def _gpus() -> list[Callable[[], dict[str, float]]]:
         pynvml.nvmlInit()
         handles = [pynvml.nvmlDeviceGetHandleByIndex(each) for each in range(pynvml.nvmlDeviceGetCount())]
     except pynvml.NVMLError:
-        return []  # no driver, no processors
+        return []  # no driver
 
     def sample(handle: Any) -> dict[str, float]:
         memory = pynvml.nvmlDeviceGetMemoryInfo(handle)
-        return {
-            "percent": float(pynvml.nvmlDeviceGetUtilizationRates(handle).gpu),
-            "memory MB": memory.used / MEGABYTE,
-        }
+        return {"percent": float(pynvml.nvmlDeviceGetUtilizationRates(handle).gpu), "memory MB": memory.used / MEGABYTE}
 
     return [lambda handle=handle: sample(handle) for handle in handles]  # type: ignore[misc]

@@ -1,8 +1,8 @@
-"""Applies the logs of one run to the store, each record exactly once.
+"""The uploader, which applies the spool logs of one run to the store, each record exactly once.
 
-Every transaction compares the log's cursor and advances it. A transaction whose answer was lost, or that races with
-another uploader, therefore fails its comparison; the uploader then reads the cursor and goes on from there. Any call
-may be cancelled or fail at any point and simply be repeated.
+Every transaction compares the log's cursor and advances it. A transaction that is repeated after a lost response, or
+that races with another uploader, therefore fails its comparison; the uploader then reads the cursor and continues from
+there. Any call may be cancelled or fail at any point, and be repeated.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from replica.metadata.tracking.spool import Batch, Log
 from replica.platforms import now
 
 PERMANENT_ERRORS: Final = (InvalidArgument, AlreadyExists, NotFound, UnitTooLarge, WrongState)
-"""Errors that a retry of the same record would meet again."""
+"""Errors that a retry of the same record would raise again."""
 
 ERROR_CHARACTERS_MAX: Final = 2000
 
@@ -56,7 +56,7 @@ class Uploader:
 
     Args:
         heartbeat: of the run's owner. Without it the uploader acts for a process that is elsewhere or gone.
-        report: called with a description of each record that the store refuses and that is skipped.
+        report: called with a description of each record that the store rejects and that is skipped.
     """
 
     def __init__(
@@ -75,7 +75,7 @@ class Uploader:
         self.points = 0
         """Points committed by this uploader."""
         self.publish_error: SynodError | None = None
-        """Why the run's outputs could not be published, so that it failed."""
+        """The error that rejected the run's outputs, and so failed the run."""
         self._heartbeat = heartbeat
         self._storage_options = storage_options
         self._report = report
@@ -162,14 +162,14 @@ class Uploader:
                 Compare(keys.layout, "mod", "=", backend.db.layout_revision),
             )
             writes = (*await points.writes_for(backend, run, log.writer, chunks), Put(key, encode(after)))
-            answer = await backend.db.store.execute(Transaction(conditions, writes, ()))
-            assert isinstance(answer, Transacted)
-            if not answer.succeeded:
+            response = await backend.db.store.execute(Transaction(conditions, writes, ()))
+            assert isinstance(response, Transacted)
+            if not response.succeeded:
                 await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
                 backend.db.check_layout(await backend.db.get_key(keys.layout))
                 await self._reload(log)
                 return
-            revision = answer.revision
+            revision = response.revision
             self._positions[log.writer] = Position(after, revision)
             self.points, self.progress_at = self.points + count, now()
             if not after.points:
@@ -186,7 +186,7 @@ class Uploader:
         except PERMANENT_ERRORS as error:
             await self._commit(log, batch, "skip record", _nothing)
             what = f"{record.name} (its files are at {record.uri})" if isinstance(record, LoggedFile) else record
-            self._report(f"run {self.header.id}: the store refused {what}: {error.reason}")
+            self._report(f"run {self.header.id}: the store rejected {what}: {error.reason}")
 
     async def _commit(
         self, log: Log, batch: Batch, action: str, write: Callable[[TransactionBuilder], Awaitable[list[int] | None]]
@@ -208,10 +208,10 @@ class Uploader:
         await self._reload(log)
 
     async def _prepare(self, log: Log, record: Record) -> tuple[str, Callable[[TransactionBuilder], Awaitable[None]]]:
-        """The audit action of a record, and the function that adds it to a transaction."""
+        """Return the audit action of a record, and the function that adds it to a transaction."""
         backend, run = self.backend, self.header.id
         if isinstance(record, LoggedFile):
-            registration = Registration(backend, run, await self._stored(log, record))
+            registration = Registration(backend, run, await self._store_files(log, record))
             await registration.define_type()
             return "log model" if record.model else "log artifact", registration.write
 
@@ -232,8 +232,8 @@ class Uploader:
 
         return {Params: "log parameters", Tags: "tag"}.get(type(record), "put input"), write
 
-    async def _stored(self, log: Log, record: LoggedFile) -> LoggedFile:
-        """The record with its files in storage."""
+    async def _store_files(self, log: Log, record: LoggedFile) -> LoggedFile:
+        """Upload the record's files if they are still in the spool, and return the updated record."""
         if not record.copy:
             return record
         path = (log.path / record.copy).resolve()
@@ -285,13 +285,13 @@ class Uploader:
         await self._commit(log, batch, "complete execution" if end.state == COMPLETE else "end execution", write)
 
     async def artifact(self, external_id: str) -> Artifact | None:
-        """The artifact that a `LoggedFile` record has created, if any."""
+        """Return the artifact that a `LoggedFile` record created, or None."""
         item = await self.backend.db.get_key(self.backend.keys.external(external_id))
         found = None if item is None else await self.backend.reader.get(int(item.value))
         return found if isinstance(found, Artifact) else None
 
     async def result(self, cursor: Cursor) -> tuple[Execution | None, list[Artifact | None]]:
-        """The run and the outputs that a cursor names, as they are now."""
+        """Return the current state of the run and of the outputs that a cursor names."""
         keys = [self.backend.keys.object(each) for each in (self.header.id, *cursor.outputs)]
         run, *outputs = [
             None if item is None else decode_object(item) for item in await self.backend.db.fetch_all(keys, 0)

@@ -1,7 +1,7 @@
-"""A process that logs to a run it does not own: a forked child, or one that unpickled the run.
+"""A worker of a run: a forked child or a process that unpickled the run, which logs to it but does not own it.
 
-While the owner lives on the same host, it uploads the worker's log, so the worker needs no connection and may end in
-any way, ``os._exit`` included. Otherwise the worker uploads for itself, every second and at exit.
+While the owner lives on the same host, it uploads the worker's log, so the worker needs no connection and may exit in
+any way, ``os._exit`` included. Otherwise the worker uploads its own log, every second and at exit.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from replica.platforms import now
 R = TypeVar("R")
 
 IDLE_S: Final = 10.0
-"""A worker that has been unused for so long checks whether its run has ended, and then releases its resources."""
+"""A worker that is idle for this long checks whether its run has ended, and if so releases its resources."""
 
 
 class RunHandle(NamedTuple):
-    """What a pickled run consists of."""
+    """The pickled state of a run."""
 
     header: Header
     config: RunConfig
@@ -139,7 +139,7 @@ class Worker:
     def _retire(self) -> None:
         """Free the threads, files and connection, or a long-lived pool would keep them for every run it has served."""
         _WORKERS.pop((self._pid, self.recorder.header.key), None)
-        # A call that had already got hold of this worker finishes first; later ones get a new worker.
+        # A call that already holds this worker finishes first; later ones get a new worker.
         while not self._stopped.wait(UPLOAD_EVERY_S) and self.recorder.transfers:
             pass
         self.close()
@@ -190,7 +190,7 @@ _WORKERS: Final[dict[tuple[int, str], Worker]] = {}
 
 
 def worker_for(handle: RunHandle) -> Worker:
-    """This process's worker for a run. A pool unpickles the run for every task, and all copies share one log."""
+    """Return this process's worker for a run. A pool unpickles the run for every task; all copies share one log."""
     key = os.getpid(), handle.header.key
     worker = _WORKERS.get(key)
     if worker is None:

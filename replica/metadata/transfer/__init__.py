@@ -1,16 +1,14 @@
-"""Metadata on their way out of a store and into one: files, and what other systems have kept.
+"""Export and import of metadata: JSON Lines and Parquet files, MLflow stores and ML Metadata databases.
 
-Whatever is brought in comes as the same *records* (`records`): types, objects, edges, assets, aliases, points of
-metrics. A reader makes them: of a file that was exported here, of MLflow's folder or database, of ML Metadata's
-database. One writer (`importing`) puts them into a store. What it promises:
+Every source is read as a stream of the same `records`: types, objects, edges, assets, aliases and metric points. One
+`importer` writes them to a store, with these guarantees:
 
-- *Twice adds nothing.* Every object that is brought in leaves a note of where it came from, in the same transaction.
-  Who brings it again finds the note.
-- *Whole or going on.* An import that was interrupted is done again, and goes on where it stood.
-- *Merged.* What both stores know is imported once. A conflict is reported and stops nothing else (`merging`).
-- *Counted.* It answers how many of each kind came, were there, and were left out, and names why.
+- *Idempotent.* Each imported object gets an origin key in the same transaction, which a repeated import finds.
+- *Resumable.* Repeating an interrupted import continues it.
+- *Merging.* An object that both stores have is imported once. A conflict is reported and stops nothing (`conflicts`).
+- *Reported.* The result counts what was added, already present and left out, with the reasons.
 
-An export shows one revision. Ids are the store's own and change on the way; everything else is the same behind it.
+An export shows one revision. Ids belong to a store and change on import; everything else is preserved.
 """
 
 from replica.metadata.transfer._compat import Brought, bring

@@ -1,14 +1,14 @@
-"""Decide what becomes of an imported object whose name, external id or version the store already has.
+"""Conflict resolution for an imported object whose name, external id or version already exists in the store.
 
-- The *same* object, known to both stores, is imported once: its edges, points and missing tags join the one here.
+- The *same* object is imported once: its edges, points and missing tags are added to the existing one.
 - A different run with the same name is renamed ``name~ORIGIN``, and a different model version gets the next number.
-- A different artifact under the same name is a *conflict*. It is imported beside the one here, renamed or as a draft,
-  so that its lineage stays true.
+- A different artifact with the same name is a *conflict*. It is imported separately, renamed or as a draft, so that its
+  lineage stays correct.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 
 import msgspec
 
@@ -34,7 +34,8 @@ async def decide(metadata: AsyncMetadata, record: ObjectRecord, origin: str) -> 
     """Compare a record with the objects that hold its external id, name and version."""
     decision = Decision(record=record)
     label = f"{record.type}:{record.name if record.name is not None else record.id}"
-    if record.external_id is not None and (other := await _by_external_id(metadata, record.external_id)) is not None:
+    other = None if record.external_id is None else await _or_none(metadata.by_external_id(record.external_id))
+    if other is not None:
         if (other.kind, other.type) == (record.kind, record.type) and not _differences(record, other):
             return Decision(record=record, same_as=other)
         decision.conflicts.append(
@@ -51,7 +52,7 @@ async def decide(metadata: AsyncMetadata, record: ObjectRecord, origin: str) -> 
 async def _resolve_name(metadata: AsyncMetadata, decision: Decision, label: str, origin: str) -> None:
     record = decision.record
     assert record.name is not None
-    other = await _by_name(metadata, record, record.name)
+    other = await _or_none(metadata.by_name(record.type, record.name, kind=record.kind))
     if other is None:
         return
     differences = _differences(record, other)
@@ -69,7 +70,7 @@ async def _resolve_name(metadata: AsyncMetadata, decision: Decision, label: str,
     else:
         stem = record.name.encode()[: NAME_BYTES_MAX - 32].decode(errors="ignore")
         name, number = f"{stem}~{origin}", 1
-        while await _by_name(metadata, record, name) is not None:
+        while await _or_none(metadata.by_name(record.type, name, kind=record.kind)) is not None:
             number += 1
             name = f"{stem}~{origin}-{number}"
         decision.record = msgspec.structs.replace(record, name=name)
@@ -80,7 +81,7 @@ async def _resolve_name(metadata: AsyncMetadata, decision: Decision, label: str,
 
 
 async def _resolve_properties(metadata: AsyncMetadata, decision: Decision, label: str) -> None:
-    """Keep values that the type here does not take as free properties."""
+    """Move the values that do not match the local type to the custom properties."""
     record = decision.record
     of = metadata.known_type(record.kind, record.type) or await metadata.learn_type(record.kind, record.type)
     misfits = {}
@@ -105,7 +106,7 @@ def _is_same(record: ObjectRecord, other: AnyObject, differences: Sequence[str])
 
 
 def _differences(record: ObjectRecord, other: AnyObject) -> list[str]:
-    """The fields that both have, with different values."""
+    """Return the fields that both have, with different values."""
     found = []
     if isinstance(other, Artifact):
         if record.digest and other.digest:
@@ -117,15 +118,8 @@ def _differences(record: ObjectRecord, other: AnyObject) -> list[str]:
     return found
 
 
-async def _by_name(metadata: AsyncMetadata, record: ObjectRecord, name: str) -> AnyObject | None:
+async def _or_none(lookup: Awaitable[AnyObject]) -> AnyObject | None:
     try:
-        return await metadata.by_name(record.type, name, kind=record.kind)
-    except NotFound:
-        return None
-
-
-async def _by_external_id(metadata: AsyncMetadata, external_id: str) -> AnyObject | None:
-    try:
-        return await metadata.by_external_id(external_id)
+        return await lookup
     except NotFound:
         return None

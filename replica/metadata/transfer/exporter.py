@@ -1,4 +1,4 @@
-"""Out of a store: everything, or what a filter holds of, as it was at one revision."""
+"""Export of a whole store, or of the objects that match a filter, as records at one revision."""
 
 from __future__ import annotations
 
@@ -22,11 +22,10 @@ from replica.metadata.transfer.records import (
 )
 
 POINTS_PER_RECORD: Final = 1000
-"""Points in one record."""
 
 
 async def origin_of(metadata: AsyncMetadata, revision: int) -> str:
-    """Names a store: by the first thing that was ever done in it."""
+    """Return an identifier of a store: the hash of its first audit record."""
     async for page in metadata.scan_prefix(metadata.keys.audit, revision):
         return hashlib.sha256(page[0].key + page[0].value).hexdigest()[:32]
     return "empty"
@@ -34,30 +33,37 @@ async def origin_of(metadata: AsyncMetadata, revision: int) -> str:
 
 async def export(
     metadata: AsyncMetadata,
-    type: str | None = None,  # noqa: A002 - the word for it
-    filter: str = "",  # noqa: A002 - the word for it
+    type: str | None = None,
+    filter: str = "",
     *,
     kind: Kind | None = None,
     at: int | None = None,
 ) -> AsyncIterator[Record]:
-    """Records of all objects of which a filter holds, as `AsyncMetadata.find` takes it, with what joins them.
+    """Yield the records of the objects that match a filter, and of the edges between them.
 
-    Raises as `find` does.
+    The arguments and errors are those of `AsyncMetadata.find`.
     """
-    revision = await metadata.at(at)
-    count = 1
+    count = 0
+    async for record in _records(metadata, type, filter, kind, await metadata.at(at)):
+        count += 1
+        yield record
+    yield End(records=count)
+
+
+async def _records(
+    metadata: AsyncMetadata, type: str | None, filter: str, kind: Kind | None, revision: int
+) -> AsyncIterator[Record]:
     yield Header(origin=await origin_of(metadata, revision), revision=revision)
-    places: dict[int, Version] = {}
+    versions: dict[int, Version] = {}
     types = set()
     async for found in metadata.find_all(type, filter, kind=kind, at=revision):
         version = Version.parse_stored(found.version) if isinstance(found, Artifact) else None
-        places[found.id] = version or Version(0, 0, 0)
+        versions[found.id] = version or Version(0, 0, 0)
         types.add((found.kind, found.type))
-    # Versions in their order, which an import keeps when it has to renumber them.
-    chosen = dict.fromkeys(sorted(places, key=places.__getitem__))
+    # Export versions in order, which an import preserves if it has to renumber them.
+    chosen = dict.fromkeys(sorted(versions, key=versions.__getitem__))
     for typedef in await metadata.types_at(revision):
         if (typedef.kind, typedef.name) in types or not (type or filter or kind):
-            count += 1
             yield TypeRecord(
                 kind=typedef.kind,
                 name=typedef.name,
@@ -70,19 +76,16 @@ async def export(
     exported = set()
     for identity in chosen:
         (found,) = await metadata.objects_at([identity], revision)  # type: ignore[assignment]
-        assert found is not None, "objects are never removed"
+        assert found is not None, "it was found at this revision"
         asset = assets.get(found.asset) if isinstance(found, Artifact) else None
         if asset is not None and asset.id not in exported:
             exported.add(asset.id)
-            count += 1
             yield AssetRecord(kind=asset.kind, name=asset.name)
-        count += 1
         params = await metadata.params(identity, at=revision) if isinstance(found, Execution) else {}
         yield _object(found, "" if asset is None else asset.name, await metadata.tags(identity, at=revision), params)
     for identity in chosen:
         for edge in await metadata.edges(identity, at=revision):
             if edge.source == identity and edge.target in chosen:
-                count += 1
                 yield EdgeRecord(kind=edge.kind, source=str(edge.source), target=str(edge.target), role=edge.role)
     for identity in chosen:
         for name in await metadata.metric_names(identity, at=revision):
@@ -90,17 +93,13 @@ async def export(
             async for point in metadata.metric(identity, name, at=revision):
                 points.append((point.step, escape_floats(point.value), point.time_ms))
                 if len(points) == POINTS_PER_RECORD:
-                    count += 1
                     yield PointsRecord(object=str(identity), metric=name, points=points)
                     points = []
             if points:
-                count += 1
                 yield PointsRecord(object=str(identity), metric=name, points=points)
     for alias, target in sorted((await metadata.aliases(at=revision)).items()):
         if target in chosen:
-            count += 1
             yield AliasRecord(alias=alias, target=str(target))
-    yield End(records=count)
 
 
 def _object(found: AnyObject, asset: str, tags: dict[str, str], params: dict[str, Any]) -> ObjectRecord:

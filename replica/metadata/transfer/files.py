@@ -1,4 +1,4 @@
-"""Records in files: JSON Lines, one record a line; or a folder of Parquet tables, one for each kind of record."""
+"""Reading and writing export files in JSON Lines, one record per line."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from replica.metadata.transfer.records import FORMAT, VERSION, End, Header, Reco
 from replica.textfiles import TextFileError, text_lines
 
 LINE_CHARACTERS_MAX: Final = 64 << 20
-"""A longer line is no record."""
+"""A longer line is rejected."""
 
 _encode = msgspec.json.Encoder().encode
 _decoder = msgspec.json.Decoder(Record)
 
 
 class TransferFileError(ValueError):
-    """A file cannot be read as metadata; the text says where and why. What came before it may have been taken in."""
+    """A file cannot be read as metadata. The records before the error may have been imported."""
 
 
 @contextmanager
@@ -32,7 +32,7 @@ def exported_to(path: Path) -> Iterator[Path]:
         TransferFileError: ``path`` exists.
     """
     if path.exists():
-        raise TransferFileError(f"{path}: File exists; an export overwrites nothing")
+        raise TransferFileError(f"{path}: File exists; an export never overwrites")
     try:
         scratch = tempfile.TemporaryDirectory(dir=path.parent, prefix=".synod-export-")
     except OSError as error:
@@ -45,7 +45,7 @@ def exported_to(path: Path) -> Iterator[Path]:
 
 
 async def write_lines(records: AsyncIterator[Record], file: BinaryIO) -> int:
-    """Write records; returns how many."""
+    """Write records and return their number."""
     count = 0
     async for record in records:
         file.write(_encode(record) + b"\n")
@@ -54,7 +54,7 @@ async def write_lines(records: AsyncIterator[Record], file: BinaryIO) -> int:
 
 
 def read_lines(path: Path) -> Iterator[Record]:
-    """The records of a file. Raises `TransferFileError`, also at the end of a file that was cut off."""
+    """Yield the records of a file. Raises `TransferFileError`, also at the end of a truncated file."""
     last: Record | None = None
     count = 0
     try:
@@ -67,9 +67,9 @@ def read_lines(path: Path) -> Iterator[Record]:
     except OSError as error:
         raise TransferFileError(f"{path}: {error.strerror or error}") from None
     if last is None:
-        raise TransferFileError(f"{path}: there is nothing in it")
+        raise TransferFileError(f"{path}: the file is empty")
     if not isinstance(last, End):
-        raise TransferFileError(f"{path}: it ends after line {count}, and is not whole: export it again")
+        raise TransferFileError(f"{path}: the file is truncated after line {count}; export it again")
 
 
 def _record(path: Path, line: int, text: str, *, first: bool) -> Record:
@@ -79,7 +79,9 @@ def _record(path: Path, line: int, text: str, *, first: bool) -> Record:
         raise TransferFileError(f"{path}, line {line}: {error}") from None
     if first:
         if not isinstance(record, Header) or record.format != FORMAT:
-            raise TransferFileError(f"{path}: it does not begin as exported metadata do")
+            raise TransferFileError(f"{path}: not a metadata export: the header is missing")
         if record.version > VERSION:
-            raise TransferFileError(f"{path}: it is of version {record.version}; this release reads up to {VERSION}")
+            raise TransferFileError(
+                f"{path}: the file has format version {record.version}; this release reads up to {VERSION}"
+            )
     return record

@@ -1,9 +1,10 @@
-"""What MLflow has kept, from its directory or its SQLite database. MLflow itself is not needed, and not touched.
+"""Import reader for an MLflow file store or SQLite database. It needs no MLflow, and does not modify the source.
 
-An experiment becomes a context, a run an execution of the type `RUN`, a registered version of a model an artifact of
-the type `MODEL`, and a data set that runs were given one of the type `DATASET`. Parameters and tags become free
-properties, tags with ``tags.`` before their names. Names are unique here and not there: of runs that share one the
-first keeps it, and all have it as ``mlflow.runName``. What was deleted there is left out and counted."""
+An experiment becomes a context, a run an execution of type `RUN`, a registered model version an artifact of type
+`MODEL`, and an input data set an artifact of type `DATASET`. Parameters become custom properties, and tags stay tags.
+MLflow's run names are not unique: the first run keeps a name, and all have it as the tag ``mlflow.runName``. Deleted
+runs are left out and counted.
+"""
 
 from __future__ import annotations
 
@@ -35,21 +36,15 @@ RUN: Final = "MLflowRun"
 MODEL: Final = "MLflowModel"
 DATASET: Final = "MLflowDataset"
 
-STATES: Final = {
-    "RUNNING": RUNNING,
-    "SCHEDULED": RUNNING,
-    "FINISHED": COMPLETE,
-    "FAILED": FAILED,
-    "KILLED": CANCELED,
-}
+STATES: Final = {"RUNNING": RUNNING, "SCHEDULED": RUNNING, "FINISHED": COMPLETE, "FAILED": FAILED, "KILLED": CANCELED}
 STATE_NAMES: Final = ("", "RUNNING", "SCHEDULED", "FINISHED", "FAILED", "KILLED")
-"""States as a directory has them."""
+"""The states by their number in a file store."""
 
 POINTS_PER_RECORD: Final = 1000
 
 
 class Run(msgspec.Struct, kw_only=True):
-    """A run as either store has it."""
+    """An MLflow run, from either kind of store."""
 
     id: str
     experiment: str
@@ -62,7 +57,7 @@ class Run(msgspec.Struct, kw_only=True):
 
 
 def read_mlflow(place: str) -> Iterator[Record]:
-    """The records of ``sqlite:///FILE`` or of a directory (also as ``file:PATH``). Raises `TransferFileError`."""
+    """Yield the records of ``sqlite:///FILE``, a directory, or ``file:PATH``. Raises `TransferFileError`."""
     if place.startswith("sqlite:///"):
         path = Path(place.removeprefix("sqlite:///"))
         if not path.is_file():
@@ -71,7 +66,7 @@ def read_mlflow(place: str) -> Iterator[Record]:
         return
     directory = Path(place.removeprefix("file://").removeprefix("file:"))
     if "://" in place and not place.startswith("file://"):
-        raise TransferFileError(f"{place}: MLflow's directory or sqlite:///FILE is needed; copy the data there first")
+        raise TransferFileError(f"{place}: expected an MLflow directory or sqlite:///FILE; copy the data there first")
     if not directory.is_dir():
         raise TransferFileError(f"{directory}: there is no such directory")
     yield from _read_directory(directory)
@@ -84,13 +79,13 @@ def _types() -> Iterator[Record]:
 
 
 class _UniqueNames:
-    """Who keeps a name that several have."""
+    """Gives each name to the first object that claims it."""
 
     def __init__(self) -> None:
         self._taken: set[str] = set()
 
     def first(self, name: str) -> str | None:
-        """The name, for whoever comes first with it."""
+        """Return the name if it is still free, otherwise None."""
         if not name or name in self._taken:
             return None
         self._taken.add(name)
@@ -128,11 +123,11 @@ def _experiment(identity: str, name: str, created: int) -> Record:
 
 def _points(run: str, metric: str, points: list[tuple[int, float, int]]) -> Iterator[Record]:
     for at in range(0, len(points), POINTS_PER_RECORD):
-        some = [(step, escape_floats(value), time_ms) for step, value, time_ms in points[at : at + POINTS_PER_RECORD]]
-        yield PointsRecord(object=run, metric=metric, points=some)
+        batch = [(step, escape_floats(value), time_ms) for step, value, time_ms in points[at : at + POINTS_PER_RECORD]]
+        yield PointsRecord(object=run, metric=metric, points=batch)
 
 
-def _model(name: str, version: int, *, run: str, uri: str, created: int, about: dict[str, Any]) -> Iterator[Record]:
+def _model(name: str, version: int, *, run: str, uri: str, created: int, meta: dict[str, Any]) -> Iterator[Record]:
     identity = f"model {name}/{version}"
     yield ObjectRecord(
         id=identity,
@@ -140,7 +135,7 @@ def _model(name: str, version: int, *, run: str, uri: str, created: int, about: 
         type=MODEL,
         name=f"{name}/{version}",
         external_id=f"mlflow:model:{name}/{version}",
-        custom={key: value for key, value in about.items() if value},
+        custom={key: value for key, value in meta.items() if value},
         create_time_ms=created,
         update_time_ms=created,
         uri=uri,
@@ -165,16 +160,16 @@ def _rows(db: sqlite3.Connection, path: Path) -> Iterator[Record]:
     tables = {row[0] for row in db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
     missing = {"experiments", "runs", "params", "metrics", "tags"} - tables
     if missing:
-        raise TransferFileError(f"{path}: it is no database of MLflow's: there is no table {min(missing)!r}")
+        raise TransferFileError(f"{path}: not an MLflow database: there is no table {min(missing)!r}")
     first = db.execute("SELECT min(artifact_location) FROM experiments").fetchone()[0]
     yield Header(origin=f"mlflow:{first}")
     yield from _types()
     live = "lifecycle_stage = 'active'"
-    for row in db.execute(f"SELECT * FROM experiments WHERE {live} ORDER BY experiment_id"):  # noqa: S608 - of words above
+    for row in db.execute(f"SELECT * FROM experiments WHERE {live} ORDER BY experiment_id"):  # noqa: S608 - built from constants
         yield _experiment(str(row["experiment_id"]), row["name"], _ms(row, "creation_time"))
     names, runs = _UniqueNames(), set[str]()
-    whose = f"FROM runs JOIN experiments e USING (experiment_id) WHERE runs.{live} AND e.{live}"
-    for row in db.execute(f"SELECT runs.* {whose} ORDER BY start_time, run_uuid").fetchall():
+    active_runs = f"FROM runs JOIN experiments e USING (experiment_id) WHERE runs.{live} AND e.{live}"
+    for row in db.execute(f"SELECT runs.* {active_runs} ORDER BY start_time, run_uuid").fetchall():
         identity = row["run_uuid"]
         runs.add(identity)
         pairs = "SELECT key, value FROM {} WHERE run_uuid = ?"
@@ -191,23 +186,23 @@ def _rows(db: sqlite3.Connection, path: Path) -> Iterator[Record]:
         )
         yield from _run(run, names)
         points: dict[str, list[tuple[int, float, int]]] = defaultdict(list)
-        asked = (
+        query = (
             "SELECT key, value, timestamp, step, is_nan FROM metrics WHERE run_uuid = ? ORDER BY key, step, timestamp"
         )
-        for key, value, time_ms, step, is_nan in db.execute(asked, (identity,)):
+        for key, value, time_ms, step, is_nan in db.execute(query, (identity,)):
             points[key].append((step, math.nan if is_nan else _restore_infinity(value), time_ms))
-        for key, some in points.items():
-            yield from _points(identity, key, some)
+        for key, batch in points.items():
+            yield from _points(identity, key, batch)
     if "model_versions" in tables:
         for row in db.execute("SELECT * FROM model_versions ORDER BY name, version"):
-            about = {"stage": row["current_stage"], "description": row["description"]}
+            meta = {"stage": row["current_stage"], "description": row["description"]}
             yield from _model(
                 row["name"],
                 row["version"],
                 run=row["run_id"] if row["run_id"] in runs else "",
                 uri=row["source"] or "",
                 created=_ms(row, "creation_time"),
-                about=about,
+                meta=meta,
             )
     if "registered_model_aliases" in tables:
         for row in db.execute("SELECT name, alias, version FROM registered_model_aliases ORDER BY name, alias"):
@@ -239,12 +234,12 @@ def _inputs(db: sqlite3.Connection, runs: set[str]) -> Iterator[Record]:
 
 
 def _ms(row: sqlite3.Row, name: str) -> int:
-    """A time; older databases lack some."""
-    return int(row[name] or 0) if name in row.keys() else 0  # noqa: SIM118 - a row's values are what it contains
+    """Return a timestamp column, or 0 if an older schema lacks it."""
+    return int(row[name] or 0) if name in row.keys() else 0  # noqa: SIM118 - `in` on a row tests its values
 
 
 def _restore_infinity(value: float) -> float:
-    """MLflow writes infinities as the greatest numbers that its databases hold."""
+    """Convert the largest finite float, which MLflow stores for infinity, back to infinity."""
     return math.copysign(math.inf, value) if abs(value) >= 1.7976931348623157e308 else value
 
 
@@ -254,34 +249,34 @@ def _restore_infinity(value: float) -> float:
 def _read_directory(directory: Path) -> Iterator[Record]:
     experiments = [each for each in sorted(directory.iterdir()) if (each / "meta.yaml").is_file()]
     if not experiments:
-        raise TransferFileError(f"{directory}: it is no directory of MLflow's: no directory in it has a meta.yaml")
+        raise TransferFileError(f"{directory}: not an MLflow directory: no subdirectory has a meta.yaml")
     first = _read_meta(experiments[0])
     yield Header(origin=f"mlflow:{first.get('artifact_location')}")
     yield from _types()
     names, deleted, runs = _UniqueNames(), 0, set[str]()
     for place in experiments:
-        about = _read_meta(place)
-        if "experiment_id" not in about or about.get("lifecycle_stage") == "deleted":
+        meta = _read_meta(place)
+        if "experiment_id" not in meta or meta.get("lifecycle_stage") == "deleted":
             continue
-        yield _experiment(str(about["experiment_id"]), str(about["name"]), int(about.get("creation_time") or 0))
+        yield _experiment(str(meta["experiment_id"]), str(meta["name"]), int(meta.get("creation_time") or 0))
         for each in sorted(place.iterdir()):
             if not (each / "meta.yaml").is_file():
                 continue
-            one = _read_meta(each)
-            if "run_id" not in one:
+            run_meta = _read_meta(each)
+            if "run_id" not in run_meta:
                 continue
-            if one.get("lifecycle_stage") == "deleted":
+            if run_meta.get("lifecycle_stage") == "deleted":
                 deleted += 1
                 continue
             runs.add(each.name)
             tags = _read_files(each / "tags")
             run = Run(
                 id=each.name,
-                experiment=str(about["experiment_id"]),
-                name=tags.pop("mlflow.runName", "") or str(one.get("run_name") or ""),
-                state=STATE_NAMES[int(one.get("status") or 0)],
-                started=int(one.get("start_time") or 0),
-                ended=int(one.get("end_time") or 0),
+                experiment=str(meta["experiment_id"]),
+                name=tags.pop("mlflow.runName", "") or str(run_meta.get("run_name") or ""),
+                state=STATE_NAMES[int(run_meta.get("status") or 0)],
+                started=int(run_meta.get("start_time") or 0),
+                ended=int(run_meta.get("end_time") or 0),
                 params=_read_files(each / "params"),
                 tags=tags,
             )
@@ -295,15 +290,15 @@ def _read_directory(directory: Path) -> Iterator[Record]:
 
 def _registered_models(directory: Path, runs: set[str]) -> Iterator[Record]:
     for place in sorted(directory.glob("*/version-*/meta.yaml")):
-        about = _read_meta(place.parent)
-        run = str(about.get("run_id") or "")
+        meta = _read_meta(place.parent)
+        run = str(meta.get("run_id") or "")
         yield from _model(
-            str(about["name"]),
-            int(about["version"]),
+            str(meta["name"]),
+            int(meta["version"]),
             run=run if run in runs else "",
-            uri=str(about.get("source") or ""),
-            created=int(about.get("creation_timestamp") or 0),
-            about={"stage": about.get("current_stage"), "description": about.get("description")},
+            uri=str(meta.get("source") or ""),
+            created=int(meta.get("creation_timestamp") or 0),
+            meta={"stage": meta.get("current_stage"), "description": meta.get("description")},
         )
     for place in sorted(directory.glob("*/aliases/*")):
         name = str(_read_meta(place.parent.parent)["name"])
@@ -311,11 +306,11 @@ def _registered_models(directory: Path, runs: set[str]) -> Iterator[Record]:
 
 
 def _read_meta(directory: Path) -> dict[str, Any]:
-    """What stands in a directory's ``meta.yaml``."""
+    """Parse a directory's ``meta.yaml``."""
     try:
         import yaml
     except ModuleNotFoundError:
-        raise TransferFileError("MLflow's directories are read with PyYAML: pip install pyyaml") from None
+        raise TransferFileError("reading an MLflow directory needs PyYAML: pip install pyyaml") from None
     path = directory / "meta.yaml"
     try:
         found = yaml.safe_load(path.read_text("utf-8"))
@@ -325,7 +320,7 @@ def _read_meta(directory: Path) -> dict[str, Any]:
 
 
 def _read_files(directory: Path) -> dict[str, str]:
-    """Files below a directory, by their names; those with a slash in them lie deeper."""
+    """Read the files under a directory, by relative path."""
     return {
         path.relative_to(directory).as_posix(): path.read_text("utf-8")
         for path in sorted(directory.rglob("*"))
@@ -334,12 +329,12 @@ def _read_files(directory: Path) -> dict[str, str]:
 
 
 def _parse_points(path: Path, text: str) -> list[tuple[int, float, int]]:
-    """Lines of ``time value step``."""
+    """Parse lines of ``time value step``."""
     points = []
     for number, line in enumerate(text.splitlines(), 1):
         parts = line.split()
         try:
             points.append((int(parts[2]) if len(parts) > 2 else 0, float(parts[1]), int(parts[0])))
         except (ValueError, IndexError):
-            raise TransferFileError(f"{path}, line {number}: {line[:80]!r} is no point of a metric") from None
+            raise TransferFileError(f"{path}, line {number}: {line[:80]!r} is not a metric point") from None
     return sorted(points, key=lambda point: (point[0], point[2]))

@@ -1,8 +1,9 @@
-"""What ML Metadata has kept in a SQLite file. Its library is not needed, and the file is not touched.
+"""Import reader for an ML Metadata (MLMD) SQLite file. It needs no MLMD library, and does not modify the file.
 
-The words are the same: types, artifacts, executions, contexts and their properties come over as they are, events as
-inputs and outputs with their paths as roles, attributions and associations as memberships. There may be several events
-between an artifact and an execution; here there is one edge each way, and the rest are counted as left out."""
+Types, artifacts, executions, contexts and properties map directly. Events become input and output edges with their
+paths as roles; attributions and associations become memberships. MLMD allows several events between an artifact and an
+execution, but this store has one edge in each direction, so the rest are counted as left out.
+"""
 
 from __future__ import annotations
 
@@ -32,17 +33,17 @@ STATES: Final[dict[Kind, dict[int, str]]] = {
     "artifact": {3: ARCHIVED, 4: ARCHIVED},
     "context": {},
 }
-"""Those that have a word of their own here; other executions are complete, other artifacts live."""
+"""The MLMD states with a counterpart here. Other executions become complete, and other artifacts live."""
 
 INPUTS: Final = frozenset({2, 3, 5})
 OUTPUTS: Final = frozenset({1, 4, 6, 7})
-"""Types of events."""
+"""MLMD event types."""
 
 STRUCT: Final = "mlmd-struct::"
 
 
 def read_mlmd(path: Path) -> Iterator[Record]:
-    """The records of a database. Raises `TransferFileError`."""
+    """Yield the records of a database. Raises `TransferFileError`."""
     if not path.is_file():
         raise TransferFileError(f"{path}: there is no such file")
     try:
@@ -51,7 +52,7 @@ def read_mlmd(path: Path) -> Iterator[Record]:
             tables = {row[0] for row in db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
             missing = {"Type", "TypeProperty", "Artifact", "Execution", "Context", "Event"} - tables
             if missing:
-                raise TransferFileError(f"{path}: it is no database of ML Metadata: there is no table {min(missing)!r}")
+                raise TransferFileError(f"{path}: not an ML Metadata database: there is no table {min(missing)!r}")
             yield from _rows(db)
     except sqlite3.Error as error:
         raise TransferFileError(f"{path}: it cannot be read as ML Metadata's database: {error}") from None
@@ -79,7 +80,7 @@ def _rows(db: sqlite3.Connection) -> Iterator[Record]:
 
 
 def _type_names(db: sqlite3.Connection) -> dict[int, str]:
-    """Types of one name and several versions are several here."""
+    """Return the type names by id. Each version of a type becomes a separate type."""
     rows = db.execute("SELECT id, name, version FROM Type ORDER BY id").fetchall()
     return {row["id"]: f"{row['name']} {row['version']}" if row["version"] else row["name"] for row in rows}
 
@@ -88,7 +89,7 @@ def _objects(
     db: sqlite3.Connection, kind: Kind, names: dict[int, str], declared: dict[int, dict[str, ValueType]]
 ) -> Iterator[Record]:
     table = kind.capitalize()
-    # The names of tables are from the list above.
+    # The table names are constants.
     values = f"SELECT * FROM {table}Property WHERE {kind}_id = ?"  # noqa: S608
     state = {"artifact": "state", "execution": "last_known_state"}.get(kind)
     for row in db.execute(f"SELECT * FROM {table} ORDER BY id").fetchall():  # noqa: S608
@@ -96,12 +97,12 @@ def _objects(
         custom: dict[str, Any] = {}
         types = declared.get(row["type_id"], {})
         for each in db.execute(values, (row["id"],)):
-            own = not each["is_custom_property"] and each["name"] in types
+            is_declared = not each["is_custom_property"] and each["name"] in types
             value = _value(each)
-            if own and types[each["name"]] == "float":
+            if is_declared and types[each["name"]] == "float":
                 value = float(value)
-            (properties if own else custom)[each["name"]] = escape_floats(value)
-        told = STATES[kind].get(row[state] or 0) if state else None
+            (properties if is_declared else custom)[each["name"]] = escape_floats(value)
+        mapped = STATES[kind].get(row[state] or 0) if state else None
         yield ObjectRecord(
             id=f"{kind} {row['id']}",
             kind=kind,
@@ -112,18 +113,18 @@ def _objects(
             custom=custom,
             create_time_ms=row["create_time_since_epoch"] or 0,
             update_time_ms=row["last_update_time_since_epoch"] or 0,
-            state=told or {"artifact": LIVE, "execution": COMPLETE}.get(kind, ""),
+            state=mapped or {"artifact": LIVE, "execution": COMPLETE}.get(kind, ""),
             uri=(row["uri"] or "") if kind == "artifact" else "",
         )
 
 
 def _optional(row: sqlite3.Row, name: str) -> str | None:
-    """What databases of earlier releases lack."""
-    return (row[name] or None) if name in row.keys() else None  # noqa: SIM118 - a row's values are what it contains
+    """Return a column that older schemas lack, or None."""
+    return (row[name] or None) if name in row.keys() else None  # noqa: SIM118 - `in` on a row tests its values
 
 
 def _value(row: sqlite3.Row) -> Any:
-    """The value of a property, whichever column it stands in."""
+    """Return a property's value from whichever column holds it."""
     names = row.keys()
     if "bool_value" in names and row["bool_value"] is not None:
         return bool(row["bool_value"])
@@ -146,22 +147,22 @@ def _edges(db: sqlite3.Connection) -> Iterator[Record]:
     for row in db.execute("SELECT * FROM EventPath ORDER BY rowid"):
         step = row["step_index"] if row["is_index_step"] else row["step_key"]
         paths.setdefault(row["event_id"], []).append(str(step))
-    seen, further = set(), 0
+    seen, duplicates = set(), 0
     for row in db.execute("SELECT * FROM Event ORDER BY id"):
         artifact, execution = f"artifact {row['artifact_id']}", f"execution {row['execution_id']}"
-        made = row["type"] in OUTPUTS
-        if not made and row["type"] not in INPUTS:
+        is_output = row["type"] in OUTPUTS
+        if not is_output and row["type"] not in INPUTS:
             yield LeftOut(what="events of an unknown type")
             continue
-        if (artifact, execution, made) in seen:
-            further += 1
+        if (artifact, execution, is_output) in seen:
+            duplicates += 1
             continue
-        seen.add((artifact, execution, made))
-        source, target = (execution, artifact) if made else (artifact, execution)
+        seen.add((artifact, execution, is_output))
+        source, target = (execution, artifact) if is_output else (artifact, execution)
         role = "/".join(paths.get(row["id"], []))
-        yield EdgeRecord(kind="output" if made else "input", source=source, target=target, role=role)
-    if further:
-        yield LeftOut(what="further events between an artifact and an execution", count=further)
+        yield EdgeRecord(kind="output" if is_output else "input", source=source, target=target, role=role)
+    if duplicates:
+        yield LeftOut(what="further events between an artifact and an execution", count=duplicates)
     for row in db.execute("SELECT context_id, artifact_id FROM Attribution"):
         yield EdgeRecord(kind="member", source=f"artifact {row[1]}", target=f"context {row[0]}")
     for row in db.execute("SELECT context_id, execution_id FROM Association"):

@@ -1,7 +1,7 @@
-"""Into a store: records are written some at a time, and what was brought before is passed over.
+"""Import of records into a store, in batches, skipping what was imported before.
 
-Where an object came from stands in a note beside it, written in the same transaction. So an import that is done again,
-after an interruption or by mistake, finds what is there.
+The transaction that creates an object also writes an origin key, which maps its id in the source to its id here. A
+repeated import, after an interruption or by mistake, finds that key.
 """
 
 from __future__ import annotations
@@ -64,31 +64,31 @@ _CLASSES: Final[dict[str, Any]] = {"artifact": Artifact, "execution": Execution,
 
 
 class ImportReport(msgspec.Struct, kw_only=True):
-    """What an import came to, by the kind of record."""
+    """The result of an import, counted by kind of record."""
 
     added: Counter[str] = msgspec.field(default_factory=Counter)
     there: Counter[str] = msgspec.field(default_factory=Counter)
-    """What an earlier import, or this very store, had brought already."""
+    """What was already present, from an earlier import or because the records came from this store."""
     left_out: Counter[str] = msgspec.field(default_factory=Counter)
-    """What has no counterpart here, by reason."""
+    """What has no counterpart in this store, by reason."""
     renamed: list[str] = []
     """Runs and model versions that have another name or number here, because theirs was taken."""
     conflicts: list[str] = []
-    """What the two stores disagree about, and what was done with it."""
+    """The conflicts between the two stores, and how each was resolved."""
 
 
 async def import_records(
     metadata: AsyncMetadata, records: Iterable[Record], *, progress: Callable[[int], object] = lambda _: None
 ) -> ImportReport:
-    """Put records into a store. ``progress`` is told how many were read. Conflicts are reported in the result.
+    """Import records. ``progress`` is called with the number read so far. Conflicts are reported in the result.
 
     Raises:
         AlreadyExists: another import of the same records is under way.
     """
     importer = _Importer(metadata)
     read = 0
-    for kind, some in itertools.groupby(records, key=type):
-        for batch in _batched(some, importer.batch_size(kind)):
+    for kind, group in itertools.groupby(records, key=type):
+        for batch in _batched(group, importer.batch_size(kind)):
             await importer.import_batch(kind, batch)
             read += len(batch)
             progress(read)
@@ -96,17 +96,17 @@ async def import_records(
 
 
 class _Importer:
-    """One import."""
+    """The state of one import."""
 
     def __init__(self, metadata: AsyncMetadata) -> None:
         self._metadata = metadata
         self.report = ImportReport()
         self._origin = ""
         self._same_store = False
-        """The records are of this very store: their ids are its own."""
+        """True if the records were exported from this store, so that their ids are valid here."""
         self._ids: dict[str, int] = {}
         self._imported: set[int] = set()
-        """Objects that this import has brought."""
+        """The objects that this import created."""
         self._assets: dict[str, AssetKind] = {}
         self._asset_names: dict[str, str] = {}
         """New names of assets."""
@@ -115,11 +115,9 @@ class _Importer:
 
     @staticmethod
     def batch_size(kind: type) -> int:
-        """How many records of a kind are taken together."""
         return OBJECT_BATCH if kind is ObjectRecord else EDGE_BATCH if kind is EdgeRecord else 1
 
     async def import_batch(self, kind: type, batch: Sequence[Any]) -> None:
-        """Some records of one kind."""
         if kind is ObjectRecord:
             await self._objects(batch)
         elif kind is EdgeRecord:
@@ -166,7 +164,7 @@ class _Importer:
         )
 
     async def _asset(self, record: AssetRecord) -> None:
-        """An asset whose name belongs to one of another kind here is imported under a new name."""
+        """Record an asset's kind, and rename it if its name belongs to an asset of another kind here."""
         name = record.name
         with suppress(NotFound):
             if (here := await self._metadata.asset(name)).kind != record.kind:
@@ -178,7 +176,7 @@ class _Importer:
 
     @property
     def _suffix(self) -> str:
-        """Marks the names that this import had to change."""
+        """The suffix of the names that this import has to change."""
         return hashlib.sha256(self._origin.encode()).hexdigest()[:6]
 
     # --------------------------------------------------------------------------------------------------------- objects
@@ -188,7 +186,7 @@ class _Importer:
         return keys.prefix + b"h/" + encode_text(f"{self._origin}:{source}")
 
     async def _existing_ids(self, sources: Sequence[str]) -> dict[str, int]:
-        """Which of these objects are there, with their ids."""
+        """Return the local ids of those source objects that already exist."""
         metadata = self._metadata
         revision = await metadata.revision()
         if self._same_store:
@@ -238,8 +236,8 @@ class _Importer:
             identity = self._ids[record.id] = decision.same_as.id
             report.there[f"{record.kind}s"] += 1
             ours = await metadata.tags(identity)
-            for some in _batched([each for each in record.tags.items() if each[0] not in ours], TAGS_MAX // 2):
-                await metadata.tag(identity, dict(some))
+            for group in _batched([each for each in record.tags.items() if each[0] not in ours], TAGS_MAX // 2):
+                await metadata.tag(identity, dict(group))
         else:
             if decision.renumber:
                 self._renumbered.add(record.id)
@@ -250,7 +248,7 @@ class _Importer:
         report.renamed += decision.renamed
 
     async def _params(self, identity: int, params: dict[str, Any]) -> None:
-        """Add the parameters that are missing: an earlier import may have ended among them."""
+        """Add the missing parameters; an earlier import may have been interrupted."""
         ours = {} if identity in self._imported else await self._metadata.params(identity)
         missing = {name: unescape_floats(value) for name, value in params.items() if name not in ours}
         await self._metadata.log_params(identity, missing)
@@ -258,7 +256,7 @@ class _Importer:
         self.report.there += Counter(parameters=len(params) - len(missing))
 
     async def _create_batch(self, fresh: Sequence[ObjectRecord]) -> None:
-        """Objects that are not there yet: together, or by halves if that is more than a transaction takes."""
+        """Create objects in one transaction, splitting the batch in half if it is too large."""
         metadata = self._metadata
         serials = {each.id: (await metadata.serial(), await metadata.serial()) for each in fresh}
 
@@ -331,7 +329,7 @@ class _Importer:
     async def _version(
         self, txn: TransactionBuilder, created: Artifact, record: ObjectRecord, serial: int, assets: dict[str, Asset]
     ) -> Artifact:
-        """Enter a version, or a draft, among those of its asset."""
+        """Add a version or draft to its asset."""
         metadata, keys = self._metadata, self._metadata.keys
         asset = assets.get(record.asset)
         if asset is None:
@@ -391,7 +389,7 @@ class _Importer:
         try:
             if identity not in self._imported:
                 points = await self._missing(identity, record.metric, points)
-            # Of points of one step the last corrects the others, so they take effect one after the other.
+            # The last point of a step corrects the others, so commit those of one step in order.
             while points:
                 first: dict[int, tuple[int, Any, int]] = {}
                 later = [each for each in points if first.setdefault(each[0], each) is not each]
@@ -402,10 +400,10 @@ class _Importer:
             self.report.left_out[f"points: {error.reason}"] += len(points)
 
     async def _missing(self, identity: int, metric: str, points: list[tuple[int, Any, int]]) -> list[Any]:
-        """Which of the points are not there yet: an earlier import may have ended among them."""
+        """Return the points that are not stored yet; an earlier import may have been interrupted."""
         last = max(step for step, _, _ in points)
         first = min(step for step, _, _ in points)
-        held = Counter(
+        stored = Counter(
             [
                 (point.step, repr(point.value), point.time_ms)
                 async for point in self._metadata.metric(identity, metric, first=first, last=last + 1)
@@ -414,8 +412,8 @@ class _Importer:
         missing = []
         for step, value, time_ms in points:
             name = (step, repr(float(value)), time_ms)
-            if held[name]:
-                held[name] -= 1
+            if stored[name]:
+                stored[name] -= 1
             else:
                 missing.append((step, value, time_ms))
         self.report.there["points"] += len(points) - len(missing)
@@ -426,9 +424,9 @@ class _Importer:
         if target is None:
             self.report.left_out["aliases of what was not brought along"] += 1
             return
-        name, at, tail = record.alias.partition("@")
+        name, at, suffix = record.alias.partition("@")
         try:
-            await self._metadata.alias(self._asset_names.get(name, name) + at + tail, target, if_current=None)
+            await self._metadata.alias(self._asset_names.get(name, name) + at + suffix, target, if_current=None)
             self.report.added["aliases"] += 1
         except WrongState as error:
             self.report.conflicts.append(f"the alias {record.alias!r} is left out: {error.reason}")
@@ -441,11 +439,11 @@ class _Importer:
 
 
 def _concurrent_import(_item: object) -> NotCommitted:
-    return AlreadyExists("another import of the same is under way")
+    return AlreadyExists("another import of the same records is in progress")
 
 
 def _batched(items: Iterable[Any], size: int) -> Iterable[tuple[Any, ...]]:
     """`itertools.batched`, which Python 3.11 lacks."""
     source = iter(items)
-    while some := tuple(itertools.islice(source, size)):
-        yield some
+    while group := tuple(itertools.islice(source, size)):
+        yield group

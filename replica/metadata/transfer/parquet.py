@@ -1,6 +1,6 @@
-"""Records as a directory of Parquet tables, one for each kind: for those who go on in pandas, DuckDB or Spark.
+"""Export and import as a directory of Parquet tables, one for each kind of record, for pandas, DuckDB or Spark.
 
-Columns are the fields of the records; what is no plain value stands as JSON. Points stand one a row.
+The columns are the fields of the records, with nested values as JSON. Each metric point is one row.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def _rows(record: Record) -> list[dict[str, Any]]:
 
 
 async def write_parquet(records: AsyncIterator[Record], directory: Path) -> int:
-    """Write a directory, which must not be there; returns how many records went into it. Raises `TransferFileError`."""
+    """Write a new directory and return the number of records. Raises `TransferFileError`."""
     try:
         directory.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
@@ -74,29 +74,29 @@ async def _write_tables(records: AsyncIterator[Record], directory: Path) -> int:
     count = 0
     with ExitStack() as stack:
         writers: dict[str, pq.ParquetWriter] = {}
-        held: dict[str, list[dict[str, Any]]] = {}
+        buffered: dict[str, list[dict[str, Any]]] = {}
 
         def write(name: str) -> None:
             schema = _schema(_KINDS[name])
             if name not in writers:
                 writers[name] = stack.enter_context(pq.ParquetWriter(directory / f"{name}.parquet", schema))
-            writers[name].write_table(pa.Table.from_pylist(held.pop(name), schema=schema))
+            writers[name].write_table(pa.Table.from_pylist(buffered.pop(name), schema=schema))
 
         async for record in records:
             count += 1
             name = str(type(record).__struct_config__.tag)
-            held.setdefault(name, []).extend(_rows(record))
-            if len(held[name]) >= ROW_BATCH:
+            buffered.setdefault(name, []).extend(_rows(record))
+            if len(buffered[name]) >= ROW_BATCH:
                 write(name)
-        for name in list(held):
+        for name in list(buffered):
             write(name)
     return count
 
 
 def read_parquet(directory: Path) -> Iterator[Record]:
-    """The records of a directory. Raises `TransferFileError`."""
+    """Yield the records of a directory. Raises `TransferFileError`."""
     if not (directory / "end.parquet").is_file():
-        raise TransferFileError(f"{directory}: it is no whole export: there is no end.parquet in it")
+        raise TransferFileError(f"{directory}: not a complete export: end.parquet is missing")
     for name, kind in _KINDS.items():
         path = directory / f"{name}.parquet"
         if not path.is_file() or kind is End:
@@ -130,6 +130,6 @@ def _records(path: Path, kind: type) -> Iterator[Record]:
             yield record
 
 
-def _is_json(of: Any) -> bool:
-    """Is a field of that type written as JSON?"""
-    return getattr(of, "__origin__", None) in {dict, tuple, list}
+def _is_json(annotation: Any) -> bool:
+    """Return True if a field of this type is stored as JSON."""
+    return getattr(annotation, "__origin__", None) in {dict, tuple, list}

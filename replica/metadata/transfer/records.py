@@ -1,7 +1,8 @@
-"""What metadata consist of on their way. Objects are named by text that is unique in their source.
+"""The record format of exports and imports. Objects are identified by strings that are unique in their source.
 
-Fields are only appended, with defaults: files of this format are kept. JSON has no word for numbers that are not
-finite. Where a value may hold one, ``{"$number": "NaN"}`` stands for it."""
+Users keep exported files, so fields may only be appended, with defaults. JSON has no non-finite numbers; they are
+escaped as in ``{"$number": "NaN"}``.
+"""
 
 from __future__ import annotations
 
@@ -21,17 +22,17 @@ NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.i
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag="header"):
-    """What a file is, and which store it came from."""
+    """The first record: the file's format and source store."""
 
     origin: str
-    """Names the source; what was brought from it before is known by it."""
+    """Identifies the source, so that an import recognizes what it imported from there before."""
     revision: int = 0
     format: str = FORMAT
     version: int = VERSION
 
 
 class TypeRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="type"):
-    """A type of objects."""
+    """An object type."""
 
     kind: Kind
     name: str
@@ -42,7 +43,7 @@ class TypeRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
 
 
 class AssetRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="asset"):
-    """Something that has versions."""
+    """A versioned asset."""
 
     kind: AssetKind
     name: str
@@ -81,7 +82,7 @@ class EdgeRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
 
 
 class PointsRecord(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag="points"):
-    """Points of a metric, as they took effect: (step, value, time in ms)."""
+    """Points of a metric in commit order, as (step, value, time in ms)."""
 
     object: str
     metric: str
@@ -89,21 +90,21 @@ class PointsRecord(msgspec.Struct, frozen=True, kw_only=True, tag_field="record"
 
 
 class AliasRecord(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag="alias"):
-    """An alias and what it points at."""
+    """An alias and its target."""
 
     alias: str
     target: str
 
 
 class LeftOut(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag="left out"):
-    """Something that has no counterpart here."""
+    """A count of source items that have no counterpart in this store."""
 
     what: str
     count: int = 1
 
 
 class End(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag="end"):
-    """The last record: a file without it was cut off."""
+    """The last record; a file without it is truncated."""
 
     records: int
 
@@ -114,7 +115,7 @@ Record: TypeAlias = (
 
 
 def escape_floats(value: Any) -> Any:
-    """A value as JSON can carry it."""
+    """Escape the non-finite floats in a value for JSON."""
     match value:
         case float() if not math.isfinite(value):
             return {NUMBER: "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"}
@@ -127,7 +128,7 @@ def escape_floats(value: Any) -> Any:
 
 
 def unescape_floats(value: Any) -> Any:
-    """The value that `escape_floats` was given."""
+    """Reverse `escape_floats`."""
     match value:
         case {"$number": str() as name} if len(value) == 1 and name in NON_FINITE:
             return NON_FINITE[name]

@@ -1,4 +1,4 @@
-"""`synod md`: what it prints."""
+"""The output of the `synod md` commands."""
 
 import json
 import math
@@ -77,7 +77,7 @@ def test_an_object_is_shown_by_any_of_its_names(run: Run) -> None:
     assert "metric        loss" in run("show", "Train:t1")
 
 
-def test_runs_are_printed_with_what_they_reached(run: Run) -> None:
+def test_runs_are_printed_with_their_metrics(run: Run) -> None:
     heading, line = run("runs", "Train", "metrics.loss < 1", "--order-by", "metrics.loss.min").splitlines()
     assert heading.split()[-2:] == ["loss", "TAGS"]
     assert "0.5" in line.split()
@@ -130,19 +130,19 @@ def test_history_and_versions_are_tables(run: Run) -> None:
     assert "dataset  hospital  1.0.0" in run("versions")
 
 
-def test_the_audit_trail_and_the_checker_can_be_asked(run: Run) -> None:
+def test_the_audit_log_and_the_checker_have_commands(run: Run) -> None:
     assert "tester\tupdate" in run("audit", "Data:iris")
     assert "no faults" in run("check")
 
 
-def test_what_is_wrong_is_said_with_a_status(run: Run) -> None:
+def test_errors_are_reported_with_an_exit_status(run: Run) -> None:
     assert "position 12" in run("find", "Model", "properties. > 1", status=2)
     assert "nothing is called" in run("show", "nobody", status=3)
     assert json.loads(run("show", "Data:nobody", "--json", status=3))["error"] == "NotFound"
     assert "no such type is called 'Nothing'" in run("ls", "Nothing", status=2)
 
 
-def test_a_tree_names_what_was_shown_already_and_does_not_go_round_in_circles() -> None:
+def test_a_tree_marks_repeated_nodes_and_terminates_on_cycles() -> None:
     with connect("memory:") as store:
         md = Metadata(store)
         md.define_type("D")
@@ -162,20 +162,20 @@ def test_a_tree_names_what_was_shown_already_and_does_not_go_round_in_circles() 
     assert '\\"quoted\\"\\\\name' in graph
 
 
-def test_without_graphviz_a_picture_is_refused_with_advice(monkeypatch) -> None:
+def test_svg_without_graphviz_fails_with_advice(monkeypatch) -> None:
     monkeypatch.setattr("replica.metadata.rendering.graphs.shutil.which", lambda _name: None)
     with pytest.raises(NoGraphviz, match="install Graphviz"):
         svg("digraph {}")
 
 
 @pytest.mark.skipif(shutil.which("dot") is None, reason="Graphviz is not installed")
-def test_with_graphviz_there_is_a_picture(run: Run, tmp_path: Path) -> None:
+def test_svg_is_rendered_with_graphviz(run: Run, tmp_path: Path) -> None:
     run("lineage", "prod", "--svg", str(tmp_path / "lineage.svg"))
     assert "Data" in (tmp_path / "lineage.svg").read_text()
 
 
 @pytest.mark.skipif(shutil.which("dot") is None, reason="Graphviz is not installed")
-def test_a_picture_bears_whatever_names_there_are() -> None:
+def test_a_graph_escapes_any_name() -> None:
     names = ["<b>bold</b> & more", "tab\tand\x01control\nline", 'quote " and \\ \\n', "日本", "]>;"]
     with connect("memory:") as store:
         md = Metadata(store)

@@ -152,6 +152,6 @@ def test_three_replicas_with_files_on_s3(tmp_path):
             cluster.down(timeout_s=5.0)
 
 
-def test_every_name_of_the_package_is_there():
+def test_every_exported_name_of_synod_resolves():
     assert all(getattr(synod, name) is not None for name in synod.__all__)
     assert not hasattr(synod, "nothing")

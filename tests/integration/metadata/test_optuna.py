@@ -15,7 +15,7 @@ import pytest
 optuna = pytest.importorskip("optuna")
 testing = pytest.importorskip("optuna.testing.pytest_storages")
 
-from deploy import Cluster  # noqa: E402 - behind the question whether Optuna is here
+from deploy import Cluster  # noqa: E402 - after the check that Optuna is installed
 from replica.client import TooLarge, connect  # noqa: E402
 from replica.integrations.optuna import SynodBackend  # noqa: E402
 from replica.integrations.optuna import storage as storage_at  # noqa: E402
@@ -89,7 +89,7 @@ class TestStorageWhileTheLeaderIsKilled(testing.StorageTestCase):  # type: ignor
 
 
 def append(pickled: bytes, worker: int, count: int) -> None:
-    """One process of those that append."""
+    """Append records from one worker process."""
     backend: SynodBackend = pickle.loads(pickled)
     for number in range(count):
         backend.append_logs([{"worker": worker, "number": number, "part": part} for part in range(1 + number % 2)])
@@ -97,7 +97,7 @@ def append(pickled: bytes, worker: int, count: int) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("workers", [2, pytest.param(10, marks=pytest.mark.slow)], ids=["two", "ten"])
-def test_appends_from_many_processes_are_there_once_and_in_one_order(backend: SynodBackend, workers: int) -> None:
+def test_appends_from_many_processes_appear_once_and_in_one_order(backend: SynodBackend, workers: int) -> None:
     context = multiprocessing.get_context("spawn")
     processes = [context.Process(target=append, args=(pickle.dumps(backend), each, 20)) for each in range(workers)]
     for process in processes:
@@ -110,7 +110,7 @@ def test_appends_from_many_processes_are_there_once_and_in_one_order(backend: Sy
         own = [(log["number"], log["part"]) for log in logs if log["worker"] == worker]
         assert own == [(number, part) for number in range(20) for part in range(1 + number % 2)]
     assert len(logs) == 30 * workers
-    # Batches stand together, and every place of the order can be read from.
+    # Batches are contiguous, and reading can start at any position.
     for at, log in enumerate(logs):
         if log["part"] == 1:
             assert logs[at - 1] == {**log, "part": 0}
@@ -120,7 +120,7 @@ def test_appends_from_many_processes_are_there_once_and_in_one_order(backend: Sy
     copy.close()
 
 
-def test_a_worker_that_comes_later_begins_with_a_snapshot(backend: SynodBackend) -> None:
+def test_a_late_worker_starts_from_a_snapshot(backend: SynodBackend) -> None:
     assert backend.load_snapshot() is None
     backend.save_snapshot(b"one")
     large = bytes(range(256)) * 8192 + time.time_ns().to_bytes(8) * 100_000

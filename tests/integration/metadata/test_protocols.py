@@ -1,4 +1,4 @@
-"""On which protocols a metadata store can be, and what the others answer."""
+"""Which consensus protocols can hold a metadata store, and the error on the others."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from tests.support.nodes import nodes
 
 
 @pytest.mark.parametrize("protocol", ["epaxos", "abd"])
-async def test_without_one_order_over_all_keys_there_is_no_metadata_store(tmp_path, protocol):
+async def test_a_protocol_without_a_total_order_cannot_hold_a_metadata_store(tmp_path, protocol):
     async with nodes(tmp_path, 3, protocol__name=protocol) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -17,7 +17,7 @@ async def test_without_one_order_over_all_keys_there_is_no_metadata_store(tmp_pa
                 await AsyncMetadata(store).put_artifact("Data")
 
 
-async def test_on_raft_there_is_one(tmp_path):
+async def test_raft_can_hold_a_metadata_store(tmp_path):
     async with nodes(tmp_path, 1, protocol__name="raft") as cluster:
         await cluster.start()
         await cluster.ready()

@@ -1,4 +1,4 @@
-"""A metadata store on one replica in this process, for each test under a prefix of its own."""
+"""Fixtures: a metadata store on an in-process replica, with a separate prefix for each test."""
 
 import itertools
 
@@ -19,7 +19,7 @@ def store():
 
 @pytest.fixture
 def md(store):
-    """At the end of each test the checker walks over what it has left."""
+    """A metadata store, which the consistency checker verifies after the test."""
     prefix = f"md{next(NUMBERS)}/"
     metadata = Metadata(store, prefix=prefix, actor="tester")
     yield metadata

@@ -1,4 +1,4 @@
-"""A store that fails at a chosen step."""
+"""A client wrapper that injects a failure at a chosen operation."""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,4 +1,4 @@
-"""What people hand to the metadata store: it is recorded, or refused by the call that brings it."""
+"""Argument validation: every value is either recorded or rejected by the call that passes it."""
 
 import asyncio
 import dataclasses
@@ -26,7 +26,7 @@ from replica.metadata import (
 )
 from replica.metadata.errors import UnitTooLarge, WrongState
 
-# A run is a block, and what is refused within it must not end it.
+# The tests check that an error inside a run's block does not end the run.
 # ruff: noqa: PT012
 
 
@@ -44,7 +44,7 @@ class Size(enum.StrEnum):
     SMALL = "small"
 
 
-# ------------------------------------------------------------------------------------------------- a run and its record
+# ----------------------------------------------------------------------------------------------------------------- runs
 
 
 @pytest.mark.parametrize(
@@ -57,11 +57,11 @@ class Size(enum.StrEnum):
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_the_users_own_error_comes_through_and_is_the_runs_reason(lab, error, told):
+def test_an_application_error_propagates_and_becomes_the_runs_error(lab, error, message):
     with pytest.raises(type(error)) as caught, lab.execution("Train") as run:
         raise error
     assert caught.value is error
-    assert (lab.get(run.id).state, lab.get(run.id).error) == ("FAILED", told)
+    assert (lab.get(run.id).state, lab.get(run.id).error) == ("FAILED", message)
 
 
 REFUSED = {
@@ -98,7 +98,7 @@ def endless():
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_a_run_cannot_record_is_refused_at_once_and_the_rest_is_published(lab, case):
+def test_an_invalid_value_is_rejected_at_once_and_the_rest_is_published(lab, case):
     with lab.execution("Train") as run:
         output = run.output("Model", name="right", external_id="right", properties={"acc": 0.5})
         run.log(0, {"loss": 1.0})
@@ -113,7 +113,7 @@ def test_what_a_run_cannot_record_is_refused_at_once_and_the_rest_is_published(l
 
 @pytest.mark.parametrize("context", [(), "many", ["one", "two"]], ids=len)
 @pytest.mark.parametrize("given", [{}, {"acc": 0.5}], ids=["plain", "indexed"])
-def test_outputs_that_no_transaction_takes_are_refused_while_there_is_still_a_choice(lab, context, given):
+def test_outputs_too_large_to_publish_are_rejected_when_declared(lab, context, given):
     with lab.execution("Train", context=context) as run:
         for number in itertools.count():
             try:
@@ -124,7 +124,7 @@ def test_outputs_that_no_transaction_takes_are_refused_while_there_is_still_a_ch
     assert len(lab.find("Model", limit=1000)) == number == 200
 
 
-def test_numpy_counts_steps_and_measures(lab):
+def test_numpy_numbers_are_accepted_as_steps_and_values(lab):
     with lab.execution("Train", properties={"epochs": np.int64(3)}) as run:
         for step in np.arange(3):
             run.log(step, {"loss": np.float32(0.5), np.str_("acc"): np.array(1)})
@@ -137,7 +137,7 @@ def test_numpy_counts_steps_and_measures(lab):
     assert lab.get(np.int64(run.id)) == run.execution
 
 
-def test_a_run_that_has_ended_takes_no_more(lab):
+def test_an_ended_run_rejects_further_calls(lab):
     with lab.execution("Train") as run:
         pass
     for late in (lambda: run.log(1, {"loss": 1.0}), lambda: run.output("Model"), lambda: run.set(custom={"a": 1})):
@@ -145,7 +145,7 @@ def test_a_run_that_has_ended_takes_no_more(lab):
             late()
 
 
-def test_an_artifact_in_two_roles_is_refused_and_in_one_role_twice_is_not(lab):
+def test_an_input_may_repeat_only_with_the_same_role(lab):
     data = lab.put_artifact("Data")
     with (
         pytest.raises(InvalidValue, match="'train' and as 'test'"),
@@ -163,7 +163,7 @@ def test_a_new_context_may_be_named_twice(lab):
     assert [each.name for each in lab.contexts_of(run.id)] == ["exp7"]
 
 
-async def test_without_waiting_a_run_refuses_what_it_knows_to_be_wrong(store):
+async def test_output_validates_against_cached_types_without_a_round_trip(store):
     async def run(inner):
         md = AsyncMetadata(inner, prefix="waiting/")
         await md.define_type("Model", properties={"acc": float})
@@ -185,7 +185,7 @@ async def test_without_waiting_a_run_refuses_what_it_knows_to_be_wrong(store):
 # -------------------------------------------------------------------------------------------------- versions and order
 
 
-def test_the_latest_version_is_one_that_is_offered(md):
+def test_latest_resolves_only_to_a_published_version(md):
     versions = [md.publish(md.draft("dataset", "iris")) for _ in range(3)]
     md.archive(versions[2])
     assert md.resolve("iris@latest") == md.resolve("iris") == versions[1]
@@ -199,7 +199,7 @@ def test_the_latest_version_is_one_that_is_offered(md):
     assert md.publish(md.draft("dataset", "iris")).version == "1.3.0"
 
 
-def test_properties_of_a_version_are_its_properties(md):
+def test_custom_values_of_a_version_are_also_its_properties(md):
     draft = md.draft("dataset", "iris", properties={"rows": 150, "tags": ["a", "b"]})
     assert draft.properties == draft.custom == {"rows": 150, "tags": ["a", "b"]}
     draft = md.update(draft, properties={"rows": 151}, custom={"tags": None})
@@ -209,14 +209,14 @@ def test_properties_of_a_version_are_its_properties(md):
     assert md.resolve("iris").properties == {"rows": 151}
 
 
-def test_a_correction_comes_behind_what_it_corrects(lab):
+def test_a_repeated_step_is_read_after_the_point_it_corrects(lab):
     run = lab.put_execution("Train")
     lab.log_metrics(run, {"loss": [(1, 0.5, 17), (2, 0.4, 18)]})
     lab.log_metrics(run, {"loss": [(1, 0.25)]})
     assert [(point.step, point.value) for point in lab.metric(run, "loss")] == [(1, 0.5), (1, 0.25), (2, 0.4)]
 
 
-def test_a_type_of_another_kind_changes_nobodys_questions(lab):
+def test_a_same_named_type_of_another_kind_does_not_change_queries(lab):
     model = lab.put_artifact("Model", name="m")
     lab.define_type("Model", kind="execution")
     other = lab.put_execution("Model", name="m")
@@ -226,7 +226,7 @@ def test_a_type_of_another_kind_changes_nobodys_questions(lab):
     assert lab.type("Model").kind == "artifact"
 
 
-def test_a_list_holds_what_is_in_it(lab):
+def test_a_filter_on_a_list_matches_any_element(lab):
     tagged = lab.put_artifact("Data", custom={"tags": ["x", "y"], "tag": "x"})
     plain = lab.put_artifact("Data", custom={"tags": ["z"]})
     assert lab.find("Data", "custom.tags = 'x'").items == (tagged,)
@@ -304,8 +304,8 @@ def playground(store):
     return md
 
 
-def odd_one(md):
-    """The artifact that calls are about, which some of them delete or rename."""
+def target_artifact(md):
+    """Return the artifact that the generated calls target; some of them delete or rename it."""
     try:
         return md.by_name("Model", "odd").id
     except NotFound:
@@ -313,7 +313,7 @@ def odd_one(md):
 
 
 async def perform(md, method, arguments):
-    """Call it and use what it returns as it is meant to be used."""
+    """Call a method and consume its result."""
     returned = getattr(md, method)(**arguments)
     if method in {"execution", "resume"}:
         async with returned:
@@ -327,10 +327,10 @@ async def perform(md, method, arguments):
 
 @settings(max_examples=150, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(call=calls())
-def test_any_argument_has_its_effect_or_is_refused_and_concerns_nobody_else(playground, call):
+def test_any_argument_is_applied_or_rejected_without_affecting_other_objects(playground, call):
     method, arguments = call
     if arguments.get("ref", "") is None:
-        arguments["ref"] = odd_one(playground)
+        arguments["ref"] = target_artifact(playground)
 
     async def run(store):
         others = [store.put("others/before", "v")]
@@ -343,11 +343,11 @@ def test_any_argument_has_its_effect_or_is_refused_and_concerns_nobody_else(play
         await asyncio.gather(*others)
 
     playground.store.call(run)
-    # What was let in can be read.
+    # Whatever was accepted can be read back.
     assert all(each.id for each in playground.find_all())
 
 
-def test_everything_that_was_let_in_is_whole(playground):
+def test_the_store_is_consistent_after_arbitrary_arguments(playground):
     from replica.metadata.check import check
 
     report = playground.store.call(lambda inner: check(inner, prefix="odd/"))
@@ -355,12 +355,12 @@ def test_everything_that_was_let_in_is_whole(playground):
 
 
 @pytest.mark.parametrize("actor", ["\ud83d", 5])
-def test_an_actor_is_text(store, actor):
+def test_the_actor_must_be_a_string(store, actor):
     with pytest.raises(InvalidValue, match="actor"):
         Metadata(store, actor=actor).open()
 
 
-def test_unknown_names_say_what_there_is(lab):
+def test_errors_for_unknown_names_list_the_known_ones(lab):
     with pytest.raises(UnknownType, match="Model"), lab.execution("Train") as run:
         run.output("Modle")
     with pytest.raises(UnknownProperty, match="acc"), lab.execution("Train") as run:

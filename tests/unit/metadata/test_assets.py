@@ -1,4 +1,4 @@
-"""Versions, aliases, and the end of things."""
+"""Versions, aliases, archiving and purging."""
 
 import threading
 
@@ -34,7 +34,7 @@ def test_a_draft_changes_and_a_published_version_does_not(md):
         md.publish(published)
 
 
-def test_whoever_publishes_at_once_gets_numbers_without_gaps(md):
+def test_concurrent_publishers_get_numbers_without_gaps(md):
     drafts = [md.draft("dataset", "iris") for _ in range(6)]
     threads = [threading.Thread(target=md.publish, args=(draft,), kwargs={"bump": "patch"}) for draft in drafts]
     for thread in threads:
@@ -59,7 +59,7 @@ def test_a_package_pins_published_versions(md):
         md.draft("split", "iris")
 
 
-def test_what_is_referenced_is_not_purged(md):
+def test_a_referenced_version_cannot_be_purged(md):
     data = md.publish(md.draft("dataset", "iris", uri="s3://iris", digest="d", properties={"rows": 3}))
     package = md.package("train", [data])
     md.alias("prod", package)
@@ -92,14 +92,14 @@ def test_an_artifact_that_a_running_execution_uses_is_not_purged(lab):
         pytest.fail("it began")
 
 
-def test_a_draft_can_be_thrown_away(md):
+def test_a_draft_can_be_purged(md):
     draft = md.draft("dataset", "iris")
     assert md.purge(draft).state == "PURGED"
     assert md.drafts("iris") == []
     assert md.publish(md.draft("dataset", "iris")).version == "1.0.0"
 
 
-def test_an_alias_moves_by_comparison(md):
+def test_an_alias_moves_by_compare_and_swap(md):
     one, two = (md.publish(md.draft("dataset", "iris")) for _ in range(2))
     md.alias("prod", one, if_current=None)
     md.alias("prod", two, if_current=one)

@@ -1,4 +1,4 @@
-"""Loading many things."""
+"""Bulk loading with `Load`."""
 
 import asyncio
 import math
@@ -16,7 +16,7 @@ from tests.unit.metadata.flaky import Flaky
 
 
 def put(load: SyncLoad, *parts: list[str], error: Exception | None = None) -> None:
-    """Artifacts of these names; between one part and the next everything is acknowledged."""
+    """Create artifacts with these names, flushing between the parts."""
     for at, names in enumerate(parts):
         if at:
             load.flush()
@@ -26,8 +26,8 @@ def put(load: SyncLoad, *parts: list[str], error: Exception | None = None) -> No
         raise error
 
 
-def test_what_is_loaded_is_as_if_it_had_been_put_one_by_one(lab):
-    """And the checker, at the end of every test, finds all names, index entries and both ends of every edge."""
+def test_a_load_is_equivalent_to_single_puts(lab):
+    """The checker, which runs after every test, verifies the names, index entries and both ends of every edge."""
     with lab.load() as load:
         project = load.put_context("Project", "p", parents=[load.put_context("Project", "above")])
         before: list[int] = []
@@ -57,7 +57,7 @@ def test_what_is_loaded_is_as_if_it_had_been_put_one_by_one(lab):
     assert {edge.role for edge in found.edges} == {"", "train"}
 
 
-async def test_it_takes_few_transactions_and_little_memory(monkeypatch):
+async def test_a_load_uses_few_transactions_and_little_memory(monkeypatch):
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)
         await md.define_type("Data", properties={"rows": int}, index=["rows"])
@@ -80,7 +80,7 @@ async def test_it_takes_few_transactions_and_little_memory(monkeypatch):
             for number in range(2000):
                 await load.put_artifact("Data", name=f"{number}", properties={"rows": number})
                 assert number - load.acknowledged <= (IN_FLIGHT + 2) * OPERATIONS_MAX / 4
-        # An object, its name, that the name is free, and its entry in the index: nothing is wasted.
+        # Four operations each: the object, its name, the name's condition and the index entry.
         assert len(sent) == math.ceil(2000 / ((OPERATIONS_MAX - 5) // 4)) == 33
         assert max(sent) <= OPERATIONS_MAX
         assert most <= IN_FLIGHT
@@ -88,7 +88,7 @@ async def test_it_takes_few_transactions_and_little_memory(monkeypatch):
         assert (report.count, report.entries, report.names) == (0, 2000, 2000)
 
 
-async def test_an_edge_waits_for_what_it_joins(monkeypatch):
+async def test_an_edge_waits_for_the_transactions_that_create_its_nodes(monkeypatch):
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)
         await md.define_type("Data")
@@ -97,7 +97,7 @@ async def test_an_edge_waits_for_what_it_joins(monkeypatch):
         execute, order = store.execute, []
 
         async def slow(operation, **options):
-            """The first is overtaken by whatever is sent meanwhile."""
+            """Delay the first transaction, so that later ones could overtake it."""
             order.extend([operation] if isinstance(operation, Transaction) else [])
             for _ in range(2000 if order == [operation] else 0):
                 await asyncio.sleep(0)
@@ -112,7 +112,7 @@ async def test_an_edge_waits_for_what_it_joins(monkeypatch):
         assert not (await check(store)).count
 
 
-def test_a_refusal_ends_the_load_and_what_was_acknowledged_stays(lab):
+def test_a_rejection_ends_the_load_and_keeps_earlier_commits(lab):
     lab.put_artifact("Data", name="taken")
     load = lab.load()
     with pytest.raises(AlreadyExists), load:
@@ -123,13 +123,13 @@ def test_a_refusal_ends_the_load_and_what_was_acknowledged_stays(lab):
         load.put_artifact("Data", name="later")
 
 
-def test_two_of_one_name_are_refused_in_one_load(lab):
+def test_a_duplicate_name_within_a_load_is_rejected(lab):
     with pytest.raises(AlreadyExists), lab.load() as load:
         put(load, ["same", "same"])
     assert not lab.find("Data").items
 
 
-def test_bad_input_is_refused_where_it_is_said_and_the_load_goes_on(lab):
+def test_invalid_input_is_rejected_at_the_call_and_the_load_continues(lab):
     with lab.load() as load:
         data = load.put_artifact("Data")
         with pytest.raises(UnknownProperty):
@@ -142,7 +142,7 @@ def test_bad_input_is_refused_where_it_is_said_and_the_load_goes_on(lab):
     assert len(lab.find("Data")) == 2
 
 
-def test_an_edge_needs_what_it_joins(lab):
+def test_an_edge_needs_both_nodes(lab):
     run = lab.put_execution("Train")
     gone = lab.put_artifact("Data")
     lab.purge(lab.archive(gone))
@@ -159,7 +159,7 @@ def test_an_error_within_the_block_sends_no_more(lab):
     assert [each.name for each in lab.find("Data")] == ["first"]
 
 
-async def test_an_index_that_is_added_meanwhile_is_whole(monkeypatch):
+async def test_an_index_added_during_a_load_is_complete(monkeypatch):
     async with connect_async("memory:") as store:
         md, other = AsyncMetadata(store), AsyncMetadata(store)
         await md.define_type("Data", properties={"rows": int})

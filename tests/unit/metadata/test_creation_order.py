@@ -1,4 +1,4 @@
-"""The newest objects of a type, known without reading all of them again."""
+"""The cache of a type's creation order, which avoids rereading all objects."""
 
 import random
 
@@ -10,18 +10,18 @@ from replica.metadata.errors import StaleRevision
 from replica.metadata.query.creation_order import CreationOrder
 
 
-class World:
-    """Objects that come, change and go, one at each revision; what is read of them is counted."""
+class FakeType:
+    """A fake type in which each revision creates, changes or deletes an object. It counts the keys that are read."""
 
     def __init__(self, draw: random.Random) -> None:
         self.draw = draw
         self.now = 0
         self.lives: dict[int, tuple[int, list[int], int]] = {}
-        """By id: when it came to be, when it was changed, when it went (or far in the future)."""
+        """By id: the revisions of its creation, last change and deletion (far in the future if none)."""
         self.compacted = 0
-        self.told = 0
+        self.keys_read = 0
 
-    def go_on(self) -> None:
+    def step(self) -> None:
         self.now += 1
         there = [each for each, (_, _, end) in self.lives.items() if end > self.now]
         kind = self.draw.random()
@@ -44,31 +44,31 @@ class World:
         if (since or revision) < self.compacted:
             raise StaleRevision("gone")
         found = self.at(revision, since)
-        self.told += len(found)
+        self.keys_read += len(found)
         return found
 
 
 @pytest.mark.parametrize("seed", range(30))
-async def test_the_first_are_those_that_a_look_at_everything_finds(seed, monkeypatch):
+async def test_the_first_objects_match_those_of_a_full_scan(seed, monkeypatch):
     monkeypatch.setattr(replica.metadata.query.range_cache, "REVISIONS_PER_READ", 5)
     monkeypatch.setattr(replica.metadata.query.range_cache, "REVISIONS_MAX", 4)
     draw = random.Random(seed)
-    world, known = World(draw), CreationOrder()
+    source, known = FakeType(draw), CreationOrder()
     answered = 0
     for _ in range(60):
         for _ in range(draw.choice((0, 1, 3, 40))):
-            world.go_on()
+            source.step()
         if draw.random() < 0.1:
-            world.compacted = world.now
-        revision = world.now if draw.random() < 0.7 else draw.randint(world.compacted, world.now)
-        if revision == 0 or not await known.advance(revision, world.read):
+            source.compacted = source.now
+        revision = source.now if draw.random() < 0.7 else draw.randint(source.compacted, source.now)
+        if revision == 0 or not await known.advance(revision, source.read):
             continue
         answered += 1
-        there = set(world.at(revision))
+        there = set(source.at(revision))
         descending, most = draw.random() < 0.5, draw.randint(1, 6)
         places = sorted((-begin, each) if descending else (begin, each) for begin, each in there)
         begin = draw.choice(places)[0] if places and draw.random() < 0.5 else None
-        # What went since is told as well: whoever asks reads the objects, and finds that it is not there.
+        # Deleted objects may still be listed; the caller reads the objects and skips them.
         first = known.first(revision, begin, 1 << 20, descending=descending)
         assert [each for each in first if (abs(each[0]), each[1]) in there] == [
             each for each in places if begin is None or each[0] >= begin
@@ -80,25 +80,25 @@ async def test_the_first_are_those_that_a_look_at_everything_finds(seed, monkeyp
     assert answered > 30
 
 
-async def test_what_is_known_is_not_read_again():
-    world, known = World(random.Random(1)), CreationOrder()
+async def test_cached_objects_are_not_read_again():
+    source, known = FakeType(random.Random(1)), CreationOrder()
     for _ in range(1000):
-        world.go_on()
-    assert await known.advance(world.now, world.read)
-    assert world.told > 300
-    world.told = 0
-    world.go_on()
-    assert await known.advance(world.now, world.read)
-    assert await known.advance(world.now - 1, world.read)
-    assert world.told <= 1
+        source.step()
+    assert await known.advance(source.now, source.read)
+    assert source.keys_read > 300
+    source.keys_read = 0
+    source.step()
+    assert await known.advance(source.now, source.read)
+    assert await known.advance(source.now - 1, source.read)
+    assert source.keys_read <= 1
 
 
-async def test_of_very_many_objects_nothing_is_kept(monkeypatch):
+async def test_a_very_large_type_is_not_cached(monkeypatch):
     monkeypatch.setattr(replica.metadata.query.creation_order, "OBJECTS_MAX", 10)
-    world, known = World(random.Random(1)), CreationOrder()
+    source, known = FakeType(random.Random(1)), CreationOrder()
     for _ in range(100):
-        world.go_on()
-    assert not await known.advance(world.now, world.read)
-    world.told = 0
-    assert not await known.advance(world.now, world.read)
-    assert world.told == 0
+        source.step()
+    assert not await known.advance(source.now, source.read)
+    source.keys_read = 0
+    assert not await known.advance(source.now, source.read)
+    assert source.keys_read == 0

@@ -1,4 +1,4 @@
-"""The examples on real data run, and leave what they say."""
+"""The examples run, and record what they claim to."""
 
 import pytest
 

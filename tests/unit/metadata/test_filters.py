@@ -1,4 +1,4 @@
-"""The filter language: what it means, and where it says that something is wrong."""
+"""The filter language: evaluation, and the positions of syntax errors."""
 
 from typing import Any
 
@@ -59,7 +59,7 @@ def truth(source: str) -> bool | None:
         ("state = 'a' OR state = 'LIVE' AND name = 'b'", False),
     ],
 )
-def test_a_filter_means(source, expected):
+def test_a_filter_evaluates_as_specified(source, expected):
     assert truth(source) is expected
 
 
@@ -92,6 +92,6 @@ def test_a_filter_that_does_not_parse_says_where(source, position):
     assert f"position {position}" in str(raised.value)
 
 
-def test_what_is_nested_too_deeply_is_refused_and_not_recursed_into():
+def test_excessive_nesting_is_rejected_without_a_recursion_error():
     with pytest.raises(FilterError, match="within each other"):
         parse("(" * 5000 + "name = 'x'" + ")" * 4000)

@@ -1,4 +1,4 @@
-"""Whatever is asked by metrics, in any order and while others write, the answer is that of a plain evaluation."""
+"""Randomized queries on metrics, in any order and under concurrent writes, agree with a naive evaluation."""
 
 import asyncio
 import math
@@ -20,7 +20,7 @@ OPERATORS = {"=": operator.eq, "!=": operator.ne, "<": operator.lt, "<=": operat
 
 
 class Runs:
-    """Runs that two programs write, and what is true of them."""
+    """Runs that two clients write, with a reference model of their state."""
 
     def __init__(self, md: Metadata, draw: random.Random) -> None:
         self.md, self.draw = md, draw
@@ -30,8 +30,8 @@ class Runs:
         md.define_type("Train", kind="execution", properties={"epochs": int, "note": str}, index=["epochs"])
         md.define_type("Tune", kind="execution", properties={"epochs": int, "note": str})
 
-    def go_on(self) -> None:
-        """A run begins, or logs something, or is gone."""
+    def step(self) -> None:
+        """Create a run, log to one, or delete one."""
         draw, kind = self.draw, self.draw.random()
         if kind < 0.3 or not self.true:
             properties = {"epochs": draw.choice([0, 1, 2, 1 << 60]), "note": draw.choice("ab")}
@@ -48,7 +48,7 @@ class Runs:
             del self.true[run]
 
     def value(self, run: int, field: str) -> object:
-        """A field as the definition has it; None where there is none."""
+        """Return a field's value in the model, or None."""
         if not field.startswith("metrics."):
             return run if field == "id" else self.true[run][field.removeprefix("properties.")]
         _, name, part = field.split(".")
@@ -59,19 +59,19 @@ class Runs:
             return max(enumerate(points), key=lambda each: (each[1][0], each[0]))[1][1]
         return {"min": min, "max": max}[part]((each for _, each in points if not math.isnan(each)), default=None)
 
-    def question(self, depth: int = 2) -> tuple[str, object]:
-        """A filter, and a function that says of a run whether it holds: None is unknown."""
+    def random_filter(self, depth: int = 2) -> tuple[str, object]:
+        """Return a random filter, and a function that evaluates it for a run; None means unknown."""
         draw = self.draw
         kind = draw.random() if depth else 1.0
         if kind < 0.35:
-            (left, first), (right, second) = self.question(depth - 1), self.question(depth - 1)
+            (left, first), (right, second) = self.random_filter(depth - 1), self.random_filter(depth - 1)
             return f"({left} AND {right})", lambda run: _both(first(run), second(run))
         if kind < 0.55:
-            (left, first), (right, second) = self.question(depth - 1), self.question(depth - 1)
-            return f"({left} OR {right})", lambda run: _opposite(_both(_opposite(first(run)), _opposite(second(run))))
+            (left, first), (right, second) = self.random_filter(depth - 1), self.random_filter(depth - 1)
+            return f"({left} OR {right})", lambda run: _negate(_both(_negate(first(run)), _negate(second(run))))
         if kind < 0.65:
-            text, inner = self.question(depth - 1)
-            return f"NOT {text}", lambda run: _opposite(inner(run))
+            text, inner = self.random_filter(depth - 1)
+            return f"NOT {text}", lambda run: _negate(inner(run))
         field = draw.choice([*(f"metrics.{name}.{part}" for name in ("loss", "acc") for part in ("last", "min", "max")),
                              "properties.epochs"])  # fmt: skip
         if draw.random() < 0.1:
@@ -84,16 +84,18 @@ class Runs:
         relation = draw.choice(list(OPERATORS))
         return f"{field} {relation} {some[0]}", lambda run: _compared(OPERATORS[relation], some[0], run, field, self)
 
-    def expected(self, holds, type_name: str | None, order: str) -> list[int]:
-        """The ids of all runs that are meant, in order."""
+    def expected(self, predicate, type_name: str | None, order: str) -> list[int]:
+        """Return the ids of all matching runs, in order."""
         field, sign = order.removeprefix("-"), -1 if order[0] == "-" else 1
 
         def place(run: int) -> tuple[object, ...]:
             value = self.value(run, field)
-            nowhere = value is None or value != value  # noqa: PLR0124 - NaN
-            return (nowhere, 0 if nowhere else sign * value, run)
+            missing = value is None or value != value  # noqa: PLR0124 - NaN
+            return (missing, 0 if missing else sign * value, run)
 
-        meant = [run for run, known in self.true.items() if type_name in {None, known["type"]} and holds(run) is True]
+        meant = [
+            run for run, known in self.true.items() if type_name in {None, known["type"]} and predicate(run) is True
+        ]
         return sorted(meant, key=place)
 
 
@@ -101,7 +103,7 @@ def _both(first, second):
     return False if False in {first, second} else None if None in {first, second} else True
 
 
-def _opposite(value):
+def _negate(value):
     return None if value is None else not value
 
 
@@ -113,7 +115,7 @@ def _compared(relation, constant, run, field, runs):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_pages_are_those_of_a_plain_evaluation_while_others_write(md, monkeypatch, seed):
+def test_pages_match_a_naive_evaluation_under_concurrent_writes(md, monkeypatch, seed):
     draw = random.Random(seed)
     for module, name, value in (
         (pages, "REVISION_BATCH", 8), (pages, "NARROWED_BATCH_MIN", 4), (pages, "CANDIDATE_BATCH", 3),
@@ -122,33 +124,33 @@ def test_pages_are_those_of_a_plain_evaluation_while_others_write(md, monkeypatc
         monkeypatch.setattr(module, name, value)
     runs = Runs(md, draw)
     for _ in range(150):
-        runs.go_on()
+        runs.step()
     known = 0
     for _ in range(40):
         monkeypatch.setattr(indexes, "SELECTIVITY_MAX", draw.choice([0.5, 1.0]))
-        (text, holds), type_name = runs.question(), draw.choice(["Train", "Train", None])
+        (text, predicate), type_name = runs.random_filter(), draw.choice(["Train", "Train", None])
         order = draw.choice(["-created", "created", "id", "-id", "metrics.loss.last", "-metrics.acc.max",
                              "-properties.epochs"])  # fmt: skip
         limit = draw.choice([2, 5, 30])
         if draw.random() < 0.5:
-            md._async.columns = IndexCache()  # then the numbers of the filter are known, and not those of the order
+            md._async.columns = IndexCache()  # caches the index of the filter, but not that of the order
         md.find(type_name, text, kind="execution", limit=1)
         md.store.call(lambda _: md._async.columns.wait_loaded())
-        expected = runs.expected(holds, type_name, order)
+        expected = runs.expected(predicate, type_name, order)
         found, token = [], None
         while True:
             page = md.find(type_name, text, kind="execution", order_by=order, limit=limit, page=token)
             found += [each.id for each in page]
             if (token := page.next) is None:
                 break
-            runs.go_on()
+            runs.step()
         assert found == expected, (text, type_name, order)
         known += sum(len(each) > 0 for each in md._async.columns._indexes.values())
     assert known
 
 
 @pytest.mark.parametrize("changes", [5, 15])
-async def test_questions_and_changes_at_one_time_do_not_disturb_each_other(monkeypatch, changes):
+async def test_concurrent_queries_and_writes_do_not_interfere(monkeypatch, changes):
     for module, name, value in (
         (index_cache, "CHANGES_MIN", changes), (indexes, "SELECTIVITY_MAX", 1.0),
         (pages, "EDGE_BATCH", 2), (pages, "CANDIDATE_BATCH", 2),
@@ -171,7 +173,7 @@ async def test_questions_and_changes_at_one_time_do_not_disturb_each_other(monke
             text = " AND ".join(f"metrics.{each} > 0.3" for each in draw.sample("abc", draw.randint(1, 3)))
             order, limit = draw.choice(["id", "-created", "metrics.a.last", "-metrics.a.last"]), draw.randint(1, 5)
             page = await md.find("Train", text, order_by=order, limit=limit)
-            # Who has never asked before knows nothing but what is in the store.
+            # A new client has empty caches.
             anew = await AsyncMetadata(store).find("Train", text, order_by=order, limit=limit, at=page.revision)
             assert page == anew
 

@@ -1,4 +1,4 @@
-"""The numbers of an index that a client keeps: never fewer than there are, and within their bound."""
+"""The cache of numeric indexes never lacks an entry, and stays within its size limit."""
 
 import random
 
@@ -12,18 +12,18 @@ from replica.metadata.errors import StaleRevision
 from replica.metadata.query.index_cache import CachedIndex, IndexCache
 
 
-class World:
-    """Entries of an index that come and go, some at each revision; what is read of them is counted."""
+class FakeIndex:
+    """A fake index whose entries are added and removed at each revision. It counts the entries that are read."""
 
     def __init__(self, draw: random.Random) -> None:
         self.draw = draw
         self.now = 0
         self.entries: list[tuple[int, int, int, int]] = []
-        """Number, id, and when it came and went."""
+        """Number, id, and the revisions of its creation and deletion."""
         self.compacted = 0
-        self.told = 0
+        self.entries_read = 0
 
-    def go_on(self) -> None:
+    def step(self) -> None:
         self.now += 1
         for at in range(len(self.entries)):
             if self.entries[at][3] > self.now and self.draw.random() < 0.05:
@@ -38,91 +38,93 @@ class World:
         if since < self.compacted:
             raise StaleRevision("gone")
         found = self.at(revision, since)
-        self.told += len(found)
+        self.entries_read += len(found)
         return found
 
     async def pages(self, revision):
         found = self.at(revision)
-        self.told += len(found)
+        self.entries_read += len(found)
         for begin in range(0, len(found), 4):
             yield [KeyValue(b"i/n%016x%016x" % each, b"", 1, 1, 1) for each in found[begin : begin + 4]]
 
-    async def column(self, columns: IndexCache, name: str = "loss", revision: int = 0) -> CachedIndex | None:
+    async def cached(self, cache: IndexCache, name: str = "loss", revision: int = 0) -> CachedIndex | None:
         revision = revision or self.now
-        return await columns.get(name, b"i/n", revision, self.read, lambda: self.pages(revision))
+        return await cache.get(name, b"i/n", revision, self.read, lambda: self.pages(revision))
 
 
 @pytest.mark.parametrize("seed", range(30))
-async def test_a_column_names_all_objects_that_have_such_a_number(seed, monkeypatch):
+async def test_a_cached_index_returns_every_object_in_a_range(seed, monkeypatch):
     monkeypatch.setattr(replica.metadata.query.range_cache, "REVISIONS_PER_READ", 5)
     monkeypatch.setattr(replica.metadata.query.index_cache, "CHANGES_MIN", 20)
-    world, columns = World(random.Random(seed)), IndexCache()
-    world.go_on()
+    source, cache = FakeIndex(random.Random(seed)), IndexCache()
+    source.step()
     known = 0
     for _ in range(60):
-        for _ in range(world.draw.choice((0, 1, 3, 40))):
-            world.go_on()
-        if world.draw.random() < 0.1:
-            world.compacted = world.now
-        revision = world.now if world.draw.random() < 0.7 else world.draw.randint(max(1, world.compacted), world.now)
-        column = await world.column(columns, revision=revision)
-        await columns.wait_loaded()
-        if column is None:
+        for _ in range(source.draw.choice((0, 1, 3, 40))):
+            source.step()
+        if source.draw.random() < 0.1:
+            source.compacted = source.now
+        revision = (
+            source.now if source.draw.random() < 0.7 else source.draw.randint(max(1, source.compacted), source.now)
+        )
+        cached = await source.cached(cache, revision=revision)
+        await cache.wait_loaded()
+        if cached is None:
             continue
         known += 1
-        low, high = sorted((world.draw.randrange(20), world.draw.randrange(20)))
-        true = {each for number, each in world.at(revision) if low <= number <= high}
-        ever = {each for number, each, *_ in world.entries if low <= number <= high}
-        assert true <= set(column.within(low, high)) <= ever
+        low, high = sorted((source.draw.randrange(20), source.draw.randrange(20)))
+        true = {each for number, each in source.at(revision) if low <= number <= high}
+        ever = {each for number, each, *_ in source.entries if low <= number <= high}
+        assert true <= set(cached.within(low, high)) <= ever
     assert known > 20
 
 
-async def test_a_column_is_read_beside_the_question_and_then_followed():
-    world, columns = World(random.Random(1)), IndexCache()
+async def test_an_index_is_loaded_in_the_background_and_then_updated_incrementally():
+    source, cache = FakeIndex(random.Random(1)), IndexCache()
     for _ in range(100):
-        world.go_on()
-    assert await world.column(columns) is None
-    assert world.told == 0
-    await columns.wait_loaded()
-    assert world.told > 5
-    world.told = 0
-    column = await world.column(columns)
-    assert column is not None
-    world.go_on()
-    assert await world.column(columns) is column
-    assert world.told <= 2
+        source.step()
+    assert await source.cached(cache) is None
+    assert source.entries_read == 0
+    await cache.wait_loaded()
+    assert source.entries_read > 5
+    source.entries_read = 0
+    cached = await source.cached(cache)
+    assert cached is not None
+    source.step()
+    assert await source.cached(cache) is cached
+    assert source.entries_read <= 2
 
 
-async def test_what_could_not_be_read_is_read_when_it_is_asked_for_again():
-    world, columns = World(random.Random(1)), IndexCache()
-    world.go_on()
+async def test_a_failed_load_is_retried_by_the_next_query():
+    source, cache = FakeIndex(random.Random(1)), IndexCache()
+    source.step()
 
     async def fails():
         raise Unavailable("away")
         yield []
 
-    assert await columns.get("loss", b"i/n", world.now, world.read, fails) is None
-    await columns.wait_loaded()
-    assert await world.column(columns) is None
-    await columns.wait_loaded()
-    assert await world.column(columns) is not None
+    assert await cache.get("loss", b"i/n", source.now, source.read, fails) is None
+    await cache.wait_loaded()
+    assert await source.cached(cache) is None
+    await cache.wait_loaded()
+    assert await source.cached(cache) is not None
 
 
-async def test_columns_take_no_more_room_than_they_may(monkeypatch):
+async def test_the_cache_evicts_indexes_beyond_its_limit(monkeypatch):
     monkeypatch.setattr(replica.metadata.query.index_cache, "NUMBERS_MAX", 40)
-    world, columns = World(random.Random(1)), IndexCache()
-    while len(world.at(world.now)) < 15:
-        world.go_on()
+    source, cache = FakeIndex(random.Random(1)), IndexCache()
+    while len(source.at(source.now)) < 15:
+        source.step()
     for name in "abcd":
-        await world.column(columns, name)
-        await columns.wait_loaded()
-    assert await world.column(columns, "d") is not None
-    assert await world.column(columns, "c") is not None
-    assert await world.column(columns, "a") is None  # asked for longest ago
-    await columns.wait_loaded()
+        await source.cached(cache, name)
+        await cache.wait_loaded()
+    assert await source.cached(cache, "d") is not None
+    assert await source.cached(cache, "c") is not None
+    assert await source.cached(cache, "a") is None  # least recently used
+    await cache.wait_loaded()
     monkeypatch.setattr(replica.metadata.query.index_cache, "NUMBERS_MAX", 5)
-    world.told = 0
+    source.entries_read = 0
     for _ in range(3):
-        assert await world.column(columns, "large") is None
-        await columns.wait_loaded()
-    assert world.told <= len(world.at(world.now))
+        assert await source.cached(cache, "large") is None
+        await cache.wait_loaded()
+    assert source.entries_read <= len(source.at(source.now))

@@ -1,4 +1,4 @@
-"""Objects are found by what their metrics reached and by their tags, whoever writes meanwhile."""
+"""Queries by metric summaries and tags, with several writers and across layouts."""
 
 import asyncio
 import math
@@ -27,7 +27,7 @@ def names(page: Any) -> list[str | None]:
 
 @pytest.fixture
 def runs(lab, store):
-    """Forty runs whose metrics two programs have written, in any order, with what each comes to."""
+    """Forty runs whose metrics two clients wrote in random order, with the expected summaries."""
     draw = random.Random(5)
     lab.define_type("Train", kind="execution", metrics={"acc": "max", "loss": "min"})
     other = Metadata(store, prefix=lab._prefix)
@@ -53,7 +53,7 @@ def summary(logged: list[tuple[int, float]]) -> MetricSummary:
     return MetricSummary(last=last, step=step, min=low[0], min_step=low[1], max=high[0], max_step=high[1])
 
 
-def test_a_summary_says_what_all_writers_together_have_logged(runs):
+def test_a_summary_covers_the_points_of_all_writers(runs):
     md, true = runs
     found = {each.name: each for each in md.find("Train", limit=100)}
     read = md.summaries(found.values())
@@ -98,7 +98,7 @@ def test_the_best_comes_first_and_is_never_nan(runs):
         md.find("Train", "metrics.f1.best > 1")
 
 
-def test_runs_of_several_types_stand_in_one_order(runs):
+def test_runs_of_several_types_are_sorted_together(runs):
     md, true = runs
     md.define_type("Tune", kind="execution")
     for number in range(5):
@@ -114,7 +114,7 @@ def test_runs_of_several_types_stand_in_one_order(runs):
     assert found[: len(expected)] == expected
 
 
-def test_a_crowded_experiment_or_filter_changes_nothing_of_what_is_found(runs, monkeypatch):
+def test_a_large_experiment_or_index_range_does_not_change_the_result(runs, monkeypatch):
     md, _ = runs
     everything = md.put_context("Project", "crowded")
     for each in md.find("Train", "name != 'r07'", limit=100):
@@ -136,7 +136,7 @@ def test_a_crowded_experiment_or_filter_changes_nothing_of_what_is_found(runs, m
     assert all(answers[0])
 
 
-def test_tags_find_what_they_are_on_and_stay_off_what_is_immutable(lab):
+def test_tags_are_searchable_and_leave_immutable_objects_unchanged(lab):
     version = lab.publish(lab.draft("dataset", "hospital"))
     plain = lab.put_artifact("Data", name="plain")
     lab.tag(version, {"stage": "baseline", "owner": "Ada"})
@@ -170,7 +170,7 @@ def test_dates_and_lists_are_compared(md):
         md.find("Data", "create_time > 'yesterday'")
 
 
-def test_a_batch_of_many_metrics_is_whole_and_found(lab):
+def test_a_batch_of_many_metrics_is_complete_and_searchable(lab):
     run = lab.put_execution("Train", name="wide")
     for last in (1.0, 2.0):
         lab.log_metrics(run, {f"m{number}": [(1, number * last)] for number in range(150)})
@@ -178,7 +178,7 @@ def test_a_batch_of_many_metrics_is_whole_and_found(lab):
     assert len(lab.summaries([run])[run.id]) == 150
 
 
-def test_what_was_logged_twice_since_the_answer_was_lost_comes_to_the_same(store, lab, monkeypatch):
+def test_a_resend_after_a_lost_response_gives_the_same_summary(store, lab, monkeypatch):
     run = lab.put_execution("Train", name="lost")
 
     async def log(inner: Any) -> None:
@@ -236,7 +236,7 @@ def test_runs_of_every_earlier_layout_are_found_by_their_metrics(tmp_path, archi
         assert not report.count, report.faults
 
 
-def test_programs_that_had_the_store_open_go_on_when_it_is_brought_up_to_date(tmp_path):
+def test_open_clients_keep_working_after_a_layout_upgrade(tmp_path):
     with tarfile.open(ARCHIVES[0]) as packed:
         packed.extractall(tmp_path, filter="data")
     with connect(f"file:{tmp_path / 'data'}") as store:

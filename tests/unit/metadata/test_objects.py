@@ -32,7 +32,7 @@ def test_a_type_grows_by_additions(md):
         md.define_type("Data", properties={"rows": float})
 
 
-def test_an_index_that_is_added_later_finds_what_was_there_before(md):
+def test_an_index_added_later_covers_existing_objects(md):
     md.define_type("Data", properties={"rows": int, "source": str})
     for number in range(150):
         md.put_artifact("Data", properties={"rows": number, "source": "s"})
@@ -73,7 +73,7 @@ def test_long_names_and_uris_are_as_good_as_short_ones(lab):
         ({"type": "Data", "contexts": [3]}, NotFound),
     ],
 )
-def test_bad_input_is_refused_and_leaves_nothing(lab, arguments, error):
+def test_invalid_input_is_rejected_and_writes_nothing(lab, arguments, error):
     before = lab.revision()
     with pytest.raises(error) as raised:
         lab.put_artifact(**arguments)
@@ -83,7 +83,7 @@ def test_bad_input_is_refused_and_leaves_nothing(lab, arguments, error):
     assert lab.types(at=before) == lab.types()
 
 
-def test_a_name_is_borne_once_among_its_type(lab):
+def test_a_name_is_unique_within_its_type(lab):
     made = lab.put_artifact("Data", name="x")
     with pytest.raises(AlreadyExists) as raised:
         lab.put_artifact("Data", name="x")
@@ -94,7 +94,7 @@ def test_a_name_is_borne_once_among_its_type(lab):
         lab.put_context("Project", "p", external_id="e")
 
 
-def test_of_many_who_create_one_name_one_does(lab):
+def test_only_one_concurrent_create_of_a_name_succeeds(lab):
     outcomes = []
 
     def create():
@@ -135,7 +135,7 @@ def test_an_update_moves_names_and_index_entries(lab):
         lab.update(made, custom={"x": 1}, if_revision=made.revision)
 
 
-def test_edges_stand_at_both_ends_and_need_both_nodes(lab):
+def test_edges_are_stored_at_both_ends_and_need_both_nodes(lab):
     data, run = lab.put_artifact("Data"), lab.put_execution("Train")
     lab.put_input(run, data, role="train")
     (edge,) = lab.edges(data)
@@ -171,7 +171,7 @@ def test_a_context_cannot_become_its_own_ancestor(lab):
     assert lab.parents_of(chain[-1]) == []
 
 
-def test_of_two_links_that_would_close_a_cycle_one_is_made(lab):
+def test_only_one_of_two_links_that_would_close_a_cycle_succeeds(lab):
     left, right = lab.put_context("Project", "l"), lab.put_context("Project", "r")
     refused = []
 
@@ -189,7 +189,7 @@ def test_of_two_links_that_would_close_a_cycle_one_is_made(lab):
     assert len(refused) == 1
 
 
-def test_more_than_a_transaction_takes_is_refused_before_it_is_sent(lab):
+def test_an_oversized_transaction_is_rejected_before_it_is_sent(lab):
     contexts = [lab.put_context("Project", f"c{number}") for number in range(90)]
     with pytest.raises(UnitTooLarge, match="256"):
         lab.put_artifact("Data", contexts=contexts)
@@ -212,7 +212,7 @@ def test_a_revision_that_was_compacted_is_stale(lab):
     assert not history.complete
 
 
-def test_history_and_difference_tell_what_changed(lab):
+def test_history_and_diff_report_what_changed(lab):
     made = lab.put_artifact("Data", name="x", properties={"rows": 1})
     start = lab.revision()
     second = lab.update(made, properties={"rows": 2})
@@ -227,7 +227,7 @@ def test_history_and_difference_tell_what_changed(lab):
     assert [change.after.id for change in lab.diff(start, lab.revision(), type="Model")] == [other.id]
 
 
-def test_a_watch_hears_of_each_change_once_and_in_order(lab):
+def test_a_watch_delivers_each_change_once_and_in_order(lab):
     with lab.watch("Data") as changes:
         made = lab.put_artifact("Data", name="x")
         lab.put_artifact("Model")
@@ -239,7 +239,7 @@ def test_a_watch_hears_of_each_change_once_and_in_order(lab):
         assert changes.next(timeout_s=30).after == after
 
 
-def test_the_audit_trail_tells_who_did_what_in_order(lab):
+def test_the_audit_log_records_actor_and_action_in_order(lab):
     made = lab.put_artifact("Data", name="x")
     after = lab.update(made, custom={"a": 1})
     trail = list(lab.audit(made))
@@ -268,7 +268,7 @@ def test_metrics_are_appended_in_batches_and_read_by_steps(lab):
         lab.log_metrics(run, {"loss": [(-(1 << 48), 1.0)]})
 
 
-def test_it_can_be_pickled(lab, store):
+def test_metadata_can_be_pickled(lab, store):
     copy = pickle.loads(pickle.dumps(Metadata(store, prefix="other/", actor="me")))
     assert (copy._prefix, copy._actor, copy.store.url) == ("other/", "me", "memory:")
 
@@ -279,7 +279,7 @@ def test_a_layout_of_another_version_is_refused(store):
         Metadata(store, prefix="future/").types()
 
 
-def test_writes_of_a_client_that_the_layout_has_moved_past_are_void(store):
+def test_writes_fail_after_an_upgrade_to_an_unknown_layout(store):
     md = Metadata(store, prefix="moved/")
     md.define_type("Data")
     store.put("moved/layout", "99")

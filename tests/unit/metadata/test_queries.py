@@ -12,7 +12,7 @@ from replica.metadata.query import candidates, pages
 
 
 def test_an_index_never_changes_what_is_found(md):
-    """The same objects under a type with indexes and one without, and many filters: the answers agree."""
+    """The same objects under a type with indexes and one without, and many filters: the results agree."""
     draw = random.Random(7)
     fields = {"n": int, "x": float, "s": str, "b": bool}
     md.define_type("Plain", properties=fields)
@@ -112,7 +112,7 @@ def test_a_page_reads_no_more_than_it_needs(store, lab, monkeypatch, order):
 
 
 @pytest.mark.parametrize("order", ["created", "-created", "revision", "-revision"])
-def test_the_order_of_revisions_is_that_of_what_happened(lab, monkeypatch, order):
+def test_revision_order_is_commit_order(lab, monkeypatch, order):
     monkeypatch.setattr(pages, "REVISION_BATCH", 8)
     for number in range(20):
         with lab.execution("Train", name=f"r{number}") as run:
@@ -145,7 +145,7 @@ def test_pages_show_one_revision_and_miss_nothing(lab):
         assert values == sorted(values, reverse=order[0] == "-")
 
 
-def test_a_page_token_belongs_to_its_question(lab):
+def test_a_page_token_belongs_to_its_query(lab):
     for _ in range(3):
         lab.put_artifact("Data")
     token = lab.find("Data", limit=1).next
@@ -191,7 +191,7 @@ def test_members_of_a_context_come_in_pages_in_either_order(lab):
     assert not lab.find("Data", "context = 'three'").items
 
 
-def test_find_reaches_over_types_and_into_the_past(lab):
+def test_find_works_across_types_and_at_past_revisions(lab):
     data, model = lab.put_artifact("Data", name="x"), lab.put_artifact("Model", name="x")
     before = lab.revision()
     lab.update(data, name="y")
@@ -202,7 +202,7 @@ def test_find_reaches_over_types_and_into_the_past(lab):
     assert lab.find(filter=f"id = {model.id}").items == (model,)
 
 
-def test_what_cannot_be_asked_is_refused_with_its_position(lab):
+def test_an_invalid_query_is_rejected_with_its_position(lab):
     with pytest.raises(UnknownType, match="there are: Data, Model"):
         lab.find("Nothing", kind="artifact")
     with pytest.raises(UnknownProperty, match="position 17"):
@@ -228,7 +228,7 @@ def chain(lab: Any, length: int) -> list[Any]:
     return nodes
 
 
-def test_lineage_goes_up_and_down_as_far_as_it_is_told(lab):
+def test_lineage_follows_direction_and_hop_limit(lab):
     nodes = chain(lab, 5)
     ids = [each.id for each in nodes]
     assert list(lab.lineage(nodes[-1], direction="up", hops=100).nodes) == ids[::-1]
@@ -260,7 +260,7 @@ def test_lineage_says_where_it_was_cut(lab):
     assert len(lab.lineage(data, direction="down", at=before).nodes) == 7
 
 
-def test_lineage_bears_an_execution_that_takes_what_it_makes(lab):
+def test_lineage_handles_an_execution_that_consumes_its_own_output(lab):
     data, run = lab.put_artifact("Data"), lab.put_execution("Train")
     lab.put_input(run, data)
     lab.put_output(run, data)

@@ -1,4 +1,4 @@
-"""Names are text: `synod md` shows them, and no terminal and no reader of JSON obeys them."""
+"""`synod md` escapes names, so that they cannot inject terminal control sequences or break JSON."""
 
 import json
 import math
@@ -42,7 +42,7 @@ def url(tmp_path_factory):
     ],
     ids=lambda command: " ".join(command[:1]),
 )  # fmt: skip
-def test_no_command_sends_a_terminal_what_it_obeys(url, command):
+def test_no_command_prints_terminal_control_sequences(url, command):
     result = CliRunner().invoke(main, ["md", *command, "--endpoints", url])
     shown = result.stdout + result.stderr
     assert shown
@@ -53,14 +53,14 @@ def test_no_command_sends_a_terminal_what_it_obeys(url, command):
         json.loads(line, parse_constant=pytest.fail)
 
 
-def test_each_object_stands_on_one_line_with_its_brackets(url):
+def test_each_object_is_printed_on_one_line_with_its_brackets(url):
     result = CliRunner().invoke(main, ["md", "find", "Data", "--endpoints", url])
     assert len(result.stdout.splitlines()) == 1 + len(NAMES)
     assert "[red]x[/red]" in result.stdout
     assert "Zürich 🚀" in result.stdout
 
 
-def test_what_is_wrong_with_a_store_is_shown_as_text(monkeypatch, capsys):
+def test_checker_faults_are_escaped(monkeypatch, capsys):
     async def found(*_, **__):
         report = check.Report(revision=1)
         report.add("Data:esc\x1b[2J is a draft of nothing")
@@ -71,7 +71,7 @@ def test_what_is_wrong_with_a_store_is_shown_as_text(monkeypatch, capsys):
     assert "Data:esc\\x1b[2J is a draft" in capsys.readouterr().out
 
 
-def test_what_an_encoding_lacks_is_written_out():
+def test_characters_outside_the_output_encoding_are_escaped():
     done = subprocess.run(
         [sys.executable, "-m", "replica.cli", "md", "show", "Zürich 🚀", "--endpoints", "memory:"],
         capture_output=True,

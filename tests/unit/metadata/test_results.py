@@ -1,4 +1,4 @@
-"""Answers in a notebook: a line, a table whose text stays text, a frame."""
+"""Results in a notebook: reprs, escaped HTML tables and DataFrames."""
 
 import sys
 
@@ -23,7 +23,7 @@ def test_objects_fit_on_a_line(runs):
     assert repr(page) == f"<Page of 2 at revision {page.revision}, and there are more>"
 
 
-def test_answers_are_frames(runs):
+def test_results_convert_to_dataframes(runs):
     page = runs.find("Train")
     frame = page.to_pandas()
     assert frame.loc[page[2].id, "properties.epochs"] == 2
@@ -35,7 +35,7 @@ def test_answers_are_frames(runs):
     assert runs.find("Train", "name = 'none'").to_pandas().empty
 
 
-def test_text_of_users_stays_text_in_tables(runs):
+def test_user_text_is_escaped_in_html_tables(runs):
     for answer in (runs.find("Data"), runs.lineage(runs.by_name("Data", "<b>&")), runs.summaries(runs.find("Train"))):
         table = answer._repr_html_()
         assert table.startswith("<table>")

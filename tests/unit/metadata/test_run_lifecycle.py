@@ -1,4 +1,4 @@
-"""Runs as they live: resumed elsewhere, within each other, watched, archived and deleted."""
+"""The life cycle of runs: resuming, nesting, system metrics, archiving and deletion."""
 
 import pytest
 
@@ -13,11 +13,11 @@ def curve(md, run, name="loss"):
 
 @pytest.fixture
 def elsewhere(store, lab):
-    """The same store in another program."""
+    """A second client of the same store."""
     return Metadata(store, prefix=lab._prefix, actor="elsewhere")
 
 
-def test_a_run_goes_on_elsewhere_and_its_first_program_writes_no_more(lab, elsewhere):
+def test_resuming_a_run_fences_off_its_first_process(lab, elsewhere):
     first = lab.execution("Train", name="long", context="exp7", ttl_s=30)
     first.__enter__()
     for step in range(6):
@@ -43,7 +43,7 @@ def test_a_run_goes_on_elsewhere_and_its_first_program_writes_no_more(lab, elsew
         lab.resume(first.id).__enter__()
 
 
-def test_a_program_that_logged_before_does_not_bring_back_what_was_taken_away(lab, elsewhere):
+def test_an_earlier_writer_does_not_restore_truncated_points(lab, elsewhere):
     run = lab.put_execution("Train", state="FAILED")
     elsewhere.log_metrics(run, {"loss": [(1, 3.0), (5000, 99.0)], "acc": [(5000, 1.0)]})
     with lab.resume(run, step=2):
@@ -54,7 +54,7 @@ def test_a_program_that_logged_before_does_not_bring_back_what_was_taken_away(la
     assert (found.step, found.max, found.min) == (3, 3.0, 2.0)
 
 
-def test_points_are_taken_away_anew_when_the_one_who_did_has_died(lab, elsewhere, monkeypatch):
+def test_an_interrupted_truncation_is_finished_by_the_next_resume(lab, elsewhere, monkeypatch):
     run = lab.put_execution("Train", state="FAILED")
     lab.log_metrics(run, {"loss": [(step, float(step)) for step in range(9)]})
 
@@ -70,7 +70,7 @@ def test_points_are_taken_away_anew_when_the_one_who_did_has_died(lab, elsewhere
     assert len(curve(lab, run)) == 5
 
 
-def test_runs_lie_within_each_other(lab):
+def test_runs_can_be_nested(lab):
     with lab.execution("Train", name="search") as search:
         for number in range(3):
             with lab.execution("Train", name=f"trial {number}", parent=search.id, tags={"kind": "trial"}):
@@ -84,7 +84,7 @@ def test_runs_lie_within_each_other(lab):
         lab.delete(search.id)
 
 
-def test_what_is_deleted_is_gone_with_its_points_and_its_name_is_free(lab):
+def test_deletion_removes_the_points_and_frees_the_name(lab):
     data = lab.put_artifact("Data", name="used")
     with lab.execution("Train", name="bad", inputs=[data], context="exp") as run:
         run.log(1, {"loss": 1.0})
@@ -109,7 +109,7 @@ def test_what_is_deleted_is_gone_with_its_points_and_its_name_is_free(lab):
         lab.log_metrics(run.id, {"loss": [(2, 1.0)]})
 
 
-def test_a_deletion_that_was_cut_short_is_finished_by_reap(lab, monkeypatch):
+def test_an_interrupted_deletion_is_finished_by_reap(lab, monkeypatch):
     run = lab.put_execution("Train")
     lab.log_metrics(run, {"loss": [(1, 1.0)]})
 
@@ -124,7 +124,7 @@ def test_a_deletion_that_was_cut_short_is_finished_by_reap(lab, monkeypatch):
     assert lab.metric_names(run.id) == []
 
 
-def test_versions_and_living_runs_are_not_deleted(lab):
+def test_versions_and_running_executions_cannot_be_deleted(lab):
     version = lab.publish(lab.draft("dataset", "hospital"))
     with pytest.raises(WrongState, match="archive and purge it"):
         lab.delete(version)
@@ -132,7 +132,7 @@ def test_versions_and_living_runs_are_not_deleted(lab):
         lab.delete(run.id)
 
 
-def test_an_archived_thing_is_offered_again_as_what_it_was(lab):
+def test_unarchive_restores_the_previous_state(lab):
     version = lab.publish(lab.draft("dataset", "hospital"))
     plain = lab.put_artifact("Data", name="plain")
     for each, state in ((version, "PUBLISHED"), (plain, "LIVE")):
@@ -143,7 +143,7 @@ def test_an_archived_thing_is_offered_again_as_what_it_was(lab):
     assert lab.resolve("hospital@latest").version == "1.0.0"
 
 
-def test_a_run_can_watch_its_machine(lab, monkeypatch):
+def test_a_run_can_log_system_metrics(lab, monkeypatch):
     monkeypatch.setattr(system_metrics, "INTERVAL_S", 0.01)
     with lab.execution("Train", machine=True) as run:
         while not lab.metric_names(run.id):

@@ -1,4 +1,4 @@
-"""Executions as blocks, and what is left when something fails at any step of one."""
+"""Runs as context managers, and their state after a failure at any step."""
 
 import asyncio
 from typing import Any
@@ -10,7 +10,7 @@ from replica.metadata import AlreadyExists, AsyncMetadata, Context, RunLost, Unk
 from replica.metadata.check import check
 from tests.unit.metadata.flaky import Flaky
 
-# A run is a block, and what is awaited is what becomes of it at its end.
+# The expected errors are raised at the end of a run's block.
 # ruff: noqa: PT012
 
 
@@ -20,7 +20,7 @@ async def state(md: AsyncMetadata, ref: Any) -> str:
     return found.state
 
 
-def test_outputs_come_to_be_at_the_end_of_the_block(lab):
+def test_outputs_are_published_at_the_end_of_the_block(lab):
     data = lab.put_artifact("Data")
     with lab.execution("Train", inputs={"train": data}, context="exp7", properties={"epochs": 3}) as run:
         output = run.output("Model", name="m", properties={"acc": 0.9}, role="weights")
@@ -46,7 +46,7 @@ def test_an_exception_fails_the_execution_and_publishes_nothing(lab):
     assert lab.find("Model").items == ()
 
 
-def test_an_output_that_cannot_be_fails_them_all(lab):
+def test_one_rejected_output_fails_them_all(lab):
     with pytest.raises(AlreadyExists), lab.execution("Train") as run:
         output = run.output("Model", name="free")
         run.output("Model", name="taken")
@@ -96,7 +96,7 @@ def test_a_run_whose_lease_has_ended_has_failed_and_publishes_nothing(lab):
     with pytest.raises(RunLost), lab.execution("Train") as run:
         run.output("Model", name="m")
         lab.store.revoke_lease(run._run._heartbeat.lease)
-        # From this revision on it has failed, though nobody has written that down.
+        # It counts as failed from this revision on, although that state is not stored yet.
         assert lab.get(run.id).state == "FAILED"
         assert [each.id for each in lab.find("Train", "state = 'FAILED'")] == [run.id]
         assert [each.id for each in lab.reap()] == [run.id]
@@ -105,20 +105,20 @@ def test_a_run_whose_lease_has_ended_has_failed_and_publishes_nothing(lab):
     assert lab.find("Model").items == ()
 
 
-def test_a_run_that_failed_has_shown_what_it_reached(lab):
+def test_a_failed_run_keeps_its_points(lab):
     with pytest.raises(MemoryError), lab.execution("Train") as run:
         run.log(0, {"loss": 1.0})
         raise MemoryError
     assert [(point.step, point.value) for point in lab.metric(run.id, "loss")] == [(0, 1.0)]
 
 
-async def test_points_can_be_seen_while_the_run_goes_on():
+async def test_points_are_visible_during_the_run():
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)
         await md.define_type("Train", kind="execution")
         async with md.execution("Train") as run, store.watch(md.keys.metrics) as points:
             await run.log(0, {"loss": 1.0})
-            await points.next()  # without another call of the run's
+            await points.next()  # without any further call on the run
             await run.log(1, {"loss": 0.5})
             await points.next()
             assert [point.step async for point in md.metric(run.id, "loss")] == [0, 1]
@@ -154,7 +154,7 @@ async def test_a_crash_at_any_step_of_a_run_leaves_all_or_nothing(before, monkey
                 await publish(AsyncMetadata(flaky, prefix=prefix))
             except (Unavailable, MaybeCommitted):
                 failed = True
-            # The program is gone: so are, in time, its leases.
+            # The process is dead, so its leases eventually expire.
             for lease in await store.leases():
                 await store.revoke_lease(lease.lease)
             await md.reap()
@@ -179,8 +179,8 @@ async def test_a_crash_at_any_step_of_a_run_leaves_all_or_nothing(before, monkey
 
 
 @pytest.mark.parametrize("before", [True, False], ids=["before it is sent", "after it took effect"])
-async def test_a_publish_that_is_interrupted_once_takes_effect_once(before, monkeypatch):
-    """Unlike above the store is well again at once: whatever step fails, the call succeeds or has changed nothing."""
+async def test_an_interrupted_publish_commits_at_most_once(before, monkeypatch):
+    """Here the store recovers at once: whatever step fails, the call succeeds or has changed nothing."""
     monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
     step = 0
     async with connect_async("memory:") as store:

@@ -1,4 +1,4 @@
-"""The tutorial's examples do what it says."""
+"""The examples in the metadata guide produce the output shown."""
 
 import doctest
 

@@ -73,7 +73,7 @@ def test_many_parameters_are_stored_outside_the_object(lab):
     assert (lab.params(run.id), run.execution.custom, run.execution.state) == (params, {}, "COMPLETE")
 
 
-def test_log_metrics_counts_steps_and_leaves_out_what_is_no_number(lab, caplog):
+def test_log_metrics_counts_steps_and_skips_non_numeric_values(lab, caplog):
     with lab.execution("Train") as run:
         for _ in range(3):
             run.log_metrics({"loss": np.float32(1), "note": "text"})

@@ -72,7 +72,7 @@ def test_a_real_conflict_is_reported_and_stops_nothing_else(md, other, tmp_path)
     assert not +merge(other, md).added
 
 
-def test_what_comes_back_from_another_store_is_recognised(md, other, tmp_path):
+def test_objects_that_return_from_another_store_are_recognised(md, other, tmp_path):
     train(md, tmp_path / "weights")
     merge(md, other)
     brought = merge(other, md)
@@ -80,7 +80,7 @@ def test_what_comes_back_from_another_store_is_recognised(md, other, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["all.jsonl", "all.parquet"])
-def test_a_failed_export_leaves_nothing_in_the_way_and_none_overwrites(tmp_path, name):
+def test_a_failed_export_leaves_no_file_and_an_export_never_overwrites(tmp_path, name):
     def run(*arguments):
         return CliRunner().invoke(main, ["md", "export", str(tmp_path / name), *arguments, "--endpoints", "memory:"])
 

@@ -1,4 +1,4 @@
-"""What MLflow and ML Metadata themselves have written, brought in run by run.
+"""Imports of stores that MLflow and ML Metadata wrote.
 
 ``written/`` holds small stores made by MLflow 3.18 and ml-metadata 1.17, databases as SQL.
 """
@@ -28,7 +28,7 @@ async def md():
 
 
 def database(path, name):
-    """A database from its SQL."""
+    """Create a database from its SQL dump."""
     base = sqlite3.connect(path)
     base.executescript((WRITTEN / f"{name}.sql").read_text("utf-8"))
     base.close()
@@ -37,7 +37,7 @@ def database(path, name):
 
 @pytest.fixture(params=["database", "folder"])
 def mlflow(request, tmp_path):
-    """Where MLflow's store is."""
+    """The location of the MLflow store."""
     if request.param == "database":
         return f"sqlite:///{database(tmp_path / 'mlflow.db', 'mlflow')}"
     with tarfile.open(WRITTEN / "mlruns.tar.xz") as archive:
@@ -45,7 +45,7 @@ def mlflow(request, tmp_path):
     return str(tmp_path / "mlruns")
 
 
-async def test_mlflows_runs_come_with_parameters_metrics_and_models(md, mlflow):
+async def test_mlflow_runs_are_imported_with_parameters_metrics_and_models(md, mlflow):
     brought = await import_records(md, read_mlflow(mlflow))
     runs = await md.find("MLflowRun", "context = 'iris 🌸'", order_by="custom.lr")
     assert [(await md.tags(run))["mlflow.runName"] for run in runs] == ["same", "same", "first"]
@@ -67,7 +67,7 @@ async def test_mlflows_runs_come_with_parameters_metrics_and_models(md, mlflow):
     assert not (await check(md.store)).faults
 
 
-async def test_ml_metadata_comes_as_it_was(md, tmp_path):
+async def test_ml_metadata_is_imported_unchanged(md, tmp_path):
     source = database(tmp_path / "mlmd.db", "mlmd")
     brought = await import_records(md, read_mlmd(source))
     data = await md.by_external_id("x-1")
@@ -86,7 +86,7 @@ async def test_ml_metadata_comes_as_it_was(md, tmp_path):
 
 @pytest.mark.parametrize("read", [lambda path: read_mlflow(f"sqlite:///{path}"), read_mlmd])
 @pytest.mark.parametrize("content", [None, b"", b"no database at all" * 100])
-async def test_what_is_no_store_of_theirs_is_refused_by_name(md, tmp_path, read, content):
+async def test_a_file_that_is_not_their_database_is_rejected_by_name(md, tmp_path, read, content):
     path = tmp_path / "odd.db"
     if content is not None:
         path.write_bytes(content)
@@ -94,6 +94,6 @@ async def test_what_is_no_store_of_theirs_is_refused_by_name(md, tmp_path, read,
         await import_records(md, read(path))
 
 
-async def test_a_folder_of_other_things_is_refused(md, tmp_path):
+async def test_an_unrelated_directory_is_rejected(md, tmp_path):
     with pytest.raises(TransferFileError, match=r"meta\.yaml"):
         await import_records(md, read_mlflow(str(tmp_path)))

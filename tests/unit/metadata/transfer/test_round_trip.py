@@ -1,4 +1,4 @@
-"""Out of one store and into another: everything is the same, and bringing it again adds nothing."""
+"""Export and import preserve everything, and a repeated import adds nothing."""
 
 import math
 
@@ -12,7 +12,7 @@ from replica.metadata.transfer import TransferFileError, export, import_records,
 
 @pytest.fixture
 async def stores():
-    """Two metadata stores; the first has something of everything."""
+    """Two metadata stores; the first has every kind of record."""
     async with connect_async("memory:") as one, connect_async("memory:") as other:
         yield await filled(AsyncMetadata(one)), AsyncMetadata(other)
 
@@ -40,8 +40,8 @@ async def filled(md):
     return md
 
 
-async def told(md):
-    """An export with the store's own ids replaced by the order in which they come."""
+async def normalized_export(md):
+    """Return an export with the store's ids replaced by their order of appearance."""
     records = [each async for each in export(md)][1:]
     numbers = {}
     for each in records:
@@ -56,12 +56,12 @@ async def told(md):
     return sorted(texts)
 
 
-async def test_what_went_out_comes_in_as_it_was(stores, tmp_path):
+async def test_a_round_trip_preserves_everything(stores, tmp_path):
     source, target = stores
     with (tmp_path / "all.jsonl").open("wb") as file:
         await write_lines(export(source), file)
     brought = await import_records(target, read_lines(tmp_path / "all.jsonl"))
-    assert await told(target) == await told(source)
+    assert await normalized_export(target) == await normalized_export(source)
     assert not brought.left_out
     assert (await target.resolve("iris@latest")).version == "1.0.1"
     assert (await target.resolve("production")).name == "m"
@@ -74,7 +74,7 @@ async def test_what_went_out_comes_in_as_it_was(stores, tmp_path):
     assert not (await check(target.store)).faults
 
 
-async def test_bringing_it_again_adds_nothing(stores):
+async def test_a_repeated_import_adds_nothing(stores):
     source, target = stores
     records = [each async for each in export(source)]
     first = await import_records(target, records)
@@ -86,16 +86,16 @@ async def test_bringing_it_again_adds_nothing(stores):
     assert not (await import_records(source, records)).added
 
 
-async def test_an_import_that_was_interrupted_goes_on(stores):
+async def test_an_interrupted_import_continues(stores):
     source, target = stores
     records = [each async for each in export(source)]
     for end in range(1, len(records), 5):
         await import_records(target, records[:end])
     await import_records(target, records)
-    assert await told(target) == await told(source)
+    assert await normalized_export(target) == await normalized_export(source)
 
 
-async def test_a_part_is_what_a_filter_holds_of(stores):
+async def test_a_filtered_export_has_the_matching_objects(stores):
     source, target = stores
     brought = await import_records(target, [each async for each in export(source, "Model", "properties.acc > 0.5")])
     assert brought.added == {"types": 1, "artifacts": 1, "aliases": 1}
@@ -121,7 +121,7 @@ async def test_a_name_that_is_taken_is_a_conflict(stores):
         ('{"record":"header","origin":"x"}'.encode("utf-16-le"), "UTF-8"),
     ],
 )
-async def test_a_file_that_is_none_is_refused_by_name(stores, tmp_path, content, what):
+async def test_an_invalid_file_is_rejected_by_name(stores, tmp_path, content, what):
     path = tmp_path / "odd.jsonl"
     path.write_bytes(content)
     with pytest.raises(TransferFileError, match=what):
