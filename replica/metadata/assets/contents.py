@@ -81,7 +81,7 @@ class ContentStore:
                 raise InvalidValue("options= describes how to read the data, so it needs data=")
             if key is not None:
                 raise InvalidValue("key= names columns of the data, so it needs data=")
-            return await self._assets.draft(kind, name, of=of, uri=uri, digest=digest, properties=properties)
+            return await self._assets.create_draft(kind, name, of, uri=uri, digest=digest, properties=properties)
         if digest:
             raise InvalidValue("the digest is computed from data=, so leave digest= out")
         with extra("data", "numpy", "pyarrow"):
@@ -92,8 +92,8 @@ class ContentStore:
         revision = await self._db.at(None)
         known = [each for each in await self._reader.objects_at(parts, revision) if isinstance(each, Artifact)]
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
-        place, found, manifest = await asyncio.to_thread(
+        location, found, manifest = await asyncio.to_thread(
             write, data, name, uri=as_text("uri", uri), key=columns, options=options, storage_options=storage_options
         )
-        described = {**(properties or {}), MANIFEST: manifest.as_property()}
-        return await self._assets.draft(kind, name, of=parts, uri=place, digest=found, properties=described)
+        with_manifest = {**(properties or {}), MANIFEST: manifest.as_property()}
+        return await self._assets.create_draft(kind, name, parts, uri=location, digest=found, properties=with_manifest)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from types import EllipsisType
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import msgspec
 
@@ -67,16 +67,7 @@ class AssetStore:
         self._reader = reader
         self._writer = writer
 
-    async def draft(
-        self,
-        kind: AssetKind,
-        name: str,
-        *,
-        of: Iterable[Ref] = (),
-        uri: str = "",
-        digest: str = "",
-        properties: Mapping[str, Any] | None = None,
-    ) -> Artifact:
+    async def create_draft(self, kind: AssetKind, name: str, of: Iterable[Ref], **fields: Any) -> Artifact:
         """Create a draft without writing any files. See `ContentStore.draft`."""
         dependencies = [id_of(each) for each in as_tuple(of, "the dependencies in of=")]
         validate_asset_name(kind, name)
@@ -85,9 +76,7 @@ class AssetStore:
 
         async def build(txn: TransactionBuilder) -> Artifact:
             asset = await self.ensure_asset(txn, kind, name, serials[0])
-            return await self.write_draft(
-                txn, type_name, asset, serials[1], dependencies, uri=uri, digest=digest, properties=properties
-            )
+            return await self.write_draft(txn, type_name, asset, serials[1], dependencies, **fields)
 
         return await self._db.transact("draft", build, reading=True)
 
@@ -98,7 +87,7 @@ class AssetStore:
             WrongState: it is not a draft, or depends on an unpublished version.
         """
         identity = id_of(draft)
-        _validate_bump(bump)
+        one_of(bump, "bump", get_args(Bump))
 
         async def build(txn: TransactionBuilder) -> Artifact:
             before = await self._writer.read_for_update(txn, identity)
@@ -120,7 +109,7 @@ class AssetStore:
         """Publish a package: one version that pins all inputs of a training. Everything in ``of`` must be published."""
         dependencies = [id_of(each) for each in as_tuple(of, "the dependencies in of=")]
         validate_asset_name("package", name)
-        _validate_bump(bump)
+        one_of(bump, "bump", get_args(Bump))
         type_name = await self.version_type("package")
         serials = await self._db.serial(), await self._db.serial()
 
@@ -467,7 +456,3 @@ def validate_alias(alias: str) -> None:
     name, _, suffix = alias.rpartition("@")
     if name and (suffix == LATEST or Version.parse(suffix) is not None):
         raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
-
-
-def _validate_bump(bump: str) -> None:
-    one_of(bump, "bump", ("schema", "revision", "patch"))

@@ -66,17 +66,10 @@ def summarize(name: str, points: Sequence[Point]) -> WriterSummary:
 def merge_summaries(first: WriterSummary, second: WriterSummary) -> WriterSummary:
     """Merge two summaries of a metric. If their last steps are equal, the later commit wins."""
     latest = max(second, first, key=lambda each: (each.step, each.revision or math.inf))
-    low = min(_present(first.min, first.min_step, second.min, second.min_step), default=(None, 0))
-    high = min(
-        _present(first.max, first.max_step, second.max, second.max_step),
-        key=lambda each: (-each[0], each[1]),
-        default=(None, 0),
-    )
+    lows = [(each.min, each.min_step) for each in (first, second) if each.min is not None]
+    highs = [(each.max, each.max_step) for each in (first, second) if each.max is not None]
+    low, high = min(lows, default=(None, 0)), min(highs, key=lambda each: (-each[0], each[1]), default=(None, 0))
     return WriterSummary(first.name, latest.step, latest.last, latest.revision, *low, *high)
-
-
-def _present(first: float | None, first_step: int, second: float | None, second_step: int) -> list[tuple[float, int]]:
-    return [(value, step) for value, step in ((first, first_step), (second, second_step)) if value is not None]
 
 
 def statistic_index(statistic: str, name: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Final
 
 from replica.client import AsyncWatch, KeyValue
@@ -38,20 +39,15 @@ class ChangeReader:
         item = await self._db.get_key(key, revision)
         if item is None:
             raise NotFound(f"there is no object {identity} at revision {revision}")
-        complete = True
-        while item is not None:
-            state = decode_object(item)
-            states.append(state if states else (await self._reader.apply_liveness([state], revision))[0] or state)
-            if item.mod_revision == item.create_revision:
-                break
-            if len(states) >= limit:
-                complete = False
-                break
-            try:
+        complete = False
+        with suppress(StaleRevision):
+            while item is not None:
+                states.append(decode_object(item))
+                complete = item.mod_revision == item.create_revision
+                if complete or len(states) >= limit:
+                    break
                 item = await self._db.get_key(key, item.mod_revision - 1)
-            except StaleRevision:
-                complete = False
-                break
+        states[0] = (await self._reader.apply_liveness(states[:1], revision))[0] or states[0]
         return History(states=tuple(states), complete=complete)
 
     async def diff(

@@ -83,34 +83,25 @@ class TypeCatalog:
                 number = int(counter.value) + 1 if counter is not None else 1
                 if number > TYPES_MAX:
                     raise InvalidValue(f"a store has at most {TYPES_MAX} types")
-                before = None
-                after = TypeDef(
-                    name=name,
-                    kind=kind,
-                    number=number,
-                    properties=properties,
-                    description=description,
-                    metrics=dict(metrics),
-                )
                 txn.put(self._keys.type_numbers, b"%d" % number)
-                after = msgspec.structs.replace(after, index=validate_index(after, index))
+                before = TypeDef(name=name, kind=kind, number=number)
             else:
                 before = decode_type(item)
-                for each, given in properties.items():
-                    if before.properties.get(each, given) != given:
-                        raise TypeConflict(
-                            f"property {each!r} of {name!r} is {before.properties[each]} and cannot become {given}"
-                        )
-                after = msgspec.structs.replace(
-                    before,
-                    properties={**before.properties, **properties},
-                    description=description or before.description,
-                    metrics={**before.metrics, **metrics},
-                )
-                wanted = validate_index(after, index)
-                missing = tuple(each for each in wanted if each not in before.index and each not in before.building)
-                after = msgspec.structs.replace(after, building=before.building + missing)
-            if before is None or msgspec.structs.replace(after, revision=before.revision) != before:
+            for each, given in properties.items():
+                if (known := before.properties.get(each, given)) != given:
+                    raise TypeConflict(f"property {each!r} of {name!r} is {known} and cannot become {given}")
+            after = msgspec.structs.replace(
+                before,
+                properties={**before.properties, **properties},
+                description=description or before.description,
+                metrics={**before.metrics, **metrics},
+            )
+            new = tuple(each for each in validate_index(after, index) if each not in before.index + before.building)
+            if item is None:  # no objects to backfill
+                after = msgspec.structs.replace(after, index=new)
+            else:
+                after = msgspec.structs.replace(after, building=before.building + new)
+            if item is None or after != before:
                 txn.put(key, encode(msgspec.structs.replace(after, revision=0)))
             return after
 

@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from replica.metadata.query.filters import And, Comparison, Field, Node, Or
+from replica.metadata.query.filters import And, Comparison, Field, Node, Or, conjuncts
 from replica.metadata.query.index_cache import CachedIndex
 from replica.metadata.storage.keys import encode_number
 
@@ -51,7 +51,7 @@ def derive_bounds(node: Node | None, index_of: Callable[[Field], Index | None]) 
     """Return bounds that every match satisfies, or None. ``index_of`` returns a field's numeric index, if any."""
     match node:
         case And():
-            known = [each for part in _conjuncts(node) if (each := derive_bounds(part, index_of)) is not None]
+            known = [each for part in conjuncts(node) if (each := derive_bounds(part, index_of)) is not None]
             return AllOf(tuple(_merge_ranges(known))) if known else None
         case Or(left, right):
             first, second = derive_bounds(left, index_of), derive_bounds(right, index_of)
@@ -64,14 +64,6 @@ def derive_bounds(node: Node | None, index_of: Callable[[Field], Index | None]) 
             return None if span is None else NumberRange(index, *span)
         case _:
             return None
-
-
-def _conjuncts(node: Node) -> Iterator[Node]:
-    if isinstance(node, And):
-        yield from _conjuncts(node.left)
-        yield from _conjuncts(node.right)
-    else:
-        yield node
 
 
 def _merge_ranges(parts: list[Bounds[Index]]) -> Iterator[Bounds[Index]]:

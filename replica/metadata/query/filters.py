@@ -382,16 +382,18 @@ def predicates(node: Node | None) -> Iterator[Comparison | IsNull]:
             yield node
 
 
-def conjuncts(node: Node | None) -> Iterator[Comparison]:
-    """Yield the top-level AND-ed comparisons, which an index can use to narrow a query."""
-    match node:
-        case And(left, right):
-            yield from conjuncts(left)
-            yield from conjuncts(right)
-        case Comparison():
-            yield node
-        case _:
-            return
+def conjuncts(node: Node | None) -> Iterator[Node]:
+    """Yield the top-level AND-ed parts of a filter, each of which an index can use to narrow a query."""
+    if isinstance(node, And):
+        yield from conjuncts(node.left)
+        yield from conjuncts(node.right)
+    elif node is not None:
+        yield node
+
+
+def required_comparisons(node: Node | None) -> list[Comparison]:
+    """Return the conjuncts that are plain comparisons."""
+    return [each for each in conjuncts(node) if isinstance(each, Comparison)]
 
 
 def evaluate(node: Node | None, values: Values) -> bool | None:

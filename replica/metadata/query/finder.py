@@ -18,7 +18,14 @@ from replica.metadata.objects.params import preview_params
 from replica.metadata.objects.tags import TagStore
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
-from replica.metadata.query.filters import ATTRIBUTES, Field, check_types, conjuncts, parse, predicates
+from replica.metadata.query.filters import (
+    ATTRIBUTES,
+    Field,
+    check_types,
+    parse,
+    predicates,
+    required_comparisons,
+)
 from replica.metadata.query.pages import PageScanner
 from replica.metadata.query.plan import (
     NO_RELATED_DATA,
@@ -206,7 +213,7 @@ class Finder:
         orders = parse_orders(order_by, types)
         for order, _ in orders:
             type_of_field(order)
-        lookup = next((each for each in conjuncts(node) if is_direct_lookup(each)), None)
+        lookup = next((each for each in required_comparisons(node) if is_direct_lookup(each)), None)
         # Members are listed from the context, so their membership needs no recheck.
         residual = remove_conjunct(node, lookup) if lookup is not None and lookup.field.multiple else node
         plan = QueryPlan(sorted(types, key=lambda each: each.number), node, revision, orders, lookup, residual)

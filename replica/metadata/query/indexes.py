@@ -14,7 +14,7 @@ from replica.kv.operations import prefix_end
 from replica.metadata.metrics.summaries import INDEXED_STATISTICS, statistic_index
 from replica.metadata.model import TypeDef
 from replica.metadata.query.bounds import derive_bounds, estimate_selectivity, ids_within, indexes_in
-from replica.metadata.query.filters import Field, Node, conjuncts
+from replica.metadata.query.filters import Field, Node, required_comparisons
 from replica.metadata.query.index_cache import CachedIndex, IndexCache, parse_hex_column
 from replica.metadata.query.plan import QueryPlan, index_covers, index_range
 from replica.metadata.query.range_cache import Pairs
@@ -60,7 +60,7 @@ class IndexSelector:
     def best_range(self, typedef: TypeDef, node: Node | None) -> tuple[Index, bytes, bytes] | None:
         """Return the most selective index with a key range that holds all matches, or None if no index helps."""
         found: dict[Index, tuple[int, bytes, bytes]] = {}
-        for each in conjuncts(node):
+        for each in required_comparisons(node):
             index = self.index_of(typedef, each.field)
             ends = None if index is None else index_range(index.begin, each)
             if index is None or ends is None:

@@ -1,4 +1,4 @@
-"""Detect an order by a name that no object has, and suggest the names that were probably meant."""
+"""Detection of a sort field that no object has, with suggestions of similar names."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SHOWN_MAX: Final = 5
 
 
 async def check_order(db: Database, plan: QueryPlan, found: Sequence[AnyObject], order: str | Sequence[str]) -> None:
-    """Raise `FilterError` if the search is ordered by a name that no object of its types has.
+    """Raise `FilterError` if the query is ordered by a name that no object of its types has.
 
     The store is read only when none of the objects found has a value, so a correct order costs nothing.
     """

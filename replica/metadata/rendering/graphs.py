@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from replica.client.errors import NotCommitted
-from replica.metadata.model import SERIAL_BITS, AnyObject, Artifact, Context, Edge, Execution
+from replica.metadata.model import SERIAL_BITS, AnyObject, Edge
 from replica.metadata.results import Lineage
 
 LINES_MAX: Final = 10_000
@@ -23,6 +23,8 @@ LINES_MAX: Final = 10_000
 DRAWING_TIMEOUT_S: Final = 60.0
 VALUE_CHARACTERS_MAX: Final = 24
 VALUES_SHOWN: Final = 3
+
+_STYLES: Final = {"artifact": "filled", "execution": "filled,rounded", "context": "filled,dashed"}
 
 COLOURS: Final[Mapping[str, str]] = {
     "LIVE": "#dbeafe",
@@ -98,12 +100,12 @@ def dot(found: Lineage) -> str:
         "  edge [headport=w tailport=e];",
     ]
     for identity, node in found.nodes.items():
-        shape, style = _node_style(node)
+        style = _STYLES[node.kind]
         fill = COLOURS.get(getattr(node, "state", ""), "#ffffff")
         width = ' penwidth="2.5"' if identity == found.root else ""
         label, tip = _label(node, identity in found.cut), _quote(line(node))
         lines.append(
-            f'  n{identity} [shape={shape} style="{style}" fillcolor="{fill}"{width} label=<{label}> tooltip={tip}];'
+            f'  n{identity} [shape=box style="{style}" fillcolor="{fill}"{width} label=<{label}> tooltip={tip}];'
         )
     for edge in found.edges:
         attributes = [f"label={_quote(edge.role)}"] if edge.role else []
@@ -124,16 +126,6 @@ def svg(graph: str) -> bytes:
     except (OSError, subprocess.SubprocessError) as error:
         raise NoGraphviz(f"dot failed: {error}") from None
     return drawn.stdout
-
-
-def _node_style(node: AnyObject) -> tuple[str, str]:
-    match node:
-        case Artifact():
-            return "box", "filled"
-        case Execution():
-            return "box", "filled,rounded"
-        case Context():
-            return "box", "filled,dashed"
 
 
 def _label(node: AnyObject, cut: bool) -> str:

@@ -122,16 +122,12 @@ async def require_owned_run(backend: Backend, txn: TransactionBuilder, header: H
     key = backend.keys.object(header.id)
     item = await txn.peek(key)
     found = None if item is None else decode_object(item)
+    missing = RunLost(f"execution {header.id} was deleted, or belongs to another store")
     if not isinstance(found, Execution) or found.create_time_ms != header.created_ms:
-        raise missing_run(header)
-    await txn.require_present(key, lambda: missing_run(header))
+        raise missing
+    await txn.require_present(key, lambda: missing)
     await require_fence(backend, txn, header.id, header.turn)
     return found
-
-
-def missing_run(header: Header) -> RunLost:
-    """Return the error for a run that the store does not have."""
-    return RunLost(f"execution {header.id} was deleted, or belongs to another store")
 
 
 def is_unfinished(run: Execution) -> bool:

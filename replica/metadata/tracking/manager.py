@@ -115,9 +115,7 @@ class RunManager:
         for role, each in given:
             identity = id_of(each)
             if roles.setdefault(identity, as_text("a role", role)) != role:
-                raise InvalidValue(
-                    f"artifact {identity} is given as {roles[identity]!r} and as {role!r}, but an input has only one role"
-                )
+                raise InvalidValue(f"input {identity} has two roles, {roles[identity]!r} and {role!r}")
         one = isinstance(context, str | Artifact | Execution | Context) or hasattr(context, "__index__")
         contexts: list[Any] = [context] if one else [*as_tuple(context, "contexts")]  # type: ignore[arg-type]
         return Run(

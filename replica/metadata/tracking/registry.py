@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 from replica.metadata.arguments import as_tuple
 from replica.metadata.assets.versions import LATEST, validate_alias, validate_asset_name
@@ -11,7 +12,6 @@ from replica.metadata.errors import InvalidValue
 from replica.metadata.model import FILE_TYPE, Artifact
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 from replica.metadata.tracking.outputs import contexts_of, link_output
 from replica.metadata.tracking.records import LoggedFile
 
@@ -32,59 +32,31 @@ def model_aliases(name: str, aliases: str | Iterable[str]) -> list[str]:
     return [f"{name}@{each}" for each in dict.fromkeys(given)]
 
 
-class Registration:
-    """Adds one logged file, already in storage, to a transaction."""
+async def register_file(backend: Backend, txn: TransactionBuilder, run: int, record: LoggedFile) -> None:
+    """Add an uploaded file to a transaction, as an output of the run. Its type must be defined."""
+    created = await (_create_model if record.model else _create_file)(backend, txn, record)
+    role = "model" if record.model else "file"
+    await link_output(backend, txn, run, created.id, role=role, contexts=await contexts_of(backend, run))
 
-    def __init__(self, backend: Backend, run: int, record: LoggedFile) -> None:
-        self._backend = backend
-        self._run = run
-        self._record = record
 
-    async def write(self, txn: TransactionBuilder) -> None:
-        """Create the artifact or model version as an output of the run."""
-        created = await (self._model(txn) if self._record.model else self._file(txn))
-        contexts = await contexts_of(self._backend, self._run)
-        role = "model" if self._record.model else "file"
-        await link_output(self._backend, txn, self._run, created.id, role=role, contexts=contexts)
+async def _create_file(backend: Backend, txn: TransactionBuilder, record: LoggedFile) -> Artifact:
+    typedef = await backend.types.type_in(txn, "artifact", FILE_TYPE)
+    serial = await backend.db.serial()
+    created = new_object(Artifact, typedef, serial, name=record.name, custom=record.properties, **_fields(record))
+    await backend.writer.create(txn, typedef, created)
+    return created
 
-    async def define_type(self) -> None:
-        """Define the artifact's type; call it before the transaction."""
-        if self._record.model:
-            await self._backend.assets.version_type("model")
-        else:
-            await define_built_in(self._backend, FILE_TYPE)
 
-    async def _file(self, txn: TransactionBuilder) -> Artifact:
-        backend, record = self._backend, self._record
-        typedef = await backend.types.type_in(txn, "artifact", FILE_TYPE)
-        created = new_object(
-            Artifact,
-            typedef,
-            await backend.db.serial(),
-            name=record.name,
-            external_id=record.external_id,
-            custom=record.properties,
-            uri=record.uri,
-            digest=record.digest,
-        )
-        await backend.writer.create(txn, typedef, created)
-        return created
+async def _create_model(backend: Backend, txn: TransactionBuilder, record: LoggedFile) -> Artifact:
+    assets = backend.assets
+    asset = await assets.ensure_asset(txn, "model", record.name, await backend.db.serial())
+    type_name, serial = await assets.version_type("model"), await backend.db.serial()
+    draft = await assets.write_draft(txn, type_name, asset, serial, [], properties=record.properties, **_fields(record))
+    created = await assets.write_version(txn, draft, asset, "schema")
+    for alias in record.aliases:
+        await assets.write_alias(txn, alias, created.id)
+    return created
 
-    async def _model(self, txn: TransactionBuilder) -> Artifact:
-        assets, record = self._backend.assets, self._record
-        asset = await assets.ensure_asset(txn, "model", record.name, await self._backend.db.serial())
-        draft = await assets.write_draft(
-            txn,
-            await assets.version_type("model"),
-            asset,
-            await self._backend.db.serial(),
-            [],
-            uri=record.uri,
-            digest=record.digest,
-            properties=record.properties,
-            external_id=record.external_id,
-        )
-        created = await assets.write_version(txn, draft, asset, "schema")
-        for alias in record.aliases:
-            await assets.write_alias(txn, alias, created.id)
-        return created
+
+def _fields(record: LoggedFile) -> dict[str, Any]:
+    return {"uri": record.uri, "digest": record.digest, "external_id": record.external_id}

@@ -516,18 +516,16 @@ class Run:
         """Return this process's worker, or None in the owner."""
         return None if self.is_owner else worker_for(self._current_handle())
 
-    def _owned(self) -> Owner:
+    def _owned(self, what: str = "do that") -> Owner:
         self._current_handle()
         if self._owner is None or not self.is_owner:
-            raise WrongState(f"only the process that started run {self.ref} can do that")
+            raise WrongState(f"only the process that started run {self.ref} can {what}; workers log to it")
         return self._owner
 
     def _expect_owner(self, what: str) -> Owner:
-        self._current_handle()
-        if not self.is_owner:
-            raise WrongState(f"only the process that started run {self.ref} can {what}; workers log to it")
+        owner = self._owned(what)
         self.recorder()
-        return self._owned()
+        return owner
 
     def _current_handle(self) -> RunHandle:
         if self._handle is None:

@@ -18,7 +18,7 @@ from replica.client.errors import InvalidArgument, SynodError
 from replica.kv.operations import Transacted, Transaction
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
-from replica.metadata.model import COMPLETE, FAILED, Artifact, Execution
+from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import write_params
 from replica.metadata.objects.tags import decode_tag
@@ -28,10 +28,17 @@ from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import points
 from replica.metadata.tracking.files import store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
-from replica.metadata.tracking.lifecycle import create_run, is_unfinished, lease_ended, require_owned_run, write_state
+from replica.metadata.tracking.lifecycle import (
+    create_run,
+    define_built_in,
+    is_unfinished,
+    lease_ended,
+    require_owned_run,
+    write_state,
+)
 from replica.metadata.tracking.outputs import Publication
 from replica.metadata.tracking.records import Cursor, End, Header, Input, LoggedFile, Params, Points, Record, Tags
-from replica.metadata.tracking.registry import Registration
+from replica.metadata.tracking.registry import register_file
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import Batch, Log
 from replica.platforms import now
@@ -191,7 +198,7 @@ class Uploader:
     async def _commit(
         self, log: Log, batch: Batch, action: str, write: Callable[[TransactionBuilder], Awaitable[list[int] | None]]
     ) -> None:
-        """Apply a record together with the cursor behind it, unless the cursor has moved."""
+        """Apply a record together with the cursor after it, unless the cursor has moved."""
         backend, header = self.backend, self.header
         keys, revision = backend.keys, self._positions[log.writer].revision
         key = keys.cursor(header.id, log.writer)
@@ -211,9 +218,9 @@ class Uploader:
         """Return the audit action of a record, and the function that adds it to a transaction."""
         backend, run = self.backend, self.header.id
         if isinstance(record, LoggedFile):
-            registration = Registration(backend, run, await self._store_files(log, record))
-            await registration.define_type()
-            return "log model" if record.model else "log artifact", registration.write
+            stored = await self._store_files(log, record)
+            await (backend.assets.version_type("model") if record.model else define_built_in(backend, FILE_TYPE))
+            return "log model" if record.model else "log artifact", lambda txn: register_file(backend, txn, run, stored)
 
         async def write(txn: TransactionBuilder) -> None:
             match record:

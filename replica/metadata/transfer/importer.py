@@ -55,10 +55,8 @@ from replica.metadata.transfer.records import (
     unescape_floats,
 )
 
-OBJECT_BATCH: Final = 24
-"""Objects in one transaction."""
-
-EDGE_BATCH: Final = 40
+_BATCH_SIZES: Final[dict[type, int]] = {ObjectRecord: 24, EdgeRecord: 40}
+"""Records in one transaction; other kinds are imported one at a time."""
 
 _CLASSES: Final[dict[str, Any]] = {"artifact": Artifact, "execution": Execution, "context": Context}
 
@@ -88,7 +86,7 @@ async def import_records(
     importer = _Importer(metadata)
     read = 0
     for kind, group in itertools.groupby(records, key=type):
-        for batch in _batched(group, importer.batch_size(kind)):
+        for batch in _batched(group, _BATCH_SIZES.get(kind, 1)):
             await importer.import_batch(kind, batch)
             read += len(batch)
             progress(read)
@@ -112,10 +110,6 @@ class _Importer:
         """New names of assets."""
         self._renumbered: set[str] = set()
         """Model versions that get the next free number."""
-
-    @staticmethod
-    def batch_size(kind: type) -> int:
-        return OBJECT_BATCH if kind is ObjectRecord else EDGE_BATCH if kind is EdgeRecord else 1
 
     async def import_batch(self, kind: type, batch: Sequence[Any]) -> None:
         if kind is ObjectRecord:

@@ -101,7 +101,7 @@ def test_tags_aliases_and_states_are_changed(run: Run) -> None:
     assert "is LIVE" in run("archive", "Model:m1", "--undo")
     (draft,) = run("versions", "halves", "--json")
     assert "halves@1.0.0 is PUBLISHED" in run("publish", str(draft["id"]))
-    assert "which it made" in run("delete", "Train:t1", status=5)
+    assert "which it produced" in run("delete", "Train:t1", status=5)
 
 
 def test_a_curve_keeps_its_extremes_and_says_what_it_leaves_out() -> None:
@@ -137,8 +137,8 @@ def test_the_audit_log_and_the_checker_have_commands(run: Run) -> None:
 
 def test_errors_are_reported_with_an_exit_status(run: Run) -> None:
     assert "position 12" in run("find", "Model", "properties. > 1", status=2)
-    assert "nothing is called" in run("show", "nobody", status=3)
-    assert json.loads(run("show", "Data:nobody", "--json", status=3))["error"] == "NotFound"
+    assert "nothing is called" in run("show", "unknown", status=3)
+    assert json.loads(run("show", "Data:unknown", "--json", status=3))["error"] == "NotFound"
     assert "no such type is called 'Nothing'" in run("ls", "Nothing", status=2)
 
 

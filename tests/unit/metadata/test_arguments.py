@@ -48,10 +48,10 @@ class Size(enum.StrEnum):
 
 
 @pytest.mark.parametrize(
-    ("error", "told"),
+    ("error", "message"),
     [
         (ValueError("half \ud83d"), r"ValueError: half \ud83d"),
-        (Unprintable(), "Unprintable (its text could not be had: RuntimeError)"),
+        (Unprintable(), "Unprintable (its message could not be formatted: RuntimeError)"),
         (Frozen(7), "Frozen: 7"),
         (MemoryError(), "MemoryError: "),
     ],
@@ -74,9 +74,9 @@ REFUSED = {
     "a step that is none": lambda run: run.log(1.5, {"loss": 1.0}),
     "an integer beyond 64 bits": lambda run: run.set(custom={"n": 2**70}),
     "one within a list": lambda run: run.output("Model", custom={"n": [1, {"m": 2**70}]}),
-    "half a character": lambda run: run.set(custom={"text": "\ud83d"}),
-    "half a character in a URI": lambda run: run.output("Model", uri="s3://\ud83d"),
-    "half a character in a role": lambda run: run.output("Model", role="\ud83d"),
+    "a lone surrogate": lambda run: run.set(custom={"text": "\ud83d"}),
+    "a lone surrogate in a URI": lambda run: run.output("Model", uri="s3://\ud83d"),
+    "a lone surrogate in a role": lambda run: run.output("Model", role="\ud83d"),
     "an unknown type": lambda run: run.output("Modle"),
     "an unknown property": lambda run: run.output("Model", properties={"accuracy": 1.0}),
     "an unknown property of the run": lambda run: run.set(properties={"epoch": 1}),

@@ -93,5 +93,5 @@ def test_a_filter_that_does_not_parse_says_where(source, position):
 
 
 def test_excessive_nesting_is_rejected_without_a_recursion_error():
-    with pytest.raises(FilterError, match="within each other"):
+    with pytest.raises(FilterError, match="nested more than"):
         parse("(" * 5000 + "name = 'x'" + ")" * 4000)

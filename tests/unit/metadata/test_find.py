@@ -174,8 +174,8 @@ async def test_concurrent_queries_and_writes_do_not_interfere(monkeypatch, chang
             order, limit = draw.choice(["id", "-created", "metrics.a.last", "-metrics.a.last"]), draw.randint(1, 5)
             page = await md.find("Train", text, order_by=order, limit=limit)
             # A new client has empty caches.
-            anew = await AsyncMetadata(store).find("Train", text, order_by=order, limit=limit, at=page.revision)
-            assert page == anew
+            fresh = await AsyncMetadata(store).find("Train", text, order_by=order, limit=limit, at=page.revision)
+            assert page == fresh
 
         for _ in range(40):
             await asyncio.gather(log(), *(ask() for _ in range(6)))

@@ -152,7 +152,7 @@ def test_tags_are_searchable_and_leave_immutable_objects_unchanged(lab):
     assert not lab.find(None, "tags.owner = 'Ada'")
     with pytest.raises(NotFound):
         lab.tag(1 << 41, {"stage": "x"})
-    with pytest.raises(InvalidValue, match="the tag 'stage' is text, not int"):
+    with pytest.raises(InvalidValue, match="the tag 'stage' must be a string, not int"):
         lab.tag(plain, {"stage": 3})
 
 
@@ -224,7 +224,7 @@ def test_runs_of_every_earlier_layout_are_found_by_their_metrics(tmp_path, archi
         run = md.by_name("Train", "run 3")
         md.log_metrics(run, {"acc": [(9, 0.0)]})
         if archive.name == "1.tar.xz":
-            with pytest.raises(StaleRevision, match="can be asked about from"):
+            with pytest.raises(StaleRevision, match="are available from"):
                 md.find("Train", "metrics.acc > 0", at=before)
         best = md.find("Train", "metrics.loss > 12", order_by="-metrics.acc.max")
         assert names(best) == ["run 4", "run 3"]

@@ -149,7 +149,7 @@ def test_a_page_token_belongs_to_its_query(lab):
     for _ in range(3):
         lab.put_artifact("Data")
     token = lab.find("Data", limit=1).next
-    with pytest.raises(InvalidValue, match="another question"):
+    with pytest.raises(InvalidValue, match="another query"):
         lab.find("Model", limit=1, page=token)
     with pytest.raises(InvalidValue, match="no page token"):
         lab.find("Data", page="nonsense")
@@ -203,7 +203,7 @@ def test_find_works_across_types_and_at_past_revisions(lab):
 
 
 def test_an_invalid_query_is_rejected_with_its_position(lab):
-    with pytest.raises(UnknownType, match="there are: Data, Model"):
+    with pytest.raises(UnknownType, match="available: Data, Model"):
         lab.find("Nothing", kind="artifact")
     with pytest.raises(UnknownProperty, match="position 17"):
         lab.find("Data", "name = 'x' AND properties.colour = 1".replace("AND properties", "AND\n  properties"))

@@ -29,7 +29,7 @@ def test_resuming_a_run_fences_off_its_first_process(lab, elsewhere):
         assert second.execution.state == "RUNNING"
         second.log(4, {"loss": 7.0})
         first.log(5, {"loss": 0.0})
-        with pytest.raises(RunLost, match="resumed by another program"):
+        with pytest.raises(RunLost, match="resumed by another process"):
             first.flush()
         with pytest.raises(RunLost):
             first.__exit__(None, None, None)
@@ -80,7 +80,7 @@ def test_runs_can_be_nested(lab):
     assert lab.parent_run(trial).name == "search"
     assert lab.parent_run(search.id) is None
     assert len(lab.find("Train", "tags.kind = 'trial'")) == 3
-    with pytest.raises(Referenced, match="lies within it"):
+    with pytest.raises(Referenced, match="belongs to it"):
         lab.delete(search.id)
 
 
@@ -91,7 +91,7 @@ def test_deletion_removes_the_points_and_frees_the_name(lab):
         model = run.output("Model", name="made", properties={"acc": 0.5})
     lab.tag(run.id, {"stage": "old"})
     before = lab.revision()
-    with pytest.raises(Referenced, match="which it made"):
+    with pytest.raises(Referenced, match="which it produced"):
         lab.delete(run.id)
     lab.alias("best", model.artifact)
     with pytest.raises(Referenced, match="alias 'best'"):

@@ -88,7 +88,7 @@ def test_an_index_that_has_a_name_is_a_column(md):
         ({"data": "/nowhere/x.csv"}, NoData, "no file"),
         ({"data": 7}, ContentError, "neither a frame nor a path"),
         ({"data": FRAME, "key": "z"}, WrongKey, "no column 'z'"),
-        ({"data": FRAME, "digest": "sha256:00"}, InvalidValue, "worked out"),
+        ({"data": FRAME, "digest": "sha256:00"}, InvalidValue, "is computed"),
         ({"key": "x"}, InvalidValue, "data="),
     ],
 )

@@ -35,7 +35,7 @@ def database(path, name):
     return path
 
 
-@pytest.fixture(params=["database", "folder"])
+@pytest.fixture(params=["database", "directory"])
 def mlflow(request, tmp_path):
     """The location of the MLflow store."""
     if request.param == "database":
