@@ -55,7 +55,7 @@ from replica.metadata.transfer.records import (
     unescape_floats,
 )
 
-_BATCH_SIZES: Final[dict[type, int]] = {ObjectRecord: 24, EdgeRecord: 40}
+_BATCH_SIZES: Final[dict[object, int]] = {ObjectRecord: 24, EdgeRecord: 40}
 """Records in one transaction; other kinds are imported one at a time."""
 
 _CLASSES: Final[dict[str, Any]] = {"artifact": Artifact, "execution": Execution, "context": Context}

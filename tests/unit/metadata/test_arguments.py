@@ -148,7 +148,7 @@ def test_an_ended_run_rejects_further_calls(lab):
 def test_an_input_may_repeat_only_with_the_same_role(lab):
     data = lab.put_artifact("Data")
     with (
-        pytest.raises(InvalidValue, match="'train' and as 'test'"),
+        pytest.raises(InvalidValue, match="'train' and 'test'"),
         lab.execution("Train", inputs={"train": data, "test": data}),
     ):
         pytest.fail("it began")

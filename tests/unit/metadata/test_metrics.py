@@ -94,7 +94,7 @@ def test_the_best_comes_first_and_is_never_nan(runs):
     assert true[best.name].max == greatest
     worst = md.find("Train", "metrics.acc.best > -100", order_by="-metrics.acc.best", limit=1)[0]
     assert true[worst.name].max <= true[best.name].max
-    with pytest.raises(FilterError, match="whether the smallest or the greatest 'f1'"):
+    with pytest.raises(FilterError, match="best direction of 'f1'"):
         md.find("Train", "metrics.f1.best > 1")
 
 

@@ -151,7 +151,7 @@ def test_a_page_token_belongs_to_its_query(lab):
     token = lab.find("Data", limit=1).next
     with pytest.raises(InvalidValue, match="another query"):
         lab.find("Model", limit=1, page=token)
-    with pytest.raises(InvalidValue, match="no page token"):
+    with pytest.raises(InvalidValue, match="not a valid page token"):
         lab.find("Data", page="nonsense")
 
 

@@ -115,7 +115,7 @@ async def test_a_name_that_is_taken_is_a_conflict(stores):
     [
         (b"", "is empty"),
         (b"{}\n", "line 1"),
-        (b'{"record":"end","records":1}\n', "does not begin"),
+        (b'{"record":"end","records":1}\n', "header is missing"),
         (b'{"record":"header","origin":"x","version":9}\n', "version 9"),
         (b'{"record":"header","origin":"x"}\n', "is truncated"),
         ('{"record":"header","origin":"x"}'.encode("utf-16-le"), "UTF-8"),
