@@ -143,7 +143,7 @@ def test_help_lists_a_command_that_cannot_be_loaded_beside_those_that_can(runner
 def test_a_wrong_folder_gets_no_advice_that_would_harm(tmp_path, arguments):
     result = CliRunner().invoke(main, [argument.format(tmp_path) for argument in arguments])
     assert result.exit_code == 2
-    assert "is no data folder" in result.stderr
+    assert "is not a data directory" in result.stderr
     assert "format it" not in result.stderr
 
 

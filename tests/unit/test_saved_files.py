@@ -203,7 +203,7 @@ def test_a_negative_value_gets_a_hint():
     result = synod("put", "k", "-5")
     assert result.exit_code == 2
     assert "synod put KEY -- -5" in result.stderr
-    assert "goes behind" not in synod("put", "k", "v", "--josn").stderr
+    assert "must follow" not in synod("put", "k", "v", "--josn").stderr
 
 
 @pytest.mark.parametrize("seconds", ["inf", "nan", "1e300"])

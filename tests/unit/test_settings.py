@@ -34,7 +34,7 @@ def synod(*arguments: str, **options):
 def test_what_is_no_number_lies_in_no_range(arguments):
     result = synod(*arguments)
     assert result.exit_code == 2
-    assert "nan is no number" in result.stderr
+    assert "nan is not a number" in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -178,4 +178,4 @@ def test_a_place_where_nothing_can_be_written_is_refused_before_the_work(tmp_pat
     file.write_text("a,b\n1,2\n")
     result = synod(*(each.format(file) for each in arguments))
     assert result.exit_code == 2
-    assert "is no folder" in result.stderr
+    assert "is not a directory" in result.stderr

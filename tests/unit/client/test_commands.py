@@ -199,7 +199,7 @@ def test_status_of_a_cluster_that_is_not_ready_exits_with_five(synod, served):
 
 @pytest.mark.parametrize("command", ["put", "get", "delete", "range", "add", "compact", "txn"])
 def test_the_exit_statuses_are_documented(synod, command):
-    assert "6  nobody knows whether it was done" in synod(command, "--help").stdout
+    assert "6  outcome unknown" in synod(command, "--help").stdout
 
 
 @pytest.mark.parametrize(
