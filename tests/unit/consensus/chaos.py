@@ -1,8 +1,8 @@
-"""Random schedules over a `Story`: whatever order, loss, duplication, slow disk and crash a seed comes up with.
+"""Randomized schedules over a `Story`: reordering, loss, duplication, slow disks and crashes, driven by a seed.
 
-One seed replays exactly. While it runs, agreement and the replicas' invariants are checked at each step, and every read
-that is granted must cover what had been delivered anywhere when it arrived. Then everything heals, and all replicas
-must get to the same log with a fresh command in it.
+A seed replays exactly. Agreement and the replicas' invariants are checked at each step, and every granted read must
+cover what any replica had delivered when it arrived. Then all faults heal, and all replicas must converge on one log
+that contains a new command.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ SMALL: Options = {
     "queue_max": 20,
     "reads_max": 10,
 }
-"""Bounds so tight that a short run hits all of them."""
+"""Limits so tight that a short schedule hits all of them."""
 
 
 class Chaos:
-    """One run."""
+    """One randomized schedule."""
 
     def __init__(
         self,
@@ -46,12 +46,12 @@ class Chaos:
         self.commands = 0
         self.tokens = 0
         self.reads: dict[int, tuple[int, int]] = {}
-        """By token: the replica asked, and the furthest position delivered anywhere when it was."""
+        """By token: the replica asked, and the highest position delivered anywhere at that time."""
         for replica in self.story.replicas.values():
             replica.syncs = self.dice.random() < 0.5
 
     def run(self, steps: int) -> None:
-        """Misbehave for so many steps, then demand progress."""
+        """Inject faults for `steps` steps, then require progress."""
         actions = [
             (self.deliver, 120),
             (self.tick, 20),
@@ -86,7 +86,7 @@ class Chaos:
             self.story.deliver(index)
 
     def calm(self) -> None:
-        """For a moment all that is up and reachable works."""
+        """Run briefly without new faults."""
         self.story.wait(0.1)
 
     def tick(self) -> None:
@@ -177,7 +177,7 @@ class Chaos:
             a.step(PeerReset(b.id))
 
     def heal(self) -> None:
-        """No more faults: everybody must come to agree, and to decide something new."""
+        """Stop all faults. The replicas must converge and decide a new command."""
         story = self.story
         story.heal()
         latest = max(replica.clock for replica in story.replicas.values())
@@ -208,9 +208,9 @@ class Chaos:
         raise AssertionError(f"no progress after everything healed: {view}")
 
     def serve_snapshot_request(self, replica: Replica) -> None:
-        wish = replica.snapshot_requests[-1]
+        request = replica.snapshot_requests[-1]
         replica.snapshot_requests.clear()
-        peer = self.story[wish.peer]
-        assert isinstance(wish.frontier, int)
-        if not (peer.up and peer.applied >= wish.frontier and replica.install_from(peer)):
-            replica.snapshot_unavailable(wish.peer)
+        peer = self.story[request.peer]
+        assert isinstance(request.frontier, int)
+        if not (peer.up and peer.applied >= request.frontier and replica.install_from(peer)):
+            replica.snapshot_unavailable(request.peer)

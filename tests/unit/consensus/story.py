@@ -1,11 +1,10 @@
-"""A hand-driven cluster for tests that read as stories: propose, deliver, crash, campaign.
+"""A manually driven cluster for scripted protocol tests ("stories"): propose, deliver, crash, campaign.
 
-Each replica is a real `ProtocolDriver` over a dictionary for a disk. Nothing happens by itself: messages wait in
-`wires` until the story says `deliver_all`, writes become durable when the story lets the disk sync, and every replica
-has a clock of its own, which the story moves. Messages and records pass through the protocol's codec, as on a real wire
-and disk.
+Each replica is a real `ProtocolDriver` with a dictionary as its disk. Nothing happens by itself: messages wait in
+`wires` until `deliver_all`, writes become durable when the test lets the disk sync, and the test advances each
+replica's clock. Messages and records pass through the protocol's codec.
 
-Whatever is delivered is compared across all replicas and incarnations, and every step is followed by `check`.
+Deliveries are compared across all replicas and incarnations, and every step is followed by `check`.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ Table = dict[str, dict[bytes, bytes]]
 
 
 class DiskReader:
-    """`Stable` over a disk: what was asked to be written, durable yet or not."""
+    """A `Stable` view of a disk, including unsynced writes."""
 
     def __init__(self, disk: Disk, codec: Codec) -> None:
         self._disk = disk
@@ -72,13 +71,13 @@ class Disk:
 
     def write(self, group: int, writes: list[Write]) -> None:
         self.unsynced.append((group, writes))
-        self._carry_out(self.view, writes)
+        self._apply(self.view, writes)
 
     def sync(self) -> int:
-        """Make everything durable; the last group, or 0."""
+        """Make everything durable and return the last group, or 0."""
         last = 0
         for group, writes in self.unsynced:
-            self._carry_out(self.durable, writes)
+            self._apply(self.durable, writes)
             last = group
         self.unsynced = []
         return last
@@ -86,11 +85,11 @@ class Disk:
     def crash(self, keep: int) -> None:
         """Lose all but the first ``keep`` unsynced groups."""
         for _, writes in self.unsynced[:keep]:
-            self._carry_out(self.durable, writes)
+            self._apply(self.durable, writes)
         self.unsynced = []
         self.view = {table: dict(rows) for table, rows in self.durable.items()}
 
-    def _carry_out(self, tables: Table, writes: list[Write]) -> None:
+    def _apply(self, tables: Table, writes: list[Write]) -> None:
         for write in writes:
             rows = tables.setdefault(write.table, {})
             if isinstance(write, Put):
@@ -100,7 +99,7 @@ class Disk:
                     del rows[key]
 
 
-class Fixed:
+class FixedRandomness:
     """Randomness that always draws the same point of an interval."""
 
     def __init__(self, fraction: float) -> None:
@@ -117,7 +116,7 @@ class Fixed:
 
 
 class Replica:
-    """One replica: its disk and state survive a crash, its coordinator does not."""
+    """One replica. Its disk and state survive a crash; its driver does not."""
 
     def __init__(self, story: Story, replica: int, manifest: SnapshotManifest, voting: bool) -> None:
         self.story = story
@@ -131,7 +130,7 @@ class Replica:
         self.state: dict[int, tuple[Command, ...]] = {}
         self.running_driver: ProtocolDriver | None = None
         self.syncs = True
-        """Does the disk sync with each turn, or when the story says `sync`?"""
+        """If True the disk syncs after each step; otherwise only on `sync`."""
         self.granted: dict[int, int] = {}
         self.rejections: list[Reject] = []
         self.refused_reads: list[RejectRead] = []
@@ -180,7 +179,7 @@ class Replica:
         self.execute(self.driver.start(self.clock))
 
     def crash(self, *, keep_writes: int = 0, state_survives: bool = True) -> None:
-        """Stop; lose unsynced writes but for the first, and the state if it was a crash of the machine."""
+        """Stop, losing all but `keep_writes` unsynced groups and, in a machine crash, the state."""
         self.disk.crash(keep_writes)
         self.running_driver = None
         if not state_survives:
@@ -190,35 +189,35 @@ class Replica:
         if self.up:
             self.execute(self.driver.step(self.clock, list(events)))
 
-    def execute(self, turn: StepResult) -> None:
+    def execute(self, result: StepResult) -> None:
         self.driver.protocol.check()
-        for send in turn.sends:
+        for send in result.sends:
             self.story.post(self.id, send)
-        if turn.group:
-            self.disk.write(turn.group, turn.writes)
-        for delivery in turn.deliveries:
+        if result.group:
+            self.disk.write(result.group, result.writes)
+        for delivery in result.deliveries:
             assert delivery.position == self.applied + 1, f"{delivery.position} follows {self.applied}"
             self.applied = delivery.position
             self.state[delivery.position] = delivery.commands
             self.log.extend(command.payload for command in delivery.commands)
             self.story.check_agreement(self.id, delivery.position, delivery.commands)
-        for grant in turn.reads:
+        for grant in result.reads:
             assert isinstance(grant.frontier, int)
             self.granted[grant.token] = grant.frontier
-        self.rejections.extend(turn.rejections)
-        self.refused_reads.extend(turn.refused_reads)
-        if turn.snapshot_request is not None:
-            self.snapshot_requests.append(turn.snapshot_request)
+        self.rejections.extend(result.rejections)
+        self.refused_reads.extend(result.refused_reads)
+        if result.snapshot_request is not None:
+            self.snapshot_requests.append(result.snapshot_request)
         if self.syncs:
             self.sync()
 
     def sync(self) -> None:
-        """The disk catches up; what waited for it goes on."""
+        """Sync the disk and report it to the driver."""
         group = self.disk.sync()
         if group and self.up:
             self.execute(self.driver.durable(self.clock, group))
 
-    # What clients and operators ask.
+    # Client and operator requests.
 
     def propose(self, *payloads: bytes) -> None:
         self.step(Proposed(tuple(Command(payload) for payload in payloads)))
@@ -235,12 +234,12 @@ class Replica:
     # Snapshots.
 
     def take_snapshot(self) -> None:
-        """Of the own state, durable at once."""
+        """Take a local snapshot that is durable at once."""
         self._switch(self.driver.manifest_at(self.applied, f"at-{self.applied}"), False)
 
     def install_from(self, peer: Replica) -> bool:
-        """Fetch the peer's state as it stands; False, and nothing done, if it is no news here."""
-        # What is still being written may be delivered once it is durable, and bring the state further.
+        """Install the peer's current state. Return False, doing nothing, if it is not ahead."""
+        # Pending writes may trigger deliveries that advance the state.
         while self.disk.unsynced:
             self.sync()
         if peer.applied <= self.applied:
@@ -293,11 +292,11 @@ class Story:
         self.seed = seed
         self.configuration = Configuration(1, members, spec.name, options or {})
         self.wires: list[tuple[int, int, int, bytes]] = []
-        """Messages under way: (sender, recipient, epoch, bytes)."""
+        """Messages in flight: (sender, recipient, epoch, bytes)."""
         self.cut: set[tuple[int, int]] = set()
         """Links that lose everything: (sender, recipient)."""
         self.lose: Callable[[int, int, Message], bool] = lambda sender, to, message: False
-        """Which messages get lost besides."""
+        """Selects further messages to drop."""
         self.decided: dict[int, tuple[Command, ...]] = {}
         self.replicas = {
             m.replica: replica_type(self, m.replica, SnapshotManifest(self.configuration), voting) for m in members
@@ -308,15 +307,14 @@ class Story:
     def __getitem__(self, replica: int) -> Replica:
         return self.replicas[replica]
 
-    def randomness(self, replica: int) -> Fixed | random.Random:
-        """All wait about 0.75 s for a leader, lower ids a little less, so that it is known who campaigns; with a seed,
-        anybody may."""
+    def randomness(self, replica: int) -> FixedRandomness | random.Random:
+        """Without a seed, election timeouts are about 0.75 s and grow with the id, so the candidate is known."""
         if self.seed is not None:
             return random.Random(f"{self.seed}-{replica}")
-        return Fixed(0.8 + 0.02 * replica)
+        return FixedRandomness(0.8 + 0.02 * replica)
 
     def check_agreement(self, replica: int, position: int, commands: tuple[Command, ...]) -> None:
-        """Agreement: one value a slot, whoever delivers it, whenever."""
+        """Assert that all replicas deliver the same value in a slot."""
         known = self.decided.setdefault(position, commands)
         assert known == commands, f"replica {replica} delivers {commands} at {position}, where {known} was delivered"
 
@@ -328,15 +326,15 @@ class Story:
         self.wires.extend((sender, to, epoch, data) for to in send.to)
 
     def deliver_all(self) -> None:
-        """Carry messages until there are none."""
+        """Deliver messages until none are left."""
         for _ in range(100_000):
             if not self.wires:
                 return
             self.deliver(0)
-        raise AssertionError("the replicas talk without end")
+        raise AssertionError("the replicas never stop sending")
 
     def deliver(self, index: int) -> None:
-        """Carry one message, unless its link is cut or its recipient is down."""
+        """Deliver one message, unless its link is cut or its recipient is down."""
         sender, to, epoch, data = self.wires.pop(index)
         message = self.codec.decode_message(data)
         replica = self.replicas.get(to)
@@ -347,7 +345,7 @@ class Story:
         replica.step(Received(sender, message))
 
     def tap(self, kind: type[Message]) -> list[tuple[int, int, Any]]:
-        """Listen from now on for messages of a kind: (sender, recipient, message)."""
+        """Record messages of one type from now on, as (sender, recipient, message)."""
         heard: list[tuple[int, int, Any]] = []
 
         def listen(sender: int, to: int, message: Message) -> bool:
@@ -370,7 +368,7 @@ class Story:
     # Time.
 
     def wait(self, seconds: float, *, only: Iterable[int] | None = None) -> None:
-        """Let time pass, in small steps, timers fire, and messages arrive."""
+        """Advance time in small steps, firing timers and delivering messages."""
         chosen = [self.replicas[replica] for replica in (only or self.replicas)]
         step_s = min(0.01, seconds)
         for _ in range(max(1, round(seconds / step_s))):
@@ -383,7 +381,7 @@ class Story:
             self.deliver_all()
 
     def elect(self, replica: int, *, accepting: bool = True) -> None:
-        """Make this one the leader: its clock runs ahead of those of the others, who have missed a leader, too."""
+        """Elect `replica`: all lose contact with the leader, and its clock runs ahead."""
         for other in self.replicas.values():
             other.clock += 0.41
         for _ in range(100):
@@ -404,5 +402,5 @@ class Story:
 
 
 def payloads(commands: Iterable[Command]) -> list[bytes]:
-    """What the commands carry."""
+    """Return the payloads of the commands."""
     return [command.payload for command in commands]

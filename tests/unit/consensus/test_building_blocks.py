@@ -1,4 +1,4 @@
-"""What protocols with a leader and a log share, by itself: turns, the queue, contacts, rounds, wishes, the tail."""
+"""Unit tests of the parts that log protocols share: step state, batching, CheckQuorum, ReadIndex and retention."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from replica.consensus.slots.snapshot_requests import SNAPSHOT_TIMEOUT_S, Snapsh
 from replica.consensus.step import StepState
 
 
-class Shelf:
-    """What is on a disk."""
+class FakeStable:
+    """An in-memory `Stable`."""
 
     def __init__(self, **values: str) -> None:
         self.rows: dict[bytes, Record] = {key.encode(): record(value) for key, value in values.items()}
@@ -46,13 +46,13 @@ def record(text: str) -> DecidedRecord:
     return DecidedRecord(text.encode())
 
 
-def state(stable: Shelf | None = None, replica: int = 1, n: int = 3) -> StepState:
+def state(stable: FakeStable | None = None, replica: int = 1, n: int = 3) -> StepState:
     members = tuple(Member(number) for number in range(1, n + 1))
     return StepState(
         Context(
             replica=replica,
             configuration=Configuration(1, members, "shared"),
-            stable=stable or Shelf(),
+            stable=stable or FakeStable(),
             randomness=random.Random(1),
             incarnation=1,
             applied=0,
@@ -65,21 +65,21 @@ def two_of(replicas: object) -> bool:
     return len(replicas) >= 2
 
 
-# ------------------------------------------------------------------------------------------------------------ the turn
+# ----------------------------------------------------------------------------------------------------------- step state
 
 
-def test_everything_that_a_turn_writes_goes_under_one_ticket():
-    turn = state()
-    turn.begin(1.0)
-    assert turn.written == 0
-    turn.writes.append(Put("t", b"a", record("1")))
-    assert turn.written == 1
-    turn.writes.append(Put("t", b"b", record("2")))
-    (persist,) = turn.finish().persists
+def test_all_writes_of_a_step_share_one_ticket():
+    step = state()
+    step.begin(1.0)
+    assert step.written == 0
+    step.writes.append(Put("t", b"a", record("1")))
+    assert step.written == 1
+    step.writes.append(Put("t", b"b", record("2")))
+    (persist,) = step.finish().persists
     assert (persist.ticket, len(persist.writes)) == (1, 2)
-    turn.begin(2.0)
-    assert turn.written == 1
-    assert turn.finish().persists == []
+    step.begin(2.0)
+    assert step.written == 1
+    assert step.finish().persists == []
 
 
 @pytest.mark.parametrize(
@@ -95,11 +95,11 @@ def test_everything_that_a_turn_writes_goes_under_one_ticket():
         ([Discard("t", b"c", b"d"), Put("t", b"c", record("new"))], "a1 cnew"),
     ],
 )
-def test_a_scan_sees_what_the_turn_has_written_and_discarded(writes: list[Write], seen: str):
-    turn = state(Shelf(a="1", c="3"))
-    turn.begin(0.0)
-    turn.writes.extend(writes)
-    found = [f"{key.decode()}{value.value.decode()}" for key, value in turn.scan("t", b"a", b"z")]  # type: ignore[attr-defined]
+def test_a_scan_sees_the_writes_and_discards_of_the_step(writes: list[Write], seen: str):
+    step = state(FakeStable(a="1", c="3"))
+    step.begin(0.0)
+    step.writes.extend(writes)
+    found = [f"{key.decode()}{value.value.decode()}" for key, value in step.scan("t", b"a", b"z")]  # type: ignore[attr-defined]
     assert " ".join(found) == seen
 
 
@@ -114,21 +114,21 @@ def test_a_batch_takes_one_command_and_then_as_many_as_its_bounds_allow():
     intake.check()
 
 
-def test_what_there_is_no_room_for_is_refused_definitely():
-    turn = state()
-    intake = CommandQueue(turn, LogOptions(queue_max=2))
+def test_commands_that_do_not_fit_are_rejected_definitely():
+    step = state()
+    intake = CommandQueue(step, LogOptions(queue_max=2))
     intake.offer([Command(b"a"), Command(b"b"), Command(b"c"), Command(bytes(COMMAND_BYTES_MAX))])
-    assert [(reject.reason, reject.definite) for reject in turn.effects.rejections] == [
+    assert [(reject.reason, reject.definite) for reject in step.effects.rejections] == [
         (Reason.OVERLOADED, True),
         (Reason.UNSUPPORTED, True),
     ]
     assert intake.full
     intake.refuse(Reason.NOT_LEADER, 2)
-    assert [reject.hint for reject in turn.effects.rejections[2:]] == [2, 2]
+    assert [reject.hint for reject in step.effects.rejections[2:]] == [2, 2]
     assert intake.operations == 0
 
 
-def test_a_queue_is_full_from_its_bound_on_also_where_a_command_went_beyond():
+def test_a_queue_is_full_at_or_beyond_its_limit():
     intake = CommandQueue(state(), LogOptions(queue_max=4))
     full = []
     for command in (Command(b"a", count=3), Command(b"b", count=1)):
@@ -143,43 +143,43 @@ def test_a_queue_is_full_from_its_bound_on_also_where_a_command_went_beyond():
     assert intake.full
 
 
-# ------------------------------------------------------------------------------------------------------------ contacts
+# ---------------------------------------------------------------------------------------------------------- CheckQuorum
 
 
 def test_a_quorum_is_lost_after_silence_and_as_many_heartbeats_as_fill_the_timeout():
-    turn = state()
-    contacts = QuorumMonitor(turn, LogOptions(heartbeat_s=0.1, election_timeout_min_s=0.4, election_timeout_max_s=0.8))
-    contacts.begin()
-    turn.now = 0.5
-    assert [contacts.quorum_lost(two_of) for _ in range(5)] == [False, False, False, False, True]
-    contacts.heard(2)
-    assert not contacts.quorum_lost(two_of)
-    turn.now = 60.0  # the process stalled: nobody had anything to answer
-    assert not contacts.quorum_lost(two_of)
+    step = state()
+    monitor = QuorumMonitor(step, LogOptions(heartbeat_s=0.1, election_timeout_min_s=0.4, election_timeout_max_s=0.8))
+    monitor.begin()
+    step.now = 0.5
+    assert [monitor.quorum_lost(two_of) for _ in range(5)] == [False, False, False, False, True]
+    monitor.heard(2)
+    assert not monitor.quorum_lost(two_of)
+    step.now = 60.0  # the process stalled, so there were no heartbeats to answer
+    assert not monitor.quorum_lost(two_of)
 
 
-def test_the_furthest_is_chosen_among_those_in_contact():
-    turn = state()
-    contacts = QuorumMonitor(turn, LogOptions())
-    contacts.begin()
-    contacts.heard(2, 9)
-    turn.now = 5.0
-    contacts.heard(3, 4)
-    assert contacts.furthest() == 3
-    contacts.heard(2)
-    assert contacts.furthest() == 2
-    turn.now = 10.0
-    assert contacts.furthest() is None
+def test_the_most_advanced_follower_is_chosen_among_those_in_contact():
+    step = state()
+    monitor = QuorumMonitor(step, LogOptions())
+    monitor.begin()
+    monitor.heard(2, 9)
+    step.now = 5.0
+    monitor.heard(3, 4)
+    assert monitor.furthest() == 3
+    monitor.heard(2)
+    assert monitor.furthest() == 2
+    step.now = 10.0
+    assert monitor.furthest() is None
 
 
 def test_a_leader_that_heard_of_a_quorum_just_in_time_has_not_lost_it():
     core, options = state(), LogOptions(election_timeout_min_s=0.5, election_timeout_max_s=1.0)
-    contacts = QuorumMonitor(core, options)
-    assert contacts.furthest() is None, "nobody was asked yet"
-    contacts.begin()
+    monitor = QuorumMonitor(core, options)
+    assert monitor.furthest() is None, "no follower has replied yet"
+    monitor.begin()
 
     def lost() -> bool:
-        return contacts.quorum_lost(lambda present: len(present) >= 2)
+        return monitor.quorum_lost(lambda present: len(present) >= 2)
 
     core.now = 0.5
     assert not any(lost() for _ in range(100)), "an election timeout ago is still in time"
@@ -188,21 +188,21 @@ def test_a_leader_that_heard_of_a_quorum_just_in_time_has_not_lost_it():
     while not lost():
         heartbeats += 1
     assert heartbeats * options.heartbeat_s > 0.5 >= (heartbeats - 1) * options.heartbeat_s
-    contacts.heard(3, 8)
-    contacts.heard(2, 7)
-    assert contacts.furthest() == 3
+    monitor.heard(3, 8)
+    monitor.heard(2, 7)
+    assert monitor.furthest() == 3
     core.now = 1.0
-    contacts.heard(2, 7)
+    monitor.heard(2, 7)
     core.now = 1.75
-    assert contacts.furthest() == 2, "the other was not heard of for the longer election timeout"
+    assert monitor.furthest() == 2, "the other was not heard of for the longer election timeout"
 
 
-# -------------------------------------------------------------------------------------------------------------- rounds
+# ------------------------------------------------------------------------------------------------------------ ReadIndex
 
 
-def test_an_acknowledgement_counts_for_its_round_and_those_before_it_and_for_none_that_was_not_begun():
-    turn = state(n=5)
-    rounds = ReadIndexQueue(turn, LogOptions())
+def test_an_acknowledgement_covers_earlier_rounds_but_not_future_ones():
+    step = state(n=5)
+    rounds = ReadIndexQueue(step, LogOptions())
     rounds.begin()
     assert not rounds.begin_round(1), "nothing waits"
     for token, index in ((1, 10), (2, 20)):
@@ -211,54 +211,54 @@ def test_an_acknowledgement_counts_for_its_round_and_those_before_it_and_for_non
     rounds.on_acknowledged(2, 1)
     assert rounds.confirmed(two_of) == 1
     rounds.grant(two_of)
-    assert [(grant.token, grant.frontier) for grant in turn.effects.reads] == [(1, 10)]
+    assert [(grant.token, grant.frontier) for grant in step.effects.reads] == [(1, 10)]
     rounds.on_acknowledged(3, 99)
     assert rounds.confirmed(two_of) == 2
     rounds.on_read(3)
     rounds.begin_round(30)
     rounds.grant(two_of)
-    assert [grant.token for grant in turn.effects.reads] == [1, 2], "99 was not an answer to a round to come"
+    assert [grant.token for grant in step.effects.reads] == [1, 2], "99 was not an answer to a round to come"
     rounds.check()
 
 
-# -------------------------------------------------------------------------------------------------------------- wishes
+# ---------------------------------------------------------------------------------------------------- snapshot requests
 
 
-def test_a_wish_is_open_until_it_is_of_no_use_or_patience_ends():
-    turn = state()
-    wishes = SnapshotRequester(turn)
-    assert not wishes.is_pending(0)
-    wishes.request(2, 10)
-    assert wishes.is_pending(9)
-    assert not wishes.is_pending(10)
-    turn.now = SNAPSHOT_TIMEOUT_S - 0.5
-    assert wishes.is_pending(9)
-    turn.now = SNAPSHOT_TIMEOUT_S
-    assert not wishes.is_pending(9)
-    wishes.request(2, 10)
-    wishes.forget()
-    assert not wishes.is_pending(9)
+def test_a_snapshot_request_is_pending_until_it_is_obsolete_or_times_out():
+    step = state()
+    requests = SnapshotRequester(step)
+    assert not requests.is_pending(0)
+    requests.request(2, 10)
+    assert requests.is_pending(9)
+    assert not requests.is_pending(10)
+    step.now = SNAPSHOT_TIMEOUT_S - 0.5
+    assert requests.is_pending(9)
+    step.now = SNAPSHOT_TIMEOUT_S
+    assert not requests.is_pending(9)
+    requests.request(2, 10)
+    requests.forget()
+    assert not requests.is_pending(9)
 
 
-# ------------------------------------------------------------------------------------------------------------ the tail
+# ------------------------------------------------------------------------------------------------------------ retention
 
 
-def test_a_tail_is_bounded_by_slots_and_by_bytes_as_far_as_they_are_known():
-    tail = LogRetention(LogOptions(tail_slots=4, tail_bytes_max=100))
+def test_retention_is_bounded_by_slots_and_by_known_bytes():
+    retention = LogRetention(LogOptions(tail_slots=4, tail_bytes_max=100))
     for slot in range(1, 11):
-        tail.delivered(slot, 10)
-    assert tail.floor(10) == 6
-    tail.delivered(11, 85)
-    assert tail.floor(11) == 9
-    assert tail.floor(9) == 9, "never beyond the snapshot"
-    tail.clear()
-    assert tail.floor(9) == 5
+        retention.delivered(slot, 10)
+    assert retention.floor(10) == 6
+    retention.delivered(11, 85)
+    assert retention.floor(11) == 9
+    assert retention.floor(9) == 9, "never beyond the snapshot"
+    retention.clear()
+    assert retention.floor(9) == 5
 
 
 # ------------------------------------------------------------------------------------------------------------ the terms
 
 
-def test_terms_are_kept_as_runs():
+def test_terms_are_run_length_encoded():
     terms = Terms(3, 1)
     for index, term in ((5, 2), (9, 4)):
         terms.begin(index, term)

@@ -1,4 +1,4 @@
-"""Which changes of the members leave a cluster that can go on."""
+"""Tests of membership change planning: a change is allowed only if the resulting cluster can decide."""
 
 import itertools
 import random
@@ -24,8 +24,8 @@ def cluster(size: int, spec: ProtocolSpec = MULTIPAXOS, **options: int) -> Confi
     return Configuration(1, tuple(map(Member, range(1, size + 1))), spec.name, options)
 
 
-def lives_on(spec: ProtocolSpec, configuration: Configuration, up: frozenset[int], voting: frozenset[int]) -> bool:
-    """Play admission out: who is up is admitted once enough others that are up have its disk on record."""
+def can_decide(spec: ProtocolSpec, configuration: Configuration, up: frozenset[int], voting: frozenset[int]) -> bool:
+    """Simulate admission: a live replica is admitted once enough live peers have recorded its disk."""
     members = frozenset(configuration.replicas)
     voters = up & voting & members
     for each in up & members:
@@ -51,7 +51,7 @@ def test_with_two_of_five_down_a_live_member_is_replaced_in_two_steps() -> None:
 
 
 @pytest.mark.parametrize("size", [3, 5, 7])
-def test_what_is_down_is_replaced_at_once(size: int) -> None:
+def test_a_dead_member_is_replaced_in_one_step(size: int) -> None:
     up = frozenset(range(1, size // 2 + 2))
     (only,) = plan_change(MULTIPAXOS, cluster(size), remove=size, newcomer=Member(NEW), up=up, voting=up)
     assert set(only.replicas) == {*range(1, size), NEW}
@@ -64,16 +64,16 @@ def test_a_live_member_that_every_election_needs_is_not_replaced() -> None:
 
 
 @pytest.mark.parametrize("size", range(1, 8))
-def test_no_change_is_let_through_that_ends_the_cluster_and_none_refused_that_does_not(size: int) -> None:
+def test_a_change_is_rejected_exactly_when_it_would_stall_the_cluster(size: int) -> None:
     draw = random.Random(size)
-    everybody = range(1, size + 1)
+    members = range(1, size + 1)
     for down in range((size + 1) // 2):
-        for lost in itertools.combinations(everybody, down):
-            up = frozenset(everybody) - set(lost)
-            remove = draw.choice(everybody)
+        for lost in itertools.combinations(members, down):
+            up = frozenset(members) - set(lost)
+            remove = draw.choice(members)
             new = frozenset({NEW})
             one = next_configuration(MULTIPAXOS, cluster(size), remove=remove, newcomer=Member(NEW))
-            possible = lives_on(MULTIPAXOS, one, up | new, up)
+            possible = can_decide(MULTIPAXOS, one, up | new, up)
             assert possible == (not find_obstacle(MULTIPAXOS, one, up=up | new, voting=up))
             try:
                 plan = plan_change(MULTIPAXOS, cluster(size), remove=remove, newcomer=Member(NEW), up=up, voting=up)
@@ -83,12 +83,12 @@ def test_no_change_is_let_through_that_ends_the_cluster_and_none_refused_that_do
             assert len(plan) == 1 if possible else 2
             voting = up
             for configuration in plan:
-                assert lives_on(MULTIPAXOS, configuration, up | new, voting)
+                assert can_decide(MULTIPAXOS, configuration, up | new, voting)
                 voting |= new
 
 
 @pytest.mark.parametrize(("q1", "q2"), [(1, 3), (2, 2), (3, 1), (3, 3), (0, 1), (2, 0)])
-def test_quorums_of_a_size_follow_the_number_of_members(q1: int, q2: int) -> None:
+def test_counted_quorums_follow_the_number_of_members(q1: int, q2: int) -> None:
     named = {name: size for name, size in (("q1", q1), ("q2", q2)) if size}
     before = cluster(3, FPAXOS, **named)
     assert next_configuration(FPAXOS, before, remove=1, newcomer=Member(NEW)).options == named
@@ -100,7 +100,7 @@ def test_quorums_of_a_size_follow_the_number_of_members(q1: int, q2: int) -> Non
     assert next_configuration(FPAXOS, smaller, remove=2).replicas == (3,)
 
 
-def test_quorums_can_be_named_with_the_change() -> None:
+def test_quorum_sizes_can_be_set_with_the_change() -> None:
     larger = next_configuration(
         FPAXOS, cluster(3, FPAXOS, q1=2, q2=2), newcomer=Member(NEW), options={"q1": 4, "q2": 1}
     )

@@ -1,4 +1,4 @@
-"""MultiPaxos, told as stories: propose, deliver, crash, campaign."""
+"""Scripted tests of MultiPaxos: replication, elections, catch-up, restart, reads and sealing."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def successor_of(configuration: Configuration, *replicas: int) -> Configuration:
 # ------------------------------------------------------------------------------------------------------ the happy path
 
 
-def test_what_is_proposed_is_delivered_everywhere_in_one_order():
+def test_proposals_are_delivered_everywhere_in_one_order():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a", b"b")
@@ -59,10 +59,10 @@ def test_what_is_proposed_is_delivered_everywhere_in_one_order():
     story.deliver_all()
     story.wait(0.05)
     assert story[1].log == story[2].log == story[3].log == [b"a", b"b", b"c"]
-    assert story[1].driver.status().decided == 2, "a turn's commands share a slot"
+    assert story[1].driver.status().decided == 2, "a step's commands share a slot"
 
 
-def test_a_heartbeat_syncs_the_marks_of_a_quiet_log_once_and_those_of_a_busy_one_never():
+def test_a_heartbeat_syncs_the_watermarks_of_an_idle_log_once_and_of_a_busy_log_never():
     story = Story(3)
     story.elect(1)
     story.wait(0.2)
@@ -75,9 +75,9 @@ def test_a_heartbeat_syncs_the_marks_of_a_quiet_log_once_and_those_of_a_busy_one
         story[1].propose(b"a")
         story.deliver_all()
         story.wait(0.05)
-        assert groups() == [group + count for group in before], "a group for the vote, and none for the marks"
+        assert groups() == [group + count for group in before], "a group for the vote, and none for the watermarks"
     story.wait(0.2)
-    assert groups() == [group + 5 for group in before], "now nothing else takes the marks along"
+    assert groups() == [group + 5 for group in before], "no other write carries the watermarks"
 
 
 def test_with_a_batch_of_one_every_operation_has_a_slot_to_itself():
@@ -88,7 +88,7 @@ def test_with_a_batch_of_one_every_operation_has_a_slot_to_itself():
     assert story[1].driver.status().decided == 3
 
 
-def test_slots_of_one_turn_travel_together_as_far_as_a_message_may_go():
+def test_slots_of_one_step_share_a_message_up_to_the_chunk_limit():
     story = Story(3, options={"batch_max": 1, "chunk_bytes_max": 1000})
     story.elect(1)
     heard = story.tap(Accept)
@@ -104,7 +104,7 @@ def test_slots_of_one_turn_travel_together_as_far_as_a_message_may_go():
     assert story[1].log[-1] == b"last"
 
 
-def test_a_queue_that_a_command_filled_beyond_its_bound_accepts_no_more():
+def test_a_queue_filled_beyond_its_limit_accepts_no_more():
     story = Story(3, options={"window_slots": 1, "queue_max": 3, "batch_max": 1})
     story.elect(1)
     story.isolate(1)
@@ -139,7 +139,7 @@ def test_slots_are_in_flight_together_and_decided_in_any_order():
     assert story[1].log == [b"first", b"second"]
 
 
-def test_accepts_leave_before_the_leaders_own_disk_is_done_and_its_vote_counts_after():
+def test_accepts_are_sent_before_the_leader_syncs_and_its_vote_counts_after():
     story = Story(3)
     story.elect(1)
     story[1].syncs = False
@@ -155,7 +155,7 @@ def test_accepts_leave_before_the_leaders_own_disk_is_done_and_its_vote_counts_a
     assert story[1].log == [b"a"]
 
 
-def test_a_follower_delivers_what_its_own_disk_has_and_nothing_else():
+def test_a_follower_delivers_only_locally_durable_slots():
     story = Story(3)
     story.elect(1)
     story[2].syncs = False
@@ -169,7 +169,7 @@ def test_a_follower_delivers_what_its_own_disk_has_and_nothing_else():
     assert story[2].log == [b"a"]
 
 
-def test_an_accept_carries_the_news_of_a_decision_and_spares_it_the_journey():
+def test_an_accept_piggybacks_the_commit_index():
     story = Story(3)
     story.elect(1)
     commits: list[int] = []
@@ -192,7 +192,7 @@ def test_an_accept_carries_the_news_of_a_decision_and_spares_it_the_journey():
     assert commits
 
 
-def test_the_news_of_a_decision_travels_by_itself_when_nothing_follows():
+def test_a_commit_is_sent_alone_when_no_accept_follows():
     story = Story(3)
     story.elect(1)
     story.wait(0.05)
@@ -222,7 +222,7 @@ def test_a_decided_value_that_cannot_be_decoded_stops_the_replica():
         story[2].step(Received(1, Commit(ballot, 1)))
 
 
-def test_a_single_replica_leads_at_once_and_decides_when_its_disk_has_it():
+def test_a_single_replica_leads_at_once_and_decides_after_its_sync():
     story = Story(1)
     assert story[1].leads()
     story[1].syncs = False
@@ -234,10 +234,10 @@ def test_a_single_replica_leads_at_once_and_decides_when_its_disk_has_it():
     assert story[1].granted == {1: 1}
 
 
-# ------------------------------------------------------------------------------------------------------------ refusals
+# ----------------------------------------------------------------------------------------------------------- rejections
 
 
-def test_a_follower_refuses_with_a_hint_and_definitely():
+def test_a_follower_rejects_definitely_with_a_leader_hint():
     story = Story(3)
     story.elect(1)
     story[2].propose(b"a")
@@ -248,7 +248,7 @@ def test_a_follower_refuses_with_a_hint_and_definitely():
     assert (refused.reason, refused.hint) == (Reason.NOT_LEADER, 1)
 
 
-def test_what_the_queue_has_no_room_for_is_refused_before_it_is_proposed():
+def test_commands_that_overflow_the_queue_are_rejected_before_being_proposed():
     story = Story(3, options={"window_slots": 2, "queue_max": 3, "batch_max": 1})
     story.elect(1)
     story.isolate(1)
@@ -288,7 +288,7 @@ def test_bytes_in_flight_are_bounded():
     assert story[1].driver.status().queued == 3
 
 
-def test_a_deposed_leader_gives_up_on_what_it_proposed_indefinitely_and_on_what_it_queued_definitely():
+def test_a_deposed_leader_rejects_proposed_commands_as_indefinite_and_queued_ones_as_definite():
     story = Story(3, options={"window_slots": 1, "batch_max": 1})
     story.elect(1)
     story.isolate(1)
@@ -305,7 +305,7 @@ def test_a_deposed_leader_gives_up_on_what_it_proposed_indefinitely_and_on_what_
 # ----------------------------------------------------------------------------------------------------------- elections
 
 
-def test_a_follower_that_misses_its_leader_takes_over():
+def test_a_follower_is_elected_after_losing_its_leader():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a")
@@ -319,7 +319,7 @@ def test_a_follower_that_misses_its_leader_takes_over():
     assert leader.log == [b"a", b"b"]
 
 
-def test_a_voter_that_hears_the_leader_refuses_a_poll():
+def test_a_voter_in_contact_with_the_leader_rejects_a_pre_vote():
     story = Story(3)
     story.elect(1)
     story.cut = {(1, 3), (3, 1)}
@@ -329,7 +329,7 @@ def test_a_voter_that_hears_the_leader_refuses_a_poll():
     assert story[3].driver.status().role == "candidate"
 
 
-def test_a_voter_that_has_just_started_waits_before_it_helps_to_depose_anyone():
+def test_a_voter_rejects_pre_votes_just_after_starting():
     story = Story(3)
     story.elect(1)
     story.isolate(3)
@@ -384,7 +384,7 @@ def test_ballots_grow_across_restarts():
         assert story[1].driver.status().ballot == expected
 
 
-def test_a_promise_that_was_not_durable_was_never_given():
+def test_an_unsynced_promise_is_never_sent():
     story = Story(3)
     story[1].syncs = False
     for replica in (1, 2, 3):
@@ -412,16 +412,16 @@ def test_a_ballot_that_is_not_durable_proposes_nothing_even_where_one_replica_el
     assert story[1].leads()
 
 
-def test_slots_that_a_new_leader_knew_to_be_decided_are_passed_over():
+def test_a_new_leader_skips_slots_known_to_be_decided():
     story = Story(3, options={"window_slots": 1, "batch_max": 1})
     story.elect(1)
     story.isolate(3)
     second = encode_batch((Command(b"second"),))
 
-    def no_news(sender, to, message):
+    def drop_commits(sender, to, message):
         return isinstance(message, Commit | Heartbeat) or (isinstance(message, Accept) and message.first == 2)
 
-    story.lose = no_news
+    story.lose = drop_commits
     story[1].propose(b"first", b"second")
     story.deliver_all()
     story[2].step(Received(1, Accept(story[1].inner._state.ballot, 2, (second,), 0)))
@@ -438,7 +438,7 @@ def test_slots_that_a_new_leader_knew_to_be_decided_are_passed_over():
     assert story[3].log == [b"first", b"second", b"third"]
 
 
-def test_a_leader_that_is_told_of_another_decision_in_its_slot_survives_until_it_is_deposed():
+def test_a_leader_ignores_a_conflicting_catch_up_reply_until_it_is_deposed():
     story = Story(3)
     story.elect(1)
     story.isolate(1)
@@ -447,7 +447,7 @@ def test_a_leader_that_is_told_of_another_decision_in_its_slot_survives_until_it
     story[2].propose(b"new")
     story.deliver_all()
     late = Decided(1, (encode_batch((Command(b"new"),)),), decided=1, floor=0)
-    story[1].step(Received(3, late))  # an answer to a question from before it led
+    story[1].step(Received(3, late))  # the reply to a request from before it led
     assert story[1].log == []
     story.heal()
     story.wait(0.3)
@@ -467,7 +467,7 @@ def test_a_slow_disk_does_not_make_a_candidate_start_over():
     assert story[1].driver.status().ballot == "1.1.1"
 
 
-def test_leadership_is_handed_over_once_what_is_in_flight_has_finished():
+def test_leadership_is_transferred_once_the_pipeline_is_drained():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a")
@@ -497,7 +497,7 @@ def test_without_a_named_successor_the_most_advanced_follower_is_chosen():
     assert story[3].leads()
 
 
-def test_only_the_leader_itself_asks_for_a_successor():
+def test_timeout_now_is_accepted_only_from_the_leader():
     story = Story(3)
     story.elect(1)
     ballot = Ballot(*map(int, story[1].driver.status().ballot.split(".")))
@@ -511,7 +511,7 @@ def test_only_the_leader_itself_asks_for_a_successor():
     assert story[3].leads()
 
 
-def test_a_refusal_of_an_earlier_ballot_does_not_depose_nor_does_one_that_knows_no_higher():
+def test_a_nack_of_an_old_ballot_or_without_a_higher_promise_does_not_depose():
     story = Story(3)
     story.elect(1)
     ballot = Ballot(*map(int, story[1].driver.status().ballot.split(".")))
@@ -523,7 +523,7 @@ def test_a_refusal_of_an_earlier_ballot_does_not_depose_nor_does_one_that_knows_
     assert not story[1].leads()
 
 
-def test_yielding_alone_changes_nothing():
+def test_a_sole_member_ignores_yield():
     story = Story(1)
     story[1].yields()
     story[1].propose(b"a")
@@ -556,7 +556,7 @@ def test_a_replica_that_is_not_admitted_learns_but_neither_votes_nor_campaigns()
     assert story[1].log == story[3].log == [b"a", b"b"]
 
 
-def test_nobody_is_elected_before_a_quorum_is_admitted():
+def test_no_leader_is_elected_before_a_quorum_is_admitted():
     story = Story(3, voting=False)
     story.wait(3)
     assert story.leader() is None
@@ -569,7 +569,7 @@ def test_nobody_is_elected_before_a_quorum_is_admitted():
 # --------------------------------------------------------------------------------------------------- loss and catch-up
 
 
-def test_accepts_that_were_lost_are_sent_again_to_those_who_lack_them():
+def test_lost_accepts_are_resent_to_the_followers_that_lack_them():
     story = Story(3)
     story.elect(1)
     story.isolate(1)
@@ -582,7 +582,7 @@ def test_accepts_that_were_lost_are_sent_again_to_those_who_lack_them():
     assert sorted(to for _, to, _ in sent) == [2, 3], "each once"
 
 
-def test_a_peer_that_came_back_is_sent_what_it_has_not_answered_at_once():
+def test_a_reconnected_peer_is_sent_unacknowledged_slots_at_once():
     story = Story(3)
     story.elect(1)
     story.isolate(1)
@@ -594,7 +594,7 @@ def test_a_peer_that_came_back_is_sent_what_it_has_not_answered_at_once():
     assert story[1].log == [b"a"]
 
 
-def test_what_is_repeated_is_cut_into_messages_that_fit_a_frame():
+def test_retransmissions_are_split_to_fit_a_frame():
     story = Story(3, options={"chunk_bytes_max": 1000, "batch_max": 1})
     story.elect(1)
     story.lose = lambda sender, to, message: isinstance(message, Accept)
@@ -609,7 +609,7 @@ def test_what_is_repeated_is_cut_into_messages_that_fit_a_frame():
     assert story[2].log[-1] == b"last"
 
 
-def test_what_is_repeated_travels_together():
+def test_retransmitted_slots_share_a_message():
     story = Story(3, options={"batch_max": 1})
     story.elect(1)
     story.lose = lambda sender, to, message: isinstance(message, Accept)
@@ -622,7 +622,7 @@ def test_what_is_repeated_travels_together():
 
 
 @pytest.mark.parametrize(("chunk_bytes", "count"), [(1 << 20, 5), (150, 2), (1, 1)])
-def test_a_peer_hands_on_as_much_of_its_log_as_fits_a_message(chunk_bytes, count):
+def test_a_catch_up_reply_holds_as_much_log_as_fits_a_message(chunk_bytes, count):
     story = Story(3, options={"batch_max": 1, "chunk_bytes_max": chunk_bytes})
     story.elect(1)
     for number in range(5):
@@ -635,7 +635,7 @@ def test_a_peer_hands_on_as_much_of_its_log_as_fits_a_message(chunk_bytes, count
     assert [len(message.values) for _, to, message in heard[:1]] == [count]
 
 
-def test_what_everybody_knows_to_be_decided_is_not_announced_again():
+def test_a_commit_index_is_not_announced_twice():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a")
@@ -681,7 +681,7 @@ def test_a_laggard_catches_up_from_the_log_in_chunks():
 
 
 def far_behind(slots: int, size: int = 1) -> Story:
-    """Replica 3 lacks so many slots, and each is a chunk."""
+    """Return a cluster in which replica 3 lacks `slots` slots of one chunk each."""
     story = Story(3, options={"chunk_bytes_max": 1, "batch_max": 1})
     story.elect(1)
     story.isolate(3)
@@ -707,7 +707,7 @@ def test_large_chunks_come_singly_so_that_heartbeats_do_not_wait_behind_many():
     assert [message.first for _, _, message in asked] == list(range(1, 13))
 
 
-def test_a_chunk_that_is_lost_among_several_is_asked_for_by_itself_when_it_is_overdue():
+def test_a_chunk_lost_among_several_is_requested_alone_after_a_timeout():
     story = far_behind(SINGLE_CHUNKS + CHUNKS_MAX)
     asked = []
 
@@ -725,7 +725,7 @@ def test_a_chunk_that_is_lost_among_several_is_asked_for_by_itself_when_it_is_ov
 
 
 @pytest.mark.parametrize(("last", "firsts"), [(0, [2]), (1, [2]), (4, [2, 3, 4]), (999, [2, 3, 4, 5, 6, 7, 8, 9])])
-def test_a_peer_sends_no_more_chunks_than_there_is_room_for_and_than_one_answer_may_have(last, firsts):
+def test_a_catch_up_reply_respects_the_requested_range_and_the_chunk_limit(last, firsts):
     story = far_behind(20)
     story.wait(0.1)
     answers = story.tap(Decided)
@@ -734,7 +734,7 @@ def test_a_peer_sends_no_more_chunks_than_there_is_room_for_and_than_one_answer_
     assert [message.first for _, _, message in answers] == firsts
 
 
-def test_a_peer_hands_on_what_is_decided_and_not_delivered_there_yet():
+def test_catch_up_serves_slots_that_are_decided_but_not_delivered():
     story = Story(3)
     story.elect(1)
     story[2].syncs = False
@@ -764,7 +764,7 @@ def test_a_peer_that_knows_no_more_and_has_truncated_nothing_is_not_asked_for_a_
     assert story[3].snapshot_requests == []
 
 
-def test_a_promise_that_fits_travels_in_one_part():
+def test_a_small_promise_is_sent_in_one_part():
     story = Story(3)
     story.elect(1)
     story.isolate(3)
@@ -783,7 +783,7 @@ def test_a_promise_that_fits_travels_in_one_part():
     assert story[3].log == [b"0", b"1", b"2", b"3"]
 
 
-def test_an_acceptor_far_behind_still_votes_and_keeps_what_lies_beyond_its_window_on_disk():
+def test_a_lagging_acceptor_still_votes_and_keeps_slots_beyond_its_window_on_disk():
     story = Story(3, options={"window_slots": 4, "batch_max": 1})
     story.elect(1)
     story.isolate(3)
@@ -803,7 +803,7 @@ def test_an_acceptor_far_behind_still_votes_and_keeps_what_lies_beyond_its_windo
     assert story[3].log == story[1].log
 
 
-def test_a_laggard_whose_entries_are_gone_asks_for_a_snapshot_and_goes_on_behind_it():
+def test_a_laggard_whose_entries_are_gone_requests_a_snapshot_and_continues_after_it():
     story = Story(3, options={"tail_slots": 2})
     story.elect(1)
     story.isolate(3)
@@ -813,7 +813,7 @@ def test_a_laggard_whose_entries_are_gone_asks_for_a_snapshot_and_goes_on_behind
     story[1].take_snapshot()
     story.heal()
     story.wait(0.1)
-    assert [(wish.peer, wish.frontier) for wish in story[3].snapshot_requests] == [(1, 8)], (
+    assert [(request.peer, request.frontier) for request in story[3].snapshot_requests] == [(1, 8)], (
         "once, though it has to wait"
     )
     story.wait(1)
@@ -826,7 +826,7 @@ def test_a_laggard_whose_entries_are_gone_asks_for_a_snapshot_and_goes_on_behind
     assert story[3].applied == 11
 
 
-def test_a_snapshot_that_cannot_be_had_is_wished_for_again():
+def test_an_unavailable_snapshot_is_requested_again():
     story = Story(3, options={"tail_slots": 0})
     story.elect(1)
     story.isolate(3)
@@ -840,7 +840,7 @@ def test_a_snapshot_that_cannot_be_had_is_wished_for_again():
     assert len(story[3].snapshot_requests) == 2
 
 
-def test_a_snapshot_that_arrives_at_its_wisher_once_that_leads_makes_it_give_way():
+def test_a_leader_steps_down_when_a_snapshot_it_requested_earlier_arrives():
     story = Story(3, options={"tail_slots": 0})
     story.elect(1)
     story.isolate(3)
@@ -856,17 +856,17 @@ def test_a_snapshot_that_arrives_at_its_wisher_once_that_leads_makes_it_give_way
     story.lose = lambda sender, to, message: isinstance(message, Accepted)
     story.elect(3)
     story[3].propose(b"b")
-    story[3].install_from(story[1])  # it was under way all the while
+    story[3].install_from(story[1])  # the transfer was in flight all along
     assert not story[3].leads()
     assert [(r.command.payload, r.definite) for r in story[3].rejections] == [(b"b", False)]
     story.lose = lambda sender, to, message: False
     story.heal()
     story.wait(2)
     assert story[1].log == [b"a", b"b"], "it had been proposed, and the next leader recovers it"
-    assert story[3].log == [b"b"], "behind the snapshot"
+    assert story[3].log == [b"b"], "after the snapshot"
 
 
-def test_a_tail_is_kept_behind_a_snapshot_within_slots_and_bytes():
+def test_log_retention_before_a_snapshot_is_bounded_by_slots_and_bytes():
     story = Story(1, options={"tail_slots": 5})
     for number in range(20):
         story[1].propose(b"%d" % number)
@@ -901,7 +901,7 @@ def test_a_snapshot_erases_no_promise_and_no_vote_above_it():
     ]
 
 
-def test_a_snapshot_that_is_no_news_any_more_is_not_waited_for():
+def test_an_obsolete_snapshot_request_is_not_waited_for():
     story = Story(3, options={"tail_slots": 0})
     story.elect(1)
     story.isolate(3)
@@ -920,7 +920,7 @@ def test_a_snapshot_that_is_no_news_any_more_is_not_waited_for():
     assert [message.first for _, _, message in sent] == [2]
 
 
-def test_memory_that_is_full_leaves_the_rest_of_the_log_on_disk_until_there_is_room(monkeypatch):
+def test_slots_beyond_the_memory_limit_stay_on_disk_until_there_is_space(monkeypatch):
     monkeypatch.setattr("replica.consensus.multipaxos.log.LOAD_BYTES_MAX", 290)
     held: list[int] = []
     load = Log._load
@@ -943,10 +943,10 @@ def test_memory_that_is_full_leaves_the_rest_of_the_log_on_disk_until_there_is_r
     story.wait(0.05, only=[2])
     assert story[2].log == story[1].log
     assert len(held) > 5
-    assert max(held) < 290 + 100, "one value more than there was room for at most"
+    assert max(held) < 290 + 100, "one value more than the limit at most"
 
 
-def test_what_was_learned_out_of_order_is_reported_as_decided():
+def test_slots_learned_out_of_order_are_reported_as_decided():
     story = Story(3)
     story.elect(1)
     story.isolate(1)
@@ -974,10 +974,10 @@ def test_a_replica_that_lost_its_state_replays_its_log():
     story[2].log.clear()
     story.isolate(2)
     story[2].start()
-    assert story[2].log == [b"0", b"1", b"2", b"3", b"4"], "without asking anybody"
+    assert story[2].log == [b"0", b"1", b"2", b"3", b"4"], "without catch-up"
 
 
-def test_a_long_replay_is_spread_over_turns():
+def test_a_long_replay_is_spread_over_steps():
     story = Story(3, options={"batch_max": 1})
     story.elect(1)
     for _ in range(3):
@@ -1004,7 +1004,7 @@ def test_a_single_replica_recovers_what_it_had_written_and_never_reuses_a_slot()
     assert story[1].log == [b"a", b"b"]
 
 
-def test_a_state_ahead_of_the_log_is_taken_for_decided():
+def test_a_state_ahead_of_the_log_counts_as_decided():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"a")
@@ -1026,7 +1026,7 @@ def test_a_state_ahead_of_the_log_is_taken_for_decided():
     assert story[2].log == [b"a", b"b"]
 
 
-def test_votes_beneath_an_installed_snapshot_are_void_even_if_a_crash_kept_them():
+def test_votes_below_an_installed_snapshot_are_invalid_even_if_a_crash_kept_them():
     story = Story(3, options={"tail_slots": 0})
     story.elect(1)
     story[1].syncs = False
@@ -1052,7 +1052,7 @@ def test_votes_beneath_an_installed_snapshot_are_void_even_if_a_crash_kept_them(
     story.wires.clear()
     story[3].step(Received(1, CatchUp(1)))
     answer = story.codec.decode_message(story.wires[-1][3])
-    assert answer == Decided(first=1, values=(), decided=1, floor=1), "it vouches for nothing there"
+    assert answer == Decided(first=1, values=(), decided=1, floor=1), "it cannot serve those slots"
 
 
 def test_a_state_behind_the_log_is_corruption():
@@ -1078,7 +1078,7 @@ def test_a_vote_above_the_promise_is_corruption():
         story[2].start()
 
 
-def test_a_hole_beneath_the_decided_mark_is_corruption():
+def test_a_gap_below_the_decided_index_is_corruption():
     story = Story(1)
     for payload in (b"a", b"b", b"c"):
         story[1].propose(payload)
@@ -1089,7 +1089,7 @@ def test_a_hole_beneath_the_decided_mark_is_corruption():
 
 
 @pytest.mark.parametrize("missing", [1, 2, 3])
-def test_a_hole_in_what_a_peer_asks_for_is_corruption(missing):
+def test_a_gap_in_a_requested_range_is_corruption(missing):
     story = Story(3)
     story.elect(1)
     for payload in (b"a", b"b", b"c"):
@@ -1224,10 +1224,10 @@ def test_flexible_quorums_that_need_not_intersect_are_refused():
         Story(5, spec=FPAXOS, options={"q1": 2, "q2": 3})
 
 
-# ------------------------------------------------------------------------------------------------------------ the seal
+# -------------------------------------------------------------------------------------------------------------- sealing
 
 
-def test_a_seal_ends_the_epoch_behind_everything_that_was_taken_on():
+def test_a_seal_ends_the_epoch_after_all_queued_commands():
     story = Story(3)
     story.elect(1)
     following = successor_of(story.configuration, 1, 2, 3)
@@ -1245,7 +1245,7 @@ def test_a_seal_ends_the_epoch_behind_everything_that_was_taken_on():
         assert (sealed.frontier, sealed.configuration) == (2, following)
 
 
-def test_the_next_epoch_goes_on_behind_the_seal():
+def test_the_next_epoch_continues_after_the_seal():
     story = Story(3)
     story.elect(1)
     story[1].propose(b"before")
@@ -1280,8 +1280,8 @@ def test_a_restart_before_the_switch_reaches_the_seal_again():
     assert story[2].driver.sealed is not None
 
 
-def test_a_new_leader_honours_a_seal_and_voids_what_stands_behind_it():
-    """The seal was accepted by a minority, a value behind it under a higher ballot by another."""
+def test_a_new_leader_honours_a_seal_and_drops_later_slots():
+    """One minority accepted the seal, and another a value in a later slot at a higher ballot."""
     story = Story(5)
     story.elect(1)
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to != 2
@@ -1291,8 +1291,8 @@ def test_a_new_leader_honours_a_seal_and_voids_what_stands_behind_it():
     story.isolate(2)
     story.lose = lambda sender, to, message: isinstance(message, Accept) and (message.first == 1 or to == 2)
     story.elect(3)
-    story[3].propose(b"first")  # accepted by nobody else
-    story[3].propose(b"second")  # chosen at slot 2, behind what will be the seal
+    story[3].propose(b"first")  # no other replica accepts it
+    story[3].propose(b"second")  # chosen at slot 2, after the eventual seal
     story.deliver_all()
     assert story[3].log == []
     story[3].crash()
@@ -1307,7 +1307,7 @@ def test_a_new_leader_honours_a_seal_and_voids_what_stands_behind_it():
         assert sealed.frontier == 1
 
 
-def test_a_leader_that_recovered_a_seal_takes_nothing_on_behind_it():
+def test_a_leader_that_recovered_a_seal_accepts_no_commands():
     story = Story(3)
     story.elect(1)
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to != 2
@@ -1342,7 +1342,7 @@ def test_only_a_leader_seals_once_and_only_into_the_next_epoch():
     assert (last.token, last.reason, last.definite) == (3, Reason.LOST, False)
 
 
-def test_a_replica_that_is_sealed_takes_nothing_more():
+def test_a_sealed_replica_rejects_all_requests():
     story = Story(1)
     following = successor_of(story.configuration, 1)
     story[1].reconfigure(9, following)
@@ -1351,7 +1351,7 @@ def test_a_replica_that_is_sealed_takes_nothing_more():
     assert [(r.token, r.reason) for r in effects.refused_reads] == [(1, Reason.SEALED), (2, Reason.SEALED)]
 
 
-def test_a_candidate_that_needs_a_snapshot_which_is_not_to_be_had_leaves_the_field():
+def test_a_candidate_steps_down_if_the_snapshot_it_needs_is_unavailable():
     story = Story(3, options={"tail_slots": 0})
     story.elect(1)
     story.isolate(3)
@@ -1382,7 +1382,7 @@ def test_a_read_that_waits_when_the_epoch_ends_is_refused():
     assert [(refused.token, refused.reason) for refused in story[1].refused_reads] == [(1, Reason.SEALED)]
 
 
-def test_a_read_is_refused_once_the_seal_is_decided_though_the_leaders_own_disk_has_yet_to_hold_it():
+def test_a_read_is_rejected_once_the_seal_is_decided_even_before_the_leader_syncs_it():
     story = Story(3)
     story.elect(1)
     story[1].syncs = False
@@ -1399,7 +1399,7 @@ def test_a_read_is_refused_once_the_seal_is_decided_though_the_leaders_own_disk_
 # -------------------------------------------------------------------------------------------------------------- values
 
 
-def test_values_tell_a_seal_from_commands_without_being_decoded():
+def test_a_seal_is_recognized_without_decoding():
     story = Story(1)
     seal = encode_seal(story.configuration)
     assert is_seal(seal)
@@ -1411,7 +1411,7 @@ def test_values_tell_a_seal_from_commands_without_being_decoded():
     assert decode_value(encode_batch(commands)) == Batch(commands)
 
 
-def test_a_poll_of_an_earlier_life_counts_for_nothing():
+def test_a_pre_vote_reply_for_an_earlier_incarnation_is_ignored():
     story = Story(3)
     story.isolate(1)
     story[1].clock += 1

@@ -1,4 +1,4 @@
-"""Random schedules: agreement, linearizable reads and progress under loss, duplication, reordering and crashes."""
+"""Randomized MultiPaxos schedules: agreement, linearizable reads and progress under message faults and crashes."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The traps that implementations of MultiPaxos have fallen into, each as a story.
+"""Scripted regression tests for known MultiPaxos implementation bugs.
 
-A story marked `trap` is told twice: the protocol must come out of it, and the protocol with that very bug planted must
-not, or the story proves nothing.
+A test marked `trap` runs twice. The correct protocol must pass it, and the protocol with that bug planted must fail it,
+which proves that the scenario happens.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ from replica.consensus.registry import available, find_protocol
 
 from .story import Story
 
-Tale = Callable[[ProtocolSpec], None]
+Scenario = Callable[[ProtocolSpec], None]
 
 told: set[str] = set()
 
 
-def trap(bug: str) -> Callable[[Tale], Callable[[bool], None]]:
-    """The story holds, and does not hold once ``bug`` is planted."""
+def trap(bug: str) -> Callable[[Scenario], Callable[[bool], None]]:
+    """Require that the scenario passes, and fails once `bug` is planted."""
 
-    def decorate(tale: Tale) -> Callable[[bool], None]:
+    def decorate(scenario: Scenario) -> Callable[[bool], None]:
         told.add(bug)
 
         def test(planted_bug: bool) -> None:
             if not planted_bug:
-                tale(PROTOCOL)
+                scenario(PROTOCOL)
                 return
             with pytest.raises(AssertionError):
-                tale(planted(bug))
+                scenario(planted(bug))
 
-        test.__name__ = tale.__name__
-        test.__doc__ = tale.__doc__
+        test.__name__ = scenario.__name__
+        test.__doc__ = scenario.__doc__
         parametrized: Callable[[bool], None] = pytest.mark.parametrize(
             "planted_bug", [False, True], ids=["sound", "planted"]
         )(test)
@@ -151,7 +151,7 @@ def test_a_vote_counts_once_it_is_durable(spec):
 
 
 @trap("duplicate acknowledgements counted twice")
-def test_an_acknowledgement_that_arrives_twice_is_one(spec):
+def test_a_duplicate_acknowledgement_counts_once(spec):
     story = Story(5, spec=spec)
     story.elect(1)
     story.lose = lambda sender, to, message: to in {3, 4, 5}
@@ -175,8 +175,8 @@ def test_an_acknowledgement_that_arrives_twice_is_one(spec):
 
 
 @trap("log completion matched by slot only")
-def test_the_completion_of_an_overtaken_write_acknowledges_nothing(spec):
-    """The ABA race: two writes to one slot, of which the first is durable and the second still under way."""
+def test_the_completion_of_a_superseded_write_acknowledges_nothing(spec):
+    """The ABA race: of two writes to one slot, the first is durable and the second still in flight."""
     story = Story(3, spec=spec)
     story.elect(1)
     story[1].syncs = False
@@ -209,7 +209,7 @@ def test_the_completion_of_an_overtaken_write_acknowledges_nothing(spec):
 
 
 @trap("quorums that do not intersect")
-def test_nobody_takes_over_without_hearing_from_somebody_who_may_know(spec):
+def test_an_election_needs_a_replica_that_may_know_the_decision(spec):
     story = Story(3, spec=spec)
     story.elect(1)
     story[1].propose(b"first")
@@ -367,7 +367,7 @@ def test_a_replica_that_was_cut_off_does_not_depose_the_leader_when_it_returns(s
     assert story[3].driver.status().leader == 1
 
 
-def test_every_bug_that_can_be_planted_has_its_story():
+def test_every_planted_bug_has_a_scenario():
     assert told == set(BUGS)
 
 
@@ -433,7 +433,7 @@ def test_a_candidate_that_fetches_slowly_is_not_stuck():
     assert story[3].driver.status().ballot == ballot
 
 
-def test_a_candidate_that_can_fetch_nothing_leaves_the_field():
+def test_a_candidate_that_can_fetch_nothing_steps_down():
     story = Story(3)
     story.elect(1)
     story.isolate(3)
@@ -446,7 +446,7 @@ def test_a_candidate_that_can_fetch_nothing_leaves_the_field():
     story.elect(3, accepting=False)
     ballot = story[3].driver.status().ballot
     story.wait(1.5)
-    assert story[3].driver.status().ballot == ballot, "two election timeouts are its patience"
+    assert story[3].driver.status().ballot == ballot, "it waits for two election timeouts"
     story.wait(1.0)
     assert story[3].driver.status().ballot != ballot
     story.lose = lambda sender, to, message: False
@@ -465,7 +465,7 @@ def test_a_member_that_truncated_its_log_provides_a_snapshot_before_anything_is_
     story[1].take_snapshot()
     story[2].take_snapshot()
     story.heal()
-    story[1].yields(3)  # told to take over, 3 campaigns without a poll
+    story[1].yields(3)  # on TimeoutNow, 3 campaigns without a PreVote
     story.deliver_all()
     assert story[3].leads(), "phase 1 is complete"
     story[3].propose(b"4")
@@ -480,7 +480,7 @@ def test_a_member_that_truncated_its_log_provides_a_snapshot_before_anything_is_
     assert story[3].log == [b"4"]
 
 
-def test_a_voter_refuses_the_poll_of_a_candidate_that_would_need_a_snapshot():
+def test_a_voter_rejects_the_pre_vote_of_a_candidate_that_would_need_a_snapshot():
     story = Story(3, options={"tail_slots": 0})
     story.elect(1)
     story.isolate(3)

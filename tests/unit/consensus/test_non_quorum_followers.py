@@ -1,4 +1,4 @@
-"""Whom a leader can do without for the moment."""
+"""Tests of `Protocol.spare`: the followers that a leader did not need for its last quorum."""
 
 import pytest
 
@@ -26,11 +26,11 @@ def spare_without(story, absent, ask):
 @pytest.mark.parametrize(
     "ask", [lambda leader: leader.propose(b"x"), lambda leader: leader.read(7)], ids=["put", "get"]
 )
-def test_who_was_not_in_the_last_quorum_is_spare(story, ask):
+def test_followers_outside_the_last_quorum_are_reported(story, ask):
     assert [spare_without(story, absent, ask) for absent in (3, 2, 3)] == [{3}, {2}, {3}]
 
 
-def test_nobody_is_spare_to_a_follower_or_to_a_leader_that_hands_over(story):
+def test_a_follower_or_a_transferring_leader_reports_none(story):
     assert spare_without(story, 3, lambda leader: leader.propose(b"x"))
     story[1].yields(3)
     assert not any(story[replica].driver.protocol.spare for replica in (1, 2, 3))
@@ -44,7 +44,7 @@ def test_nobody_is_spare_to_a_follower_or_to_a_leader_that_hands_over(story):
     ],
     ids=["wpaxos", "epaxos"],
 )
-def test_without_a_leader_a_replica_is_spare_only_while_it_has_no_clients(make, ask):
+def test_a_leaderless_protocol_reports_a_replica_only_while_it_has_no_clients(make, ask):
     story = make(3)
     ask(story[1], b"x")
     story.deliver_all()

@@ -1,4 +1,4 @@
-"""The protocol without replication, told as stories."""
+"""Scripted tests of the null protocol."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_restart_delivers_what_the_state_lacks_and_reuses_no_slot():
     assert story[1].log == [b"a", b"b", b"d"]
 
 
-def test_a_long_replay_is_spread_over_turns_and_comes_before_what_is_new():
+def test_a_long_replay_is_spread_over_steps_and_precedes_new_commands():
     story = alone(batch_max=1)
     for _ in range(5):
         story[1].propose(*(b"%d" % number for number in range(900)))
@@ -62,7 +62,7 @@ def test_a_long_replay_is_spread_over_turns_and_comes_before_what_is_new():
     assert story[1].granted[1] >= 4500
 
 
-def test_the_log_is_cut_behind_a_snapshot():
+def test_the_log_is_truncated_after_a_snapshot():
     story = alone()
     for payload in (b"a", b"b", b"c"):
         story[1].propose(payload)
@@ -74,7 +74,7 @@ def test_the_log_is_cut_behind_a_snapshot():
     assert story[1].applied == 4
 
 
-def test_overload_is_refused_definitely_and_passes():
+def test_overload_is_rejected_definitely_and_is_temporary():
     story = alone(queue_max=2)
     story[1].syncs = False
     story[1].step(Proposed(tuple(Command(b"%d" % number) for number in range(4))))
@@ -87,7 +87,7 @@ def test_overload_is_refused_definitely_and_passes():
     assert story[1].driver.status().accepting
 
 
-def test_a_state_restored_from_elsewhere_is_gone_on_from():
+def test_the_log_continues_from_a_restored_state():
     story = alone()
     story[1].propose(b"a")
     story[1].applied = 7
@@ -97,7 +97,7 @@ def test_a_state_restored_from_elsewhere_is_gone_on_from():
     assert list(story[1].disk.durable["log"]) == [(8).to_bytes(8, "big")]
 
 
-def test_what_cannot_be_is_refused_definitely():
+def test_invalid_requests_are_rejected_definitely():
     story = alone(queue_max=1)
     story[1].propose(bytes(4 << 20))
     assert story[1].rejections[0].reason == Reason.UNSUPPORTED
@@ -132,7 +132,7 @@ def test_a_seal_ends_the_epoch_and_is_reached_again_after_a_restart():
     assert story[1].applied == 3
 
 
-def test_a_replica_that_is_not_admitted_takes_nothing():
+def test_a_replica_that_is_not_admitted_rejects_all_requests():
     story = Story(1, spec=PROTOCOL, voting=False)
     story[1].propose(b"a")
     story[1].read(1)

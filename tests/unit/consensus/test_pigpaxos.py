@@ -1,10 +1,10 @@
-"""PigPaxos, told as stories: who relays."""
+"""Scripted test of relay selection in PigPaxos."""
 
 from replica.consensus.pigpaxos import PROTOCOL
 from tests.unit.consensus.story import Story
 
 
-def test_a_follower_that_is_down_holds_up_no_round():
+def test_a_failed_follower_delays_no_round():
     story = Story(5, spec=PROTOCOL, seed=1)
     story.elect(1)
     story[2].crash()

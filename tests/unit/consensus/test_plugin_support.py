@@ -1,4 +1,4 @@
-"""Ballots, the log window, the registry and options by themselves."""
+"""Unit tests of ballots, the log window, the protocol registry and option validation."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_slot_keys_sort_as_slots_do():
     assert [slot_of(slot_key(slot)) for slot in slots] == slots
 
 
-def test_a_turn_reads_what_it_has_written_and_discarded_over_what_is_on_disk():
+def test_a_step_reads_its_own_writes_and_discards_over_the_disk():
     class OnDisk:
         def get(self, table: str, key: bytes) -> Record | None:
             return None
@@ -96,7 +96,7 @@ def test_a_turn_reads_what_it_has_written_and_discarded_over_what_is_on_disk():
     assert seen(b"4", b"\xff") == [(b"4", 10), (b"6", 10), (b"7", 7), (b"9", 10)]
 
 
-def test_a_window_holds_what_lies_within_and_moves_on():
+def test_a_window_holds_the_slots_in_its_range_and_advances():
     window: Window[Entry] = Window(first=3, capacity=4)
     for slot in (3, 5, 6):
         window.put(slot, Entry(Ballot(1, 1, 1), b"v", 1))
@@ -115,7 +115,7 @@ def test_a_window_holds_what_lies_within_and_moves_on():
         window.jump(99)
 
 
-def test_an_entry_says_how_far_it_is():
+def test_the_repr_of_an_entry_shows_its_state():
     entry = Entry(Ballot(1, 1, 1), b"value", 7)
     assert repr(entry) == "<Entry 1.1.1 5 bytes, accepted, ticket 7>"
     entry.acks = {3, 1}
@@ -124,7 +124,7 @@ def test_an_entry_says_how_far_it_is():
     assert "decided" in repr(entry)
 
 
-def test_the_parts_of_a_promise_are_whole_once_they_cover_everything_however_they_come():
+def test_a_promise_is_complete_once_its_parts_cover_all_slots_in_any_order():
     def part(first: int, end: int, decided: int = 0) -> Promised:
         return Promised(Ballot(1, 1, 1), decided=decided, first=first, end=end, reports=())
 
@@ -149,13 +149,13 @@ def test_the_parts_of_a_promise_are_whole_once_they_cover_everything_however_the
     assert known.complete(1), "what is decided need not be reported"
 
 
-def test_the_protocols_of_the_tree_are_found_by_name():
+def test_built_in_protocols_are_found_by_name():
     for name in BUILT_IN:
         assert find_protocol(name).name == name
         assert name in available()
 
 
-def test_an_unknown_protocol_is_refused_with_what_there_is():
+def test_the_error_for_an_unknown_protocol_lists_the_available_ones():
     with pytest.raises(ConfigurationError, match=r"no protocol 'raftos' \(there are: .*fpaxos, .*multipaxos"):
         find_protocol("raftos")
 
@@ -173,7 +173,7 @@ def test_a_protocol_can_be_loaded_from_a_file(tmp_path):
         find_protocol(f"{tmp_path}/absent.py:MINE")
 
 
-def test_two_packages_that_offer_one_name_are_told_apart(monkeypatch):
+def test_a_name_offered_by_two_packages_is_rejected(monkeypatch):
     intruder = importlib.metadata.EntryPoint("null", "elsewhere:PROTOCOL", "synod.protocols")
     broken = importlib.metadata.EntryPoint("broken", "nowhere.at_all:PROTOCOL", "synod.protocols")
     monkeypatch.setattr(importlib.metadata, "entry_points", lambda group: (intruder, broken))
@@ -199,7 +199,7 @@ def test_two_packages_that_offer_one_name_are_told_apart(monkeypatch):
         ({"q1": 2}, "no such option"),
     ],
 )
-def test_an_option_that_cannot_work_is_refused_by_name(options, named):
+def test_an_invalid_option_is_rejected_by_name(options, named):
     with pytest.raises(ConfigurationError, match=named):
         validate_configuration(PROTOCOL, configuration(**options))
 
@@ -208,7 +208,7 @@ def test_an_option_that_cannot_work_is_refused_by_name(options, named):
     ("n", "options", "sizes"),
     [(5, {}, (3, 3)), (4, {}, (2, 3)), (5, {"q2": 2}, (4, 2)), (5, {"q1": 4}, (4, 2)), (5, {"q1": 5, "q2": 3}, (5, 3))],
 )
-def test_the_size_that_is_left_out_is_the_least_that_intersects(n, options, sizes):
+def test_an_omitted_quorum_size_is_the_smallest_that_intersects(n, options, sizes):
     given = configuration(n, "fpaxos", **options)
     quorums = quorums_of(given, validate_configuration(FPAXOS, given))
     assert (quorums.phase1_size, quorums.phase2_size) == sizes
@@ -232,11 +232,11 @@ def test_a_grid_is_made_of_zones():
         validate_configuration(FPAXOS, configuration(3, "fpaxos", quorums="magic"))
 
 
-def test_options_of_the_flexible_variant_extend_the_others():
+def test_fpaxos_options_extend_those_of_multipaxos():
     assert issubclass(FPaxosOptions, PROTOCOL.options)
 
 
-def test_an_id_is_never_given_again():
+def test_a_replica_id_is_never_reused():
     again = Configuration(3, (Member(2), Member(3)), "multipaxos", {}, retired=(1, 3))
     with pytest.raises(ConfigurationError, match="replica id 3 has been used before"):
         validate_configuration(PROTOCOL, again)

@@ -1,4 +1,4 @@
-"""Quorum systems by themselves."""
+"""Unit tests of the quorum systems."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ def test_a_majority_is_more_than_half(n, size):
     assert find_disjoint(quorums) is None
 
 
-def test_strangers_do_not_count():
+def test_non_members_do_not_count():
     quorums = Majority([1, 2, 3])
     assert not quorums.phase2({1, 8, 9})
     assert not quorums.phase1({1, 8, 9})
 
 
-def test_no_members_is_no_system():
+def test_an_empty_membership_is_rejected():
     with pytest.raises(ConfigurationError, match="members"):
         Majority([])
 
@@ -66,8 +66,8 @@ def test_flexible_sizes_are_accepted_exactly_when_they_intersect(n, q1, q2):
             Flexible(members, q1=q1, q2=q2)
 
 
-class Unchecked(Grid):
-    """A grid whose formula lets everything through, so that the enumeration can judge it."""
+class UncheckedGrid(Grid):
+    """A grid without the intersection check, for comparing the formula with enumeration."""
 
     def _intersects(self) -> bool:
         return True
@@ -94,7 +94,7 @@ def test_a_grid_is_accepted_exactly_when_all_its_quorums_intersect(sizes, q1, q2
     zones = [[next(numbers) for _ in range(size)] for size in sizes]
     arguments = {"q1_zones": q1[0], "q1_members": q1[1], "q2_zones": q2[0], "q2_members": q2[1]}
     try:
-        unchecked = Unchecked(zones, **arguments)
+        unchecked = UncheckedGrid(zones, **arguments)
     except ConfigurationError:
         with pytest.raises(ConfigurationError):
             Grid(zones, **arguments)
@@ -201,7 +201,7 @@ def test_the_quorums_of_egalitarian_protocols_are_accepted_exactly_within_the_kn
         Grid([[1, 2], [3, 4], [5, 6]], q1_zones=1, q1_members=2, q2_zones=3, q2_members=1),
     ],
 )
-def test_meeting_every_phase_1_quorum_is_what_it_says(quorums):
+def test_meets_every_phase1_agrees_with_enumeration(quorums):
     takeovers = [side for side in subsets(quorums.members) if quorums.phase1(side)]
     for acks in subsets(quorums.members):
         assert quorums.meets_every_phase1(acks) == all(acks & side for side in takeovers)
@@ -210,7 +210,7 @@ def test_meeting_every_phase_1_quorum_is_what_it_says(quorums):
 
 
 @pytest.mark.parametrize(("n", "others"), [(1, 0), (2, 1), (3, 2), (4, 2), (5, 3), (7, 4)])
-def test_admission_asks_more_than_half_of_the_others(n, others):
+def test_admission_needs_a_majority_of_the_other_members(n, others):
     assert Majority(range(1, n + 1)).admission_others == others
 
 
@@ -224,7 +224,7 @@ def test_two_disks_under_one_id_cannot_both_be_admitted(n, data):
     assert n == 1 or 2 * others > n - 1
 
 
-def test_a_system_from_elsewhere_is_looked_at_pair_by_pair():
+def test_a_custom_system_is_checked_by_enumeration():
     class Broken(Majority):
         def phase2(self, acks):
             return bool(acks & self.members)

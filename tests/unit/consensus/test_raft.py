@@ -1,4 +1,4 @@
-"""Raft, told as stories: propose, deliver, crash, campaign."""
+"""Scripted tests of Raft: replication, elections, log matching, snapshots, reads, leases and sealing."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def successor_of(configuration: Configuration, *replicas: int) -> Configuration:
 # ------------------------------------------------------------------------------------------------------ the happy path
 
 
-def test_what_is_proposed_is_delivered_everywhere_in_one_order():
+def test_proposals_are_delivered_everywhere_in_one_order():
     story = cluster()
     story.elect(1)
     story[1].propose(b"a", b"b")
@@ -78,7 +78,7 @@ def test_what_is_proposed_is_delivered_everywhere_in_one_order():
     story.deliver_all()
     story.wait(0.05)
     assert story[1].log == story[2].log == story[3].log == [b"a", b"b", b"c"]
-    assert story[1].driver.status().decided == 3, "an empty entry opens the term, and a turn's commands share one"
+    assert story[1].driver.status().decided == 3, "an empty entry opens the term, and a step's commands share one"
 
 
 def test_entries_are_in_flight_together():
@@ -94,7 +94,7 @@ def test_entries_are_in_flight_together():
     ], "the second does not wait for the first to be acknowledged"
 
 
-def test_an_append_that_is_lost_is_made_up_for_when_the_next_one_does_not_fit():
+def test_a_lost_append_is_resent_when_the_next_one_mismatches():
     story = cluster()
     story.elect(1)
     story[1].propose(b"first")
@@ -105,7 +105,7 @@ def test_an_append_that_is_lost_is_made_up_for_when_the_next_one_does_not_fit():
     assert story[2].log == [b"first", b"second"], "no timeout was needed"
 
 
-def test_appends_leave_before_the_leaders_own_disk_is_done_and_its_log_counts_after():
+def test_appends_are_sent_before_the_leader_syncs_and_its_log_counts_after():
     story = cluster()
     story.elect(1)
     story[1].syncs = False
@@ -120,7 +120,7 @@ def test_appends_leave_before_the_leaders_own_disk_is_done_and_its_log_counts_af
     assert story[1].log == [b"a"]
 
 
-def test_a_follower_acknowledges_and_delivers_what_its_own_disk_has():
+def test_a_follower_acknowledges_and_delivers_only_locally_durable_entries():
     story = cluster()
     story.elect(1)
     story[2].syncs = False
@@ -137,7 +137,7 @@ def test_a_follower_acknowledges_and_delivers_what_its_own_disk_has():
     assert story[2].log == [b"a"]
 
 
-def test_the_news_of_a_commit_travels_by_itself_when_nothing_follows():
+def test_a_commit_is_sent_alone_when_no_append_follows():
     story = cluster()
     story.elect(1)
     story.wait(0.05)
@@ -149,7 +149,7 @@ def test_the_news_of_a_commit_travels_by_itself_when_nothing_follows():
     assert story[2].log == [b"a"]
 
 
-def test_a_single_replica_leads_at_once_and_commits_when_its_disk_has_it():
+def test_a_single_replica_leads_at_once_and_commits_after_its_sync():
     story = cluster(1)
     assert story[1].leads()
     story[1].syncs = False
@@ -172,10 +172,10 @@ def test_a_quiet_cluster_writes_nothing():
     assert [story[replica].driver.durable_group for replica in (1, 2, 3)] == before
 
 
-# ------------------------------------------------------------------------------------------------------------ refusals
+# ----------------------------------------------------------------------------------------------------------- rejections
 
 
-def test_a_follower_refuses_with_a_hint_and_definitely():
+def test_a_follower_rejects_definitely_with_a_leader_hint():
     story = cluster()
     story.elect(1)
     story[2].propose(b"a")
@@ -186,7 +186,7 @@ def test_a_follower_refuses_with_a_hint_and_definitely():
     assert (refused.reason, refused.hint) == (Reason.NOT_LEADER, 1)
 
 
-def test_what_the_queue_has_no_room_for_is_refused_before_it_is_appended():
+def test_commands_that_overflow_the_queue_are_rejected_before_being_appended():
     story = cluster(options={"window_slots": 2, "queue_max": 3, "batch_max": 1})
     story.elect(1)
     story.isolate(1)
@@ -210,7 +210,7 @@ def test_bytes_in_flight_are_bounded():
     assert story[1].driver.status().queued == 3
 
 
-def test_a_deposed_leader_gives_up_on_what_it_appended_indefinitely_and_on_what_it_queued_definitely():
+def test_a_deposed_leader_rejects_appended_commands_as_indefinite_and_queued_ones_as_definite():
     story = cluster(options={"window_slots": 1, "batch_max": 1})
     story.elect(1)
     story.isolate(1)
@@ -227,7 +227,7 @@ def test_a_deposed_leader_gives_up_on_what_it_appended_indefinitely_and_on_what_
 # ----------------------------------------------------------------------------------------------------------- elections
 
 
-def test_a_follower_that_misses_its_leader_takes_over():
+def test_a_follower_is_elected_after_losing_its_leader():
     story = cluster()
     story.elect(1)
     story[1].propose(b"a")
@@ -274,9 +274,10 @@ def test_a_leader_whose_process_stalled_does_not_blame_its_followers():
     assert story[1].leads()
 
 
-def test_with_pre_vote_and_check_quorum_together_a_replica_in_a_later_term_comes_back_to_a_leader():
-    """It campaigned, and was cut off before anybody heard of it. Its polls are refused, since the others hear a leader;
-    that leader's messages it refuses in turn. Were it silent about its term, it would stay outside for good."""
+def test_a_replica_in_a_later_term_rejoins_despite_pre_vote_and_check_quorum():
+    """The replica campaigned and was cut off before any peer saw its term. The others reject its PreVotes, and it
+    rejects their leader. If it did not report its term, it could never rejoin.
+    """
     story = cluster()
     story.elect(1)
     story.isolate(3)
@@ -294,7 +295,7 @@ def test_with_pre_vote_and_check_quorum_together_a_replica_in_a_later_term_comes
     assert len({term(story[replica]) for replica in (1, 2, 3)}) == 1
 
 
-def test_nobody_votes_for_a_log_that_lacks_what_is_committed():
+def test_a_candidate_that_lacks_committed_entries_gets_no_votes():
     story = cluster()
     story.elect(1)
     story.isolate(3)
@@ -314,7 +315,7 @@ def test_nobody_votes_for_a_log_that_lacks_what_is_committed():
     assert story[2].log == story[3].log == [b"a"]
 
 
-def test_a_log_is_judged_by_the_term_of_its_last_entry_first_and_by_its_length_then():
+def test_logs_are_compared_by_last_term_and_then_by_length():
     story = cluster(1)
     story[1].propose(b"a")  # the log ends at 2, in term 1
     up_to_date = story[1].inner._election._up_to_date
@@ -333,10 +334,10 @@ def test_a_vote_is_given_once_in_a_term_and_remembered_across_a_restart():
     story[3].step(Received(2, RequestVote(term=5, last_index=0, last_term=0)))
     story[3].step(Received(1, RequestVote(term=5, last_index=0, last_term=0)))
     story.deliver_all()
-    assert [(sender, to) for sender, to, _ in votes] == [(3, 1), (3, 1)], "the same again, and nobody else"
+    assert [(sender, to) for sender, to, _ in votes] == [(3, 1), (3, 1)], "the same vote again, and no other"
 
 
-def test_a_vote_that_is_not_durable_was_never_given():
+def test_an_unsynced_vote_is_never_sent():
     story = cluster()
     story[1].syncs = False
     for replica in (1, 2, 3):
@@ -383,7 +384,7 @@ def test_a_slow_disk_does_not_make_a_candidate_start_over():
     assert story[1].leads()
 
 
-def test_votes_that_were_lost_are_asked_for_again():
+def test_lost_votes_are_requested_again():
     story = cluster()
     story.lose = lambda sender, to, message: isinstance(message, Vote)
     for replica in (1, 2, 3):
@@ -398,7 +399,7 @@ def test_votes_that_were_lost_are_asked_for_again():
     assert term(story[1]) == 1
 
 
-def test_a_poll_of_an_earlier_life_counts_for_nothing():
+def test_a_pre_vote_reply_for_an_earlier_incarnation_is_ignored():
     story = cluster()
     story.isolate(1)
     story[1].clock += 1
@@ -442,7 +443,7 @@ def test_a_replica_that_is_not_admitted_follows_but_neither_votes_nor_counts():
     assert story[1].log == story[3].log == [b"a", b"b"]
 
 
-def test_nobody_is_elected_before_a_majority_is_admitted():
+def test_no_leader_is_elected_before_a_majority_is_admitted():
     story = cluster(voting=False)
     story.wait(3)
     assert story.leader() is None
@@ -452,10 +453,10 @@ def test_nobody_is_elected_before_a_majority_is_admitted():
     assert story.leader() is not None
 
 
-# ------------------------------------------------------------------------------------------------------------ handover
+# -------------------------------------------------------------------------------------------------- leadership transfer
 
 
-def test_leadership_is_handed_over_once_what_is_in_flight_has_finished():
+def test_leadership_is_transferred_once_the_pipeline_is_drained():
     story = cluster()
     story.elect(1)
     story[1].propose(b"a")
@@ -503,14 +504,14 @@ def test_without_a_named_successor_the_most_advanced_follower_is_chosen():
     assert story[3].leads()
 
 
-def test_yielding_alone_changes_nothing():
+def test_a_sole_member_ignores_yield():
     story = cluster(1)
     story[1].yields()
     story[1].propose(b"a")
     assert story[1].log == [b"a"]
 
 
-def test_a_takeover_of_an_earlier_term_is_void():
+def test_timeout_now_of_an_earlier_term_is_ignored():
     story = cluster()
     story.elect(1)
     story[1].crash()
@@ -524,8 +525,8 @@ def test_a_takeover_of_an_earlier_term_is_void():
 # ----------------------------------------------------------------------------------------------------- log matching
 
 
-def with_a_divergent_tail(length: int, **options: int) -> Story:
-    """Replica 1 led term 1 alone with ``length`` entries that nobody else has; 2 has led since."""
+def with_a_divergent_suffix(length: int, **options: int) -> Story:
+    """Return a cluster led by 2, in which 1 has `length` unreplicated entries of term 1."""
     story = cluster(options={"batch_max": 1, **options})
     story.elect(1)
     story.isolate(1)
@@ -536,8 +537,8 @@ def with_a_divergent_tail(length: int, **options: int) -> Story:
     return story
 
 
-def test_a_follower_whose_log_parts_from_the_leaders_takes_the_leaders():
-    story = with_a_divergent_tail(20)
+def test_a_follower_with_a_divergent_log_adopts_the_leaders():
+    story = with_a_divergent_suffix(20)
     assert len(log_of(story[1])) == 21
     story.heal()
     story.wait(0.5)
@@ -545,8 +546,8 @@ def test_a_follower_whose_log_parts_from_the_leaders_takes_the_leaders():
     assert story[1].log == story[2].log == [b"kept %d" % number for number in range(20)]
 
 
-def test_the_leader_goes_back_by_whole_terms():
-    story = with_a_divergent_tail(200)
+def test_the_leader_backs_up_by_whole_terms():
+    story = with_a_divergent_suffix(200)
     story.heal()
     mismatches = story.tap(Mismatch)
     story.wait(0.5)
@@ -581,17 +582,17 @@ def test_an_append_is_refused_where_the_entry_before_it_is_of_another_term():
     assert log_of(story[2]) == [(1, 1), (2, 1)]
 
 
-def test_a_commit_mark_holds_as_far_as_the_log_is_known_to_match():
-    story = with_a_divergent_tail(3)
+def test_a_commit_index_applies_only_as_far_as_the_log_is_known_to_match():
+    story = with_a_divergent_suffix(3)
     story.lose = lambda sender, to, message: isinstance(message, Append) and to == 1
     story.heal()
     story.wait(0.3)
-    assert term(story[1]) == term(story[2]) == 2, "heartbeats with commit marks have arrived"
+    assert term(story[1]) == term(story[2]) == 2, "heartbeats with commit indexes have arrived"
     assert story[1].driver.status().decided == 1
     assert story[1].log == []
 
 
-def test_what_was_overwritten_while_it_was_being_written_is_acknowledged_when_its_successor_is_durable():
+def test_an_entry_overwritten_in_flight_is_acknowledged_only_when_its_replacement_is_durable():
     story = cluster()
     story.elect(1)
     story[3].syncs = False
@@ -654,7 +655,7 @@ def test_figure_8_an_entry_of_an_earlier_term_that_was_committed_by_counting_is_
 # --------------------------------------------------------------------------------------------------- loss and catch-up
 
 
-def test_a_peer_that_came_back_is_sent_what_it_has_not_acknowledged_at_once():
+def test_a_reconnected_peer_is_sent_unacknowledged_entries_at_once():
     story = cluster()
     story.elect(1)
     story.isolate(1)
@@ -666,7 +667,7 @@ def test_a_peer_that_came_back_is_sent_what_it_has_not_acknowledged_at_once():
     assert story[1].log == [b"a"]
 
 
-def test_a_peer_that_came_back_with_the_whole_log_learns_what_is_committed_though_nobody_writes():
+def test_a_restarted_peer_with_the_whole_log_learns_the_commit_index_without_new_writes():
     story = cluster()
     story.elect(1)
     story[1].propose(b"a")
@@ -696,7 +697,7 @@ def test_a_laggard_is_fed_in_chunks_a_few_at_a_time():
     assert max(sizes) <= 2
 
 
-def test_a_follower_far_behind_its_window_keeps_what_lies_beyond_on_disk():
+def test_a_lagging_follower_keeps_entries_beyond_its_window_on_disk():
     story = cluster(options={"window_slots": 2, "batch_max": 1})
     story.elect(1)
     story.lose = lambda sender, to, message: to == 3 and isinstance(message, Heartbeat | Commit)
@@ -708,7 +709,7 @@ def test_a_follower_far_behind_its_window_keeps_what_lies_beyond_on_disk():
     assert story[3].log == [b"%d" % number for number in range(40)]
 
 
-def test_a_laggard_whose_entries_are_gone_asks_for_a_snapshot_and_goes_on_behind_it():
+def test_a_laggard_whose_entries_are_gone_requests_a_snapshot_and_continues_after_it():
     story = cluster(options={"tail_slots": 2, "batch_max": 1})
     story.elect(1)
     story.isolate(3)
@@ -718,7 +719,7 @@ def test_a_laggard_whose_entries_are_gone_asks_for_a_snapshot_and_goes_on_behind
     story[1].take_snapshot()
     story.heal()
     story.wait(0.4)
-    assert [(wish.peer, wish.frontier) for wish in story[3].snapshot_requests] == [(1, 9)], (
+    assert [(request.peer, request.frontier) for request in story[3].snapshot_requests] == [(1, 9)], (
         "once, though it has to wait"
     )
     story.wait(1)
@@ -731,7 +732,7 @@ def test_a_laggard_whose_entries_are_gone_asks_for_a_snapshot_and_goes_on_behind
     assert story[3].applied == 12
 
 
-def test_a_snapshot_that_cannot_be_had_is_wished_for_again():
+def test_an_unavailable_snapshot_is_requested_again():
     story = cluster(options={"tail_slots": 0})
     story.elect(1)
     story.isolate(3)
@@ -756,7 +757,7 @@ def test_a_follower_that_needs_no_snapshot_any_more_says_where_its_log_ends():
     assert story[2].snapshot_requests == []
 
 
-def test_a_snapshot_tells_the_term_of_its_last_entry_and_that_of_whoever_took_it():
+def test_a_snapshot_records_the_terms_of_its_last_entry_and_of_its_creator():
     story = cluster(options={"tail_slots": 0})
     story.elect(1)
     story[1].propose(b"a")
@@ -767,7 +768,7 @@ def test_a_snapshot_tells_the_term_of_its_last_entry_and_that_of_whoever_took_it
     assert (mark.last_term, mark.term) == (1, 4)
 
 
-def test_whoever_installs_a_snapshot_enters_the_term_of_its_maker_and_follows_no_leader_of_an_earlier_one():
+def test_installing_a_snapshot_adopts_the_term_of_its_creator():
     """Otherwise the leader of term 1, whose entries at these indexes were replaced, could count on it for them."""
     story = cluster(5, options={"tail_slots": 0, "batch_max": 1})
     story.isolate(3)
@@ -787,7 +788,7 @@ def test_whoever_installs_a_snapshot_enters_the_term_of_its_maker_and_follows_no
     assert [story.codec.decode_message(wire[3]) for wire in story.wires if wire[1] == 1] == [StaleTerm(2)]
 
 
-def test_entries_behind_a_snapshot_stay_if_they_belong_to_it_and_go_if_not():
+def test_entries_after_a_snapshot_are_kept_only_if_the_log_matches_it():
     story = cluster(options={"tail_slots": 0, "batch_max": 1})
     story.elect(1)
     story[1].propose(b"a")
@@ -813,8 +814,8 @@ def test_entries_behind_a_snapshot_stay_if_they_belong_to_it_and_go_if_not():
     assert story[2].inner._log.last == 3
 
 
-def test_a_crash_between_the_switch_to_a_snapshot_and_the_answer_to_it_changes_nothing():
-    story = with_a_divergent_tail(3, tail_slots=0)
+def test_a_crash_between_installing_a_snapshot_and_updating_the_log_is_harmless():
+    story = with_a_divergent_suffix(3, tail_slots=0)
     story[2].take_snapshot()
     story[1].applied = story[2].applied
     story[1].manifest = story[2].manifest
@@ -829,7 +830,7 @@ def test_a_crash_between_the_switch_to_a_snapshot_and_the_answer_to_it_changes_n
     assert story[1].log == [b"after"]
 
 
-def test_a_tail_is_kept_behind_a_snapshot_within_slots_and_bytes():
+def test_log_retention_before_a_snapshot_is_bounded_by_slots_and_bytes():
     story = cluster(1, options={"tail_slots": 5})
     for number in range(20):
         story[1].propose(b"%d" % number)
@@ -857,10 +858,10 @@ def test_a_replica_that_lost_its_state_replays_its_log():
     story[2].log.clear()
     story.isolate(2)
     story[2].start()
-    assert story[2].log == [b"0", b"1", b"2", b"3", b"4"], "without asking anybody"
+    assert story[2].log == [b"0", b"1", b"2", b"3", b"4"], "without catch-up"
 
 
-def test_a_long_replay_is_spread_over_turns():
+def test_a_long_replay_is_spread_over_steps():
     story = cluster(options={"batch_max": 1})
     story.elect(1)
     for _ in range(3):
@@ -1020,7 +1021,7 @@ def test_a_read_by_lease_is_granted_at_once():
     assert story[1].granted == {1: 2}
 
 
-def test_a_read_that_asks_for_read_index_does_not_rest_on_a_lease():
+def test_a_read_index_read_does_not_use_the_lease():
     story = cluster(options=LEASE)
     story.elect(1)
     story.wait(0.1)
@@ -1038,7 +1039,7 @@ def test_leases_are_off_unless_asked_for():
     assert story[1].granted == {}
 
 
-def test_a_lease_runs_from_when_the_heartbeat_was_sent_and_ends_before_any_promise_does():
+def test_a_lease_starts_when_the_heartbeat_was_sent_and_expires_before_any_grant():
     story = cluster(options=LEASE)
     story.elect(1)
     story.wait(0.1)
@@ -1055,7 +1056,7 @@ def test_a_lease_runs_from_when_the_heartbeat_was_sent_and_ends_before_any_promi
 
 
 def stalled_leader(spec: Any) -> Story:
-    """1 holds a lease and stands still; 2 has taken over and committed; then 1 goes on with a read in its queue."""
+    """Return a cluster in which 1 paused with a lease, 2 was elected and committed, and 1 resumes with a read."""
     story = cluster(options=LEASE, spec=spec)
     story.elect(1)
     story.wait(0.1)
@@ -1070,15 +1071,15 @@ def stalled_leader(spec: Any) -> Story:
     return story
 
 
-def test_after_a_pause_a_lease_is_judged_by_the_time_and_not_by_its_timer():
+def test_after_a_pause_a_lease_is_checked_against_the_clock_and_not_its_timer():
     assert stalled_leader(PROTOCOL)[1].granted == {}
 
 
-def test_a_lease_that_goes_by_its_timer_is_noticed():
+def test_a_lease_that_relies_on_its_timer_is_caught():
     assert stalled_leader(planted("stale lease read after a pause"))[1].granted == {1: 1}, "without what is new"
 
 
-def test_whoever_has_promised_a_lease_votes_for_nobody_else_meanwhile():
+def test_a_follower_that_granted_a_lease_votes_for_no_other_replica():
     story = cluster(options=LEASE)
     story.elect(1)
     story.wait(0.1)
@@ -1095,7 +1096,7 @@ def test_whoever_has_promised_a_lease_votes_for_nobody_else_meanwhile():
     assert [(sender, to) for sender, to, _ in votes] == [(2, 3)]
 
 
-def test_a_replica_that_restarts_has_forgotten_what_it_promised_and_keeps_quiet_for_a_lease():
+def test_a_restarted_replica_abstains_for_a_full_lease():
     story = cluster(options=LEASE)
     story.elect(1)
     story.wait(0.1)
@@ -1108,7 +1109,7 @@ def test_a_replica_that_restarts_has_forgotten_what_it_promised_and_keeps_quiet_
     assert votes == []
 
 
-def test_a_leader_that_hands_over_frees_those_who_promised_it_a_lease():
+def test_a_leadership_transfer_releases_the_lease_grants():
     story = cluster(options=LEASE)
     story.elect(1)
     story.wait(0.1)
@@ -1129,15 +1130,15 @@ def test_a_leader_that_hands_over_frees_those_who_promised_it_a_lease():
         ({"election_timeout_max_s": 0.1}, "election_timeout_max_s"),
     ],
 )
-def test_options_that_cannot_work_are_refused_by_name(options, problem):
+def test_invalid_options_are_rejected_by_name(options, problem):
     with pytest.raises(ValueError, match=rf"protocol\.options\.{problem}"):
         cluster(options=options)
 
 
-# ------------------------------------------------------------------------------------------------------------- the seal
+# -------------------------------------------------------------------------------------------------------------- sealing
 
 
-def test_a_seal_ends_the_epoch_behind_everything_that_was_taken_on():
+def test_a_seal_ends_the_epoch_after_all_queued_commands():
     story = cluster()
     story.elect(1)
     following = successor_of(story.configuration, 1, 2, 3)
@@ -1154,7 +1155,7 @@ def test_a_seal_ends_the_epoch_behind_everything_that_was_taken_on():
         assert (sealed.frontier, sealed.configuration) == (3, following)
 
 
-def test_the_next_epoch_begins_in_term_0_behind_the_seal():
+def test_the_next_epoch_begins_in_term_0_after_the_seal():
     story = cluster()
     story.elect(1)
     story[1].propose(b"before")
@@ -1190,7 +1191,7 @@ def test_a_restart_before_the_switch_reaches_the_seal_again():
     assert story[2].driver.sealed is not None
 
 
-def test_a_new_leader_that_inherits_a_seal_takes_nothing_on_and_commits_it():
+def test_a_new_leader_commits_an_inherited_seal_and_accepts_no_commands():
     story = cluster()
     story.elect(1)
     story.isolate(3)
@@ -1209,10 +1210,10 @@ def test_a_new_leader_that_inherits_a_seal_takes_nothing_on_and_commits_it():
     for replica in (2, 3):
         sealed = story[replica].driver.sealed
         assert sealed is not None
-        assert sealed.frontier == 2, "the opening of the second term stands behind it and is never delivered"
+        assert sealed.frontier == 2, "the opening of the second term follows it and is never delivered"
 
 
-def test_a_seal_that_another_leader_replaced_never_was():
+def test_a_seal_overwritten_by_another_leader_has_no_effect():
     story = cluster()
     story.elect(1)
     story.isolate(1)
@@ -1241,7 +1242,7 @@ def test_only_a_leader_seals_once_and_only_into_the_next_epoch():
     assert [(r.token, r.reason) for r in story[1].refused_reads] == [(2, Reason.UNSUPPORTED), (4, Reason.SEALED)]
 
 
-def test_a_replica_that_is_sealed_takes_nothing_more():
+def test_a_sealed_replica_rejects_all_requests():
     story = cluster(1)
     following = successor_of(story.configuration, 1)
     story[1].reconfigure(9, following)

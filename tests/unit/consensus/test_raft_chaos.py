@@ -1,4 +1,4 @@
-"""Random schedules for Raft: agreement, linearizable reads and progress, whatever is lost, repeated or crashes."""
+"""Randomized Raft schedules: agreement, linearizable reads and progress under message faults and crashes."""
 
 from __future__ import annotations
 

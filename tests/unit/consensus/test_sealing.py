@@ -1,4 +1,4 @@
-"""The last word in a log, told as stories of protocols that are made of several logs."""
+"""Scripted tests of epoch sealing in protocols that are composed of several logs."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .story import Story, payloads
 HEARTBEAT_S = LogOptions().heartbeat_s
 
 
-def begun(spec) -> Story:
+def started_cluster(spec) -> Story:
     """Three replicas, each leading its own log."""
     story = Story(spec=spec)
     story.wait(5.0)
@@ -36,7 +36,7 @@ def next_of(story: Story) -> Configuration:
     return replace(story.configuration, epoch=story.configuration.epoch + 1)
 
 
-def test_what_shares_a_slot_with_the_last_word_is_not_delivered():
+def test_commands_in_the_slot_of_the_seal_are_not_delivered():
     story = Story(spec=MENCIUS)
     word = seal_command(next_of(story))
     asked, filler = Command(b"asked"), Command(b"filler", 0, 0, 0)
@@ -48,8 +48,8 @@ def test_what_shares_a_slot_with_the_last_word_is_not_delivered():
 
 
 @pytest.mark.parametrize("spec", [MENCIUS, SDPAXOS], ids=lambda spec: spec.name)
-def test_everybody_ends_at_one_place_and_goes_on_from_there(spec):
-    story = begun(spec)
+def test_all_replicas_seal_at_one_position_and_continue_from_it(spec):
+    story = started_cluster(spec)
     story[2].propose(b"before")
     story[2].reconfigure(7, next_of(story))
     story[2].propose(b"behind")
@@ -69,8 +69,8 @@ def test_everybody_ends_at_one_place_and_goes_on_from_there(spec):
 
 
 @pytest.mark.parametrize("spec", [MENCIUS, SDPAXOS], ids=lambda spec: spec.name)
-def test_who_restarts_between_the_last_word_and_the_next_epoch_reaches_it_again(spec):
-    story = begun(spec)
+def test_a_replica_that_restarts_before_the_next_epoch_reaches_the_seal_again(spec):
+    story = started_cluster(spec)
     story[1].reconfigure(7, next_of(story))
     story.wait(1.0)
     sealed = story[3].driver.sealed
@@ -82,8 +82,8 @@ def test_who_restarts_between_the_last_word_and_the_next_epoch_reaches_it_again(
     assert story[3].driver.sealed == sealed
 
 
-def test_who_has_reached_the_end_stays_so_that_the_others_hear_of_it():
-    story = begun(SDPAXOS)
+def test_a_sealed_replica_lingers_so_that_its_peers_learn_of_the_seal():
+    story = started_cluster(SDPAXOS)
     story[1].reconfigure(7, next_of(story))
     story.deliver_all()
     story[1].step()
@@ -93,8 +93,8 @@ def test_who_has_reached_the_end_stays_so_that_the_others_hear_of_it():
     assert all(replica.driver.sealed is not None for replica in story.replicas.values())
 
 
-def test_a_change_is_refused_that_does_not_follow_or_comes_beside_another():
-    story = begun(MENCIUS)
+def test_a_change_to_the_wrong_epoch_or_during_another_is_rejected():
+    story = started_cluster(MENCIUS)
     wanted = next_of(story)
     story[1].reconfigure(1, replace(wanted, epoch=5))
     story.isolate(1)
@@ -106,8 +106,8 @@ def test_a_change_is_refused_that_does_not_follow_or_comes_beside_another():
     ]
 
 
-def test_a_change_that_cannot_be_decided_is_given_up_and_may_yet_be_made():
-    story = begun(MENCIUS)
+def test_an_undecided_change_times_out_and_may_still_take_effect():
+    story = started_cluster(MENCIUS)
     story.isolate(1)
     story[1].reconfigure(2, next_of(story))
     story.wait((SEAL_RETRIES_MAX + 2) * LogOptions().retransmit_s, only=[1])
