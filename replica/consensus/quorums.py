@@ -72,29 +72,36 @@ class Quorums(ABC):
         return min(n - 1, max((n - 1) // 2 + 1, n - smallest + 1))
 
 
-class Majority(Quorums):
+class _CountedQuorums(Quorums):
+    """Quorums that depend only on the number of acknowledgements. A subclass sets the two sizes."""
+
+    _q1: int
+    _q2: int
+
+    def phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
+        return len(acks & self.members) >= self._q1
+
+    def phase2(self, acks: AbstractSet[ReplicaId]) -> bool:
+        return len(acks & self.members) >= self._q2
+
+    @property
+    def phase1_size(self) -> int:
+        return self._q1
+
+    @property
+    def phase2_size(self) -> int:
+        return self._q2
+
+
+class Majority(_CountedQuorums):
     """Majority quorums: more than half of the members, for both phases."""
 
     def __init__(self, members: Iterable[ReplicaId]) -> None:
         super().__init__(members)
-        self._size = len(self.members) // 2 + 1
-
-    def phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return len(acks & self.members) >= self._size
-
-    def phase2(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return len(acks & self.members) >= self._size
-
-    @property
-    def phase1_size(self) -> int:
-        return self._size
-
-    @property
-    def phase2_size(self) -> int:
-        return self._size
+        self._q1 = self._q2 = len(self.members) // 2 + 1
 
 
-class Flexible(Quorums):
+class Flexible(_CountedQuorums):
     """Flexible quorums: any `q1` members for phase 1 and any `q2` for phase 2, with `q1 + q2 > n`.
 
     A small `q2` makes decisions cheap and elections expensive: with `q2 = 1`, losing one member blocks every election.
@@ -115,20 +122,6 @@ class Flexible(Quorums):
             )
         self._q1 = q1
         self._q2 = q2
-
-    def phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return len(acks & self.members) >= self._q1
-
-    def phase2(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return len(acks & self.members) >= self._q2
-
-    @property
-    def phase1_size(self) -> int:
-        return self._q1
-
-    @property
-    def phase2_size(self) -> int:
-        return self._q2
 
 
 class Grid(Quorums):
@@ -236,7 +229,7 @@ class Grid(Quorums):
         return wanted > either
 
 
-class FastQuorum(Quorums):
+class FastQuorum(_CountedQuorums):
     """Fast Paxos quorums: classic ones of `classic` members and fast ones of `fast` (Lamport 2006).
 
     A fast quorum decides without a coordinator. Recovery with a classic quorum must be able to tell which value a fast
@@ -258,26 +251,12 @@ class FastQuorum(Quorums):
                 f"fast: two fast quorums of {fast} and a classic one of {classic} among {n} members need not "
                 f"share a member; give {max(least, classic)} to {n}"
             )
-        self._classic = classic
+        self._q1 = self._q2 = classic
         self._fast = fast
-
-    def phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return len(acks & self.members) >= self._classic
-
-    def phase2(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return len(acks & self.members) >= self._classic
 
     def fast(self, acks: AbstractSet[ReplicaId]) -> bool:
         """Return True if `acks` contains a fast quorum."""
         return len(acks & self.members) >= self._fast
-
-    @property
-    def phase1_size(self) -> int:
-        return self._classic
-
-    @property
-    def phase2_size(self) -> int:
-        return self._classic
 
     @property
     def fast_size(self) -> int:
@@ -285,7 +264,7 @@ class FastQuorum(Quorums):
         return self._fast
 
 
-class Egalitarian(Quorums):
+class Egalitarian(_CountedQuorums):
     """Quorums of leaderless protocols such as EPaxos: classic ones of `n - f`, fast ones of `n - e`.
 
     The system survives `f` failures, and decides uncontended commands in one round trip despite `e`. A fast quorum
@@ -308,20 +287,7 @@ class Egalitarian(Quorums):
             )
         self.e = e
         self.f = f
-
-    def phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return len(acks & self.members) >= len(self.members) - self.f
-
-    def phase2(self, acks: AbstractSet[ReplicaId]) -> bool:
-        return len(acks & self.members) >= len(self.members) - self.f
-
-    @property
-    def phase1_size(self) -> int:
-        return len(self.members) - self.f
-
-    @property
-    def phase2_size(self) -> int:
-        return len(self.members) - self.f
+        self._q1 = self._q2 = n - f
 
     @property
     def fast_size(self) -> int:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -68,7 +69,7 @@ class EmbeddedProtocol:
         number: int,
         create: Callable[[Context], Protocol],
         context: Context,
-        wrap: Callable[[int, Message], Message],
+        wrap: Callable[[int, Any], Message],
     ) -> None:
         """`wrap` converts the part's messages to the host's. `context.stable` is replaced with a prefixed view."""
         assert 0 <= number < PARTS_MAX

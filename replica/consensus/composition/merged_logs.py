@@ -20,39 +20,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from replica.consensus import interface as api
 from replica.consensus.composition.preferred_leaders import PreferredLeaders
 from replica.consensus.composition.sealing import EpochSealer, sealed_configuration
-from replica.consensus.interface import (
-    Admitted,
-    Command,
-    Context,
-    Deliver,
-    Effects,
-    Event,
-    Frontier,
-    Message,
-    PeerReset,
-    Persisted,
-    Proposed,
-    Protocol,
-    Put,
-    ReadRequested,
-    Reason,
-    Received,
-    Reconfigure,
-    Record,
-    Reject,
-    RejectRead,
-    ReplicaId,
-    Sealed,
-    SnapshotInstalled,
-    SnapshotTaken,
-    SnapshotUnavailable,
-    SnapshotWish,
-    Status,
-    TimerFired,
-    Yield,
-)
+from replica.consensus.interface import Command, Context, Effects, Frontier, Message, Reason, Reject, ReplicaId
 from replica.consensus.multipaxos.messages import TABLES as LOG_TABLES
 from replica.consensus.multipaxos.messages import AnyMessage
 from replica.consensus.multipaxos.options import MultiPaxosOptions
@@ -83,7 +54,7 @@ class MergePoint(msgspec.Struct, frozen=True, array_like=True):
 _points: Final = msgspec.msgpack.Decoder(MergePoint)
 
 
-class Floor(Record, frozen=True, tag=5):
+class Floor(api.Record, frozen=True, tag=5):
     """The merge point before which the logs may have been discarded."""
 
     place: MergePoint
@@ -93,6 +64,16 @@ MERGE_TABLE: Final = "merge"
 FLOOR_KEY: Final = b"floor"
 
 TABLES: Final = {**LOG_TABLES, MERGE_TABLE: (Floor,)}
+CAPABILITIES: Final = api.Capabilities(
+    total_order=True,
+    transactions=True,
+    compare_and_set=True,
+    exactly_once=True,
+    reads=frozenset({"log"}),
+    routing="nearest",
+    crash_recovery=True,
+    reconfiguration=True,
+)
 
 
 class Merger(ABC):
@@ -126,7 +107,7 @@ class Merger(ABC):
         assert self._points[-1].position == self.position == self._points[0].position + len(self._points) - 1
 
 
-class MergedLogs(Protocol):
+class MergedLogs(api.Protocol):
     """One replica. Subclasses provide the merger, and propose whatever it needs to make progress."""
 
     def __init__(
@@ -194,7 +175,7 @@ class MergedLogs(Protocol):
                 replace(
                     self._context, applied=slot, snapshot=slot, base=0, snapshot_mark=b"", voting=self._state.voting
                 ),
-                _wrap,
+                LogMessage,
             )
             for log, slot in enumerate(place.slots)
         ]
@@ -211,31 +192,31 @@ class MergedLogs(Protocol):
         self._deliver()
         return state.finish()
 
-    def step(self, now: float, events: Sequence[Event]) -> Effects:
+    def step(self, now: float, events: Sequence[api.Event]) -> Effects:
         state = self._state
         state.begin(now)
-        installed: SnapshotInstalled | None = None
+        installed: api.SnapshotInstalled | None = None
         for event in events:
             match event:
-                case Received():
+                case api.Received():
                     self._on_received(event.sender, event.message)
-                case Proposed(commands) if self._sealer.sealed is not None:
+                case api.Proposed(commands) if self._sealer.sealed is not None:
                     state.effects.rejections.extend(Reject(each, Reason.SEALED, True) for each in commands)
-                case Proposed():
+                case api.Proposed():
                     self._log_for_clients().events.append(event)
-                case Persisted(ticket):
+                case api.Persisted(ticket):
                     state.durable = ticket
                     for part in self._parts:
                         part.persisted(ticket)
-                case TimerFired(name) if name == TICK_TIMER:
+                case api.TimerFired(name) if name == TICK_TIMER:
                     state.timer(TICK_TIMER, now + self._options.heartbeat_s)
                     for _ in self._homes.hand_over(self._parts[: self._homed], now):
                         self._counters["handed_home"] += 1
                     self._propose_seal()
                     self._tick()
-                case TimerFired(name):
+                case api.TimerFired(name):
                     assert any(part.timer_fired(name) for part in self._parts), f"unknown timer {name!r}"
-                case SnapshotInstalled():
+                case api.SnapshotInstalled():
                     installed = event
                 case _:
                     self._on_rare(event)
@@ -256,25 +237,25 @@ class MergedLogs(Protocol):
         self._homes.heard(sender, self._state.now)
         self._observe(sender, message)
         if isinstance(message, LogMessage):
-            self._parts[message.log].events.append(Received(sender, message.message))
+            self._parts[message.log].events.append(api.Received(sender, message.message))
 
-    def _on_rare(self, event: Event) -> None:
+    def _on_rare(self, event: api.Event) -> None:
         match event:
-            case SnapshotTaken(frontier) if isinstance(frontier, int):
+            case api.SnapshotTaken(frontier) if isinstance(frontier, int):
                 place = self._merger.forget(frontier)
                 self._discard_before(place)
                 for part, slot in zip(self._parts, place.slots, strict=True):
                     if slot:
-                        part.events.append(SnapshotTaken(slot))
-            case Admitted() | PeerReset() | SnapshotUnavailable() | Yield():
-                self._state.voting = self._state.voting or isinstance(event, Admitted)
+                        part.events.append(api.SnapshotTaken(slot))
+            case api.Admitted() | api.PeerReset() | api.SnapshotUnavailable() | api.Yield():
+                self._state.voting = self._state.voting or isinstance(event, api.Admitted)
                 for part in self._parts:
                     part.events.append(event)
-            case Reconfigure():
+            case api.Reconfigure():
                 self._sealer.on_reconfigure(event)
                 self._propose_seal()
-            case ReadRequested(token):
-                self._state.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+            case api.ReadRequested(token):
+                self._state.effects.refused_reads.append(api.RejectRead(token, Reason.UNSUPPORTED))
             case _:
                 pass
 
@@ -283,12 +264,12 @@ class MergedLogs(Protocol):
         command = self._sealer.due_command()
         part = self._log_for_clients()
         if command is not None and self._leads(part):
-            part.events.append(Proposed((command,)))
+            part.events.append(api.Proposed((command,)))
 
     def _discard_before(self, place: MergePoint) -> None:
         """Persist the point from which merging must resume, before the logs discard earlier slots."""
         if place.position:
-            self._state.writes.append(Put(MERGE_TABLE, FLOOR_KEY, Floor(place)))
+            self._state.writes.append(api.Put(MERGE_TABLE, FLOOR_KEY, Floor(place)))
 
     def _handle_effects(self, part: EmbeddedProtocol, effects: Effects) -> None:
         """Handle a log's deliveries, rejections and snapshot request."""
@@ -303,7 +284,7 @@ class MergedLogs(Protocol):
         request = effects.snapshot_wish
         if request is not None:
             # The peer discarded the missing slots after a snapshot, so that is beyond what was delivered here.
-            state.effects.snapshot_wish = SnapshotWish(request.peer, self._delivered + 1)
+            state.effects.snapshot_wish = api.SnapshotWish(request.peer, self._delivered + 1)
 
     def _leads(self, part: EmbeddedProtocol) -> bool:
         status = part.status()
@@ -333,11 +314,11 @@ class MergedLogs(Protocol):
             if not commands[0].count:
                 successor = sealed_configuration(commands)
                 assert successor is not None
-                self._sealer.reached(Sealed(position, successor))
+                self._sealer.reached(api.Sealed(position, successor))
                 break
             if position > self._delivered:
                 self._delivered = position
-                self._state.effects.deliveries.append(Deliver(position, commands))
+                self._state.effects.deliveries.append(api.Deliver(position, commands))
 
     # --------------------------------------------------------------------------------------------------------- queries
 
@@ -346,12 +327,12 @@ class MergedLogs(Protocol):
         assert isinstance(frontier, int)
         return msgspec.msgpack.encode(self._merger.point_at(frontier))
 
-    def status(self) -> Status:
+    def status(self) -> api.Status:
         if not self._parts:
-            return Status(role="starting", leader=None, ballot="", decided=0, delivered=0, accepting=False)
+            return api.Status(role="starting", leader=None, ballot="", decided=0, delivered=0, accepting=False)
         own = self._log_for_clients().status()
         leads = own.leader == self._state.replica
-        return Status(
+        return api.Status(
             role=("leader of a log" if leads else "follower") if self._state.voting else "learner",
             leader=None,
             ballot=own.ballot,
@@ -368,7 +349,3 @@ class MergedLogs(Protocol):
         self._merger.check()
         for part in self._parts:
             part.check()
-
-
-def _wrap(log: int, message: Message) -> Message:
-    return LogMessage(log, message)  # type: ignore[arg-type]  # always a MultiPaxos message

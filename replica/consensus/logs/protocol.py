@@ -10,41 +10,12 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from replica.consensus import interface as api
 from replica.consensus.composition.embedding import EmbeddedProtocol
 from replica.consensus.composition.forwarding import Forwarder
 from replica.consensus.composition.preferred_leaders import PreferredLeaders
 from replica.consensus.composition.sealing import EpochSealer, seal_command, sealed_configuration
-from replica.consensus.interface import (
-    Admitted,
-    Command,
-    Configuration,
-    ConfigurationError,
-    Context,
-    Deliver,
-    Effects,
-    Event,
-    Frontier,
-    Message,
-    PeerReset,
-    Persisted,
-    Proposed,
-    Protocol,
-    ReadRequested,
-    Reason,
-    Received,
-    Reconfigure,
-    Reject,
-    RejectRead,
-    ReplicaId,
-    Sealed,
-    SnapshotInstalled,
-    SnapshotTaken,
-    SnapshotUnavailable,
-    SnapshotWish,
-    Status,
-    TimerFired,
-    Yield,
-)
+from replica.consensus.interface import Command, Context, Effects, Frontier, Message, Reason, Reject, ReplicaId
 from replica.consensus.multipaxos import MultiPaxosOptions
 from replica.consensus.multipaxos.protocol import MultiPaxos
 from replica.consensus.planting import plant
@@ -69,7 +40,7 @@ def key_of(command: Command) -> bytes | None:
     return keys.pop() if len(keys) == 1 else None
 
 
-class PartitionedLogs(Protocol):
+class PartitionedLogs(api.Protocol):
     """One replica of a set of logs. Subclasses implement `_route`."""
 
     def __init__(
@@ -99,7 +70,7 @@ class PartitionedLogs(Protocol):
         self._in_flight: set[tuple[int, int, int]] = set()
         """(log, session, sequence) of the commands proposed or queued in the logs that this replica leads."""
         self._sealer = EpochSealer(state, options, self._check_successor)
-        self._successor: Configuration | None = None
+        self._successor: api.Configuration | None = None
         """The next configuration, once the first log has decided it."""
         self._ends = [0] * len(names)
         """The slot of each log's seal command; 0 while there is none."""
@@ -129,7 +100,7 @@ class PartitionedLogs(Protocol):
         self._through = self._positions(applied)
         begins = self._positions(self._context.base)
         self._parts = [
-            EmbeddedProtocol(self._state, log, partial(self._create, log), self._context_of(*places), _wrap)
+            EmbeddedProtocol(self._state, log, partial(self._create, log), self._context_of(*places), LogMessage)
             for log, places in enumerate(zip(self._through, covered, begins, strict=True))
         ]
         for part in self._parts:
@@ -146,7 +117,7 @@ class PartitionedLogs(Protocol):
             objects=None,
         )
 
-    def _create(self, log: int, context: Context) -> Protocol:
+    def _create(self, log: int, context: Context) -> api.Protocol:
         return MultiPaxos(context, self._options, bugs=self._bugs, quorums=self._quorums[log])
 
     # ---------------------------------------------------------------------------------------------------------- driver
@@ -159,27 +130,27 @@ class PartitionedLogs(Protocol):
         self._begin(self._context.applied, self._context.snapshot, self._context.snapshot_mark)
         return self._finish()
 
-    def step(self, now: float, events: Sequence[Event]) -> Effects:
+    def step(self, now: float, events: Sequence[api.Event]) -> Effects:
         """Distribute the events to the logs, then step each log that has any."""
         state = self._state
         state.begin(now)
-        installed: SnapshotInstalled | None = None
+        installed: api.SnapshotInstalled | None = None
         for event in events:
             match event:
-                case Received():
+                case api.Received():
                     self._on_received(event.sender, event.message)
-                case Proposed(commands):
+                case api.Proposed(commands):
                     self._propose(commands)
-                case Persisted(ticket):
+                case api.Persisted(ticket):
                     state.durable = ticket
                     for part in self._parts:
                         part.persisted(ticket)
-                case TimerFired(name) if "." in name:
+                case api.TimerFired(name) if "." in name:
                     assert any(part.timer_fired(name) for part in self._parts), f"unknown timer {name!r}"
-                case TimerFired(name):
+                case api.TimerFired(name):
                     if name == TICK_TIMER:
                         self._tick()
-                case SnapshotInstalled():
+                case api.SnapshotInstalled():
                     installed = event
                 case _:
                     self._on_rare(event)
@@ -195,13 +166,13 @@ class PartitionedLogs(Protocol):
     def _on_received(self, sender: ReplicaId, message: Message) -> None:
         if isinstance(message, LogMessage) and message.log < len(self._parts):
             self._homes.heard(sender, self._state.now)
-            self._parts[message.log].events.append(Received(sender, message.message))
+            self._parts[message.log].events.append(api.Received(sender, message.message))
         elif isinstance(message, Forward) and message.log < len(self._parts):
             self._on_forward(sender, message.log, message.commands)
         elif isinstance(message, DeliveryReport):
             self._on_delivery_report(sender, message.delivered)
         else:
-            self._on_rare(Received(sender, message))
+            self._on_rare(api.Received(sender, message))
 
     def _finish(self) -> Effects:
         self._end_step()
@@ -210,36 +181,36 @@ class PartitionedLogs(Protocol):
         self._sealer.end_step()
         return self._state.finish()
 
-    def _on_rare(self, event: Event) -> None:
+    def _on_rare(self, event: api.Event) -> None:
         state = self._state
         match event:
-            case SnapshotTaken(frontier) if isinstance(frontier, dict):
+            case api.SnapshotTaken(frontier) if isinstance(frontier, dict):
                 self._retention.covered = self._positions(frontier)  # truncation follows on later ticks
-            case Yield(None):
+            case api.Yield(None):
                 for part in self._parts:
-                    part.events.append(Yield(self._homes.successor(part.number, state.now)))
-            case Admitted() | PeerReset() | SnapshotUnavailable() | Yield():
-                state.voting = state.voting or isinstance(event, Admitted)
-                if isinstance(event, SnapshotUnavailable):
+                    part.events.append(api.Yield(self._homes.successor(part.number, state.now)))
+            case api.Admitted() | api.PeerReset() | api.SnapshotUnavailable() | api.Yield():
+                state.voting = state.voting or isinstance(event, api.Admitted)
+                if isinstance(event, api.SnapshotUnavailable):
                     self._unavailable_peer = event.peer
                 for part in self._parts:
                     part.events.append(event)
-            case Reconfigure():
+            case api.Reconfigure():
                 self._sealer.on_reconfigure(event)
                 self._propose_seal()
-            case ReadRequested(token):
-                state.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+            case api.ReadRequested(token):
+                state.effects.refused_reads.append(api.RejectRead(token, Reason.UNSUPPORTED))
             case _:
                 pass  # a message for an unknown log, or a frontier of the wrong kind
 
     # ---------------------------------------------------------------------------------------------------------- sealing
 
-    def _check_successor(self, configuration: Configuration) -> None:
+    def _check_successor(self, configuration: api.Configuration) -> None:
         """Raise `ConfigurationError` if `configuration` cannot follow the current one."""
         if configuration.protocol != self._context.configuration.protocol:
-            raise ConfigurationError("protocol: cannot be changed, because no other protocol can use these logs")
+            raise api.ConfigurationError("protocol: cannot be changed, because no other protocol can use these logs")
 
-    def _next_epoch_mark(self, successor: Configuration) -> bytes:
+    def _next_epoch_mark(self, successor: api.Configuration) -> bytes:
         """Return the snapshot mark with which the next epoch starts."""
         return b""
 
@@ -251,7 +222,7 @@ class PartitionedLogs(Protocol):
         if self._successor is not None:
             for part in self._parts:
                 if not self._ends[part.number] and part.status().leader == self._state.replica:
-                    part.events.append(Proposed((seal_command(self._successor),)))
+                    part.events.append(api.Proposed((seal_command(self._successor),)))
 
     def _has_ended(self, log: int, position: int, commands: tuple[Command, ...]) -> bool:
         """Return True if the log is sealed at or before this slot."""
@@ -263,12 +234,12 @@ class PartitionedLogs(Protocol):
                 self._propose_seal()
         return self._ends[log] > 0
 
-    def _seal_if_complete(self, successor: Configuration) -> None:
+    def _seal_if_complete(self, successor: api.Configuration) -> None:
         if all(end == through + 1 for end, through in zip(self._ends, self._through, strict=True)):
             applied = self._context.applied if isinstance(self._context.applied, dict) else {}
             past = {name: position for name, position in applied.items() if name not in self._names}
             own = {name: through for name, through in zip(self._names, self._through, strict=True) if through}
-            self._sealer.reached(Sealed({**past, **own}, successor, self._next_epoch_mark(successor)))
+            self._sealer.reached(api.Sealed({**past, **own}, successor, self._next_epoch_mark(successor)))
 
     # -------------------------------------------------------------------------------------------------------- commands
 
@@ -302,7 +273,7 @@ class PartitionedLogs(Protocol):
                 if command.session:
                     self._in_flight.add(name)
         if fresh:
-            self._parts[log].events.append(Proposed(tuple(fresh)))
+            self._parts[log].events.append(api.Proposed(tuple(fresh)))
 
     def _handle_effects(self, part: EmbeddedProtocol, effects: Effects) -> None:
         """Handle a log's deliveries, rejections and snapshot request."""
@@ -326,7 +297,7 @@ class PartitionedLogs(Protocol):
             peer = request.peer
             if self._unavailable_peer is not None:
                 peer = self._retention.source(self._unavailable_peer, log, request.frontier) or peer
-            state.effects.snapshot_wish = SnapshotWish(peer, {self._names[log]: request.frontier})
+            state.effects.snapshot_wish = api.SnapshotWish(peer, {self._names[log]: request.frontier})
 
     def _decided(self, log: int, position: int, commands: tuple[Command, ...]) -> None:
         """Handle the next decided slot of a log."""
@@ -334,7 +305,7 @@ class PartitionedLogs(Protocol):
 
     def _deliver(self, log: int, position: int, commands: tuple[Command, ...]) -> None:
         self._through[log] = position
-        self._state.effects.deliveries.append(Deliver(position, commands, self._names[log]))
+        self._state.effects.deliveries.append(api.Deliver(position, commands, self._names[log]))
         self._forwarding.delivered(commands)
 
     def _end_step(self) -> None:
@@ -354,21 +325,21 @@ class PartitionedLogs(Protocol):
         for part, floor in zip(self._parts, self._retention.floors(state.now), strict=True):
             if floor > self._reported[part.number]:
                 self._reported[part.number] = floor
-                part.events.append(SnapshotTaken(floor))
+                part.events.append(api.SnapshotTaken(floor))
         self._propose_seal()
         for _ in self._homes.hand_over(self._parts, state.now):
             self._counters["handed_home"] += 1
 
     # --------------------------------------------------------------------------------------------------------- queries
 
-    def status(self) -> Status:
+    def status(self) -> api.Status:
         each = [part.status() for part in self._parts]
         decided = {name: status.decided for name, status in zip(self._names, each, strict=False) if status.decided}
         delivered = {
             name: status.delivered for name, status in zip(self._names, each, strict=False) if status.delivered
         }
         leads = sum(status.leader == self._state.replica for status in each)
-        return Status(
+        return api.Status(
             role=(f"leads {leads} of {len(each)}" if leads else "follower") if self._state.voting else "learner",
             leader=None,
             ballot="",
@@ -385,7 +356,3 @@ class PartitionedLogs(Protocol):
         self._forwarding.check()
         for part in self._parts:
             part.check()
-
-
-def _wrap(log: int, message: Message) -> Message:
-    return LogMessage(log, message)  # type: ignore[arg-type]  # always a MultiPaxos message

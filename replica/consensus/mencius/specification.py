@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.composition.merged_logs import TABLES, LogMessage
-from replica.consensus.interface import Capabilities, ProtocolSpec
+from replica.consensus.composition.merged_logs import CAPABILITIES, TABLES, LogMessage
+from replica.consensus.interface import ProtocolSpec
 from replica.consensus.multipaxos.options import validate
 
 from .options import MenciusOptions
@@ -14,16 +14,7 @@ from .protocol import Mencius
 PROTOCOL: Final = ProtocolSpec(
     name="mencius",
     summary="Mencius: one order, in which the replicas take turns; each leads the slots that are its own.",
-    capabilities=Capabilities(
-        total_order=True,
-        transactions=True,
-        compare_and_set=True,
-        exactly_once=True,
-        reads=frozenset({"log"}),
-        routing="nearest",
-        crash_recovery=True,
-        reconfiguration=True,
-    ),
+    capabilities=CAPABILITIES,
     messages=(LogMessage,),
     tables=TABLES,
     options=MenciusOptions,

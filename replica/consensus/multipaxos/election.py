@@ -32,12 +32,12 @@ class Election:
 
     def __init__(
         self,
-        *,
         state: PaxosState,
         log: Log,
         leadership: Leadership,
         replication: Replication,
         reads: Reads,
+        *,
         recovery: Recovery,
     ) -> None:
         self._state = state

@@ -52,29 +52,15 @@ class MultiPaxos(LeaderBasedProtocol):
         self._context = context
         quorums = quorums or quorums_of(context.configuration, options)
         self._state = state = PaxosState(context, options, quorums)
-        self._log = Log(state)
-        self._reads = Reads(state, self._log)
-        self._replication = Replication(state, self._log)
-        self._leadership = Leadership(state, self._replication, self._reads)
-        self._catchups = CatchUpService(state, self._log)
-        self._acceptor = Acceptor(state, self._log, self._leadership, self._catchups)
-        self._recovery = self._campaign = Recovery(
-            state=state,
-            log=self._log,
-            leadership=self._leadership,
-            replication=self._replication,
-            reads=self._reads,
-            catchups=self._catchups,
-        )
-        self._election = Election(
-            state=state,
-            log=self._log,
-            leadership=self._leadership,
-            replication=self._replication,
-            reads=self._reads,
-            recovery=self._recovery,
-        )
-        self._snapshots = Snapshots(state, self._log, self._leadership, self._catchups)
+        self._log = log = Log(state)
+        self._reads = reads = Reads(state, log)
+        self._replication = replication = Replication(state, log)
+        self._leadership = leadership = Leadership(state, replication, reads)
+        self._catchups = catchups = CatchUpService(state, log)
+        self._acceptor = Acceptor(state, log, leadership, catchups)
+        self._recovery = self._campaign = Recovery(state, log, leadership, replication, reads, catchups=catchups)
+        self._election = Election(state, log, leadership, replication, reads, recovery=self._recovery)
+        self._snapshots = Snapshots(state, log, leadership, catchups)
         plant(self, bugs, __package__)
 
     def start(self, now: float) -> Effects:

@@ -60,12 +60,12 @@ class Recovery:
 
     def __init__(
         self,
-        *,
         state: PaxosState,
         log: Log,
         leadership: Leadership,
         replication: Replication,
         reads: Reads,
+        *,
         catchups: CatchUpService,
     ) -> None:
         self._state = state

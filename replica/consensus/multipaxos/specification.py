@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from replica.consensus.interface import Capabilities, ProtocolSpec
 from replica.consensus.membership import refit
 
@@ -33,15 +35,11 @@ PROTOCOL: Final = ProtocolSpec(
     validate=validate,
 )
 
-FPAXOS: Final = ProtocolSpec(
+FPAXOS: Final = replace(
+    PROTOCOL,
     name="fpaxos",
     summary="Flexible Paxos: MultiPaxos with smaller quorums to decide and larger ones to elect, or a grid.",
-    capabilities=CAPABILITIES,
-    messages=MESSAGES,
-    tables=TABLES,
     options=FPaxosOptions,
-    create=MultiPaxos,
-    validate=validate,
     quorums=quorums_of,
     refit=refit,
 )

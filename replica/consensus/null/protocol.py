@@ -8,42 +8,11 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.interface import (
-    NO_TICKET,
-    Admitted,
-    Capabilities,
-    Command,
-    Configuration,
-    ConfigurationError,
-    Context,
-    CorruptRecord,
-    Deliver,
-    Discard,
-    Effects,
-    Event,
-    GrantRead,
-    Persist,
-    Persisted,
-    Proposed,
-    Protocol,
-    ProtocolSpec,
-    Put,
-    ReadRequested,
-    Reason,
-    Reconfigure,
-    Record,
-    Reject,
-    RejectRead,
-    Sealed,
-    SnapshotInstalled,
-    SnapshotTaken,
-    Status,
-    Ticket,
-    TimerFired,
-    Write,
-)
+from replica.consensus import interface as api
+from replica.consensus.interface import Command, Context, Effects, Reason, Reject
 from replica.consensus.options import COMMAND_BYTES_MAX
 from replica.consensus.slots.window import SLOT_MAX, slot_key, slot_of
+from replica.consensus.step import StepState
 
 LOG_TABLE: Final = "log"
 
@@ -53,16 +22,16 @@ REPLAY_SLOTS_MAX: Final = 1024
 """Maximum slots delivered in one step of the replay after a restart."""
 
 
-class Commands(Record, frozen=True, tag=1):
+class Commands(api.Record, frozen=True, tag=1):
     """The commands decided in a slot."""
 
     commands: tuple[Command, ...]
 
 
-class Seal(Record, frozen=True, tag=2):
+class Seal(api.Record, frozen=True, tag=2):
     """The end of the epoch, with the configuration of the next."""
 
-    configuration: Configuration
+    configuration: api.Configuration
 
 
 class NullOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,29 +47,25 @@ class NullOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Maximum payload bytes waiting for the disk."""
 
 
-class Null(Protocol):
+class Null(api.Protocol):
     """The sole replica. See the package docstring."""
 
     def __init__(self, context: Context, options: NullOptions) -> None:
         self._context = context
         self._options = options
-        self._voting = context.voting
+        self._state = StepState(context)
         self._delivered = 0
         self._floor = 0
         """Slots at or before this one have been discarded."""
         self._next_slot = 1
-        self._pending: deque[tuple[Ticket, int, Commands | Seal]] = deque()
+        self._pending: deque[tuple[api.Ticket, int, Commands | Seal]] = deque()
         """Written and not durable yet, in order: (ticket, slot, record)."""
         self._queued_operations = 0
         self._queued_bytes = 0
         self._sealing = False
-        self._sealed: Sealed | None = None
-        self._next_ticket: Ticket = NO_TICKET + 1
-        self._writes: list[Write] = []
-        self._durable: Ticket = NO_TICKET
+        self._sealed: api.Sealed | None = None
         self._reads: list[int] = []
         """The reads of this step, and those that wait for the replay to finish."""
-        self._now = 0.0
         self._replay_to = 0
         """The last slot in the log at start-up. Slots up to it are delivered from disk."""
 
@@ -113,55 +78,50 @@ class Null(Protocol):
         assert isinstance(context.base, int)
         assert isinstance(context.snapshot, int)
         self._floor = max(context.base, context.snapshot)
-        self._now = now
+        self._state.begin(now)
         self._delivered = max(context.applied, context.base)
         last = self._delivered
         for key, _ in context.stable.scan(LOG_TABLE, slot_key(last + 1), slot_key(SLOT_MAX)):
             if slot_of(key) != last + 1:
-                raise CorruptRecord(LOG_TABLE, key, f"slot {last + 1} before it is missing")
+                raise api.CorruptRecord(LOG_TABLE, key, f"slot {last + 1} before it is missing")
             last += 1
         self._replay_to = last
         self._next_slot = last + 1
-        effects = Effects()
-        self._end_step(effects)
-        return effects
+        self._end_step(self._state.effects)
+        return self._state.finish()
 
-    def step(self, now: float, events: Sequence[Event]) -> Effects:
-        self._now = now
-        effects = Effects()
-        self._writes = []
+    def step(self, now: float, events: Sequence[api.Event]) -> Effects:
+        self._state.begin(now)
+        effects = self._state.effects
         proposed: list[Command] = []
         for event in events:
-            if isinstance(event, Proposed):
+            if isinstance(event, api.Proposed):
                 self._enqueue(event, proposed, effects)
-            elif isinstance(event, Persisted):
-                self._durable = event.ticket
-            elif isinstance(event, ReadRequested):
+            elif isinstance(event, api.Persisted):
+                self._state.durable = event.ticket
+            elif isinstance(event, api.ReadRequested):
                 self._on_read(event, effects)
-            elif isinstance(event, Reconfigure):
+            elif isinstance(event, api.Reconfigure):
                 self._write_commands(proposed)
                 proposed = []
                 self._on_reconfigure(event, effects)
-            elif isinstance(event, SnapshotTaken | SnapshotInstalled):
+            elif isinstance(event, api.SnapshotTaken | api.SnapshotInstalled):
                 self._on_snapshot(event)
-            elif isinstance(event, Admitted):
-                self._voting = True
-            elif isinstance(event, TimerFired):
+            elif isinstance(event, api.Admitted):
+                self._state.voting = True
+            elif isinstance(event, api.TimerFired):
                 assert event.name == REPLAY_TIMER, f"unknown timer {event.name!r}"
         self._write_commands(proposed)
         self._end_step(effects)
-        if self._writes:
-            effects.persists.append(Persist(self._next_ticket, tuple(self._writes)))
-            self._next_ticket += 1
-        return effects
+        return self._state.finish()
 
     # --------------------------------------------------------------------------------------------------------- events
 
-    def _enqueue(self, event: Proposed, proposed: list[Command], effects: Effects) -> None:
+    def _enqueue(self, event: api.Proposed, proposed: list[Command], effects: Effects) -> None:
         options, reject = self._options, effects.rejections.append
         for command in event.commands:
             size = len(command.payload)
-            if not self._voting:
+            if not self._state.voting:
                 reject(Reject(command, Reason.NOT_LEADER, True))
             elif self._sealing:
                 reject(Reject(command, Reason.SEALED, True))
@@ -193,8 +153,8 @@ class Null(Protocol):
             self._write(Commands(tuple(batch)))
 
     def _write(self, record: Commands | Seal) -> None:
-        self._writes.append(Put(LOG_TABLE, slot_key(self._next_slot), record))
-        self._pending.append((self._next_ticket, self._next_slot, record))
+        self._state.writes.append(api.Put(LOG_TABLE, slot_key(self._next_slot), record))
+        self._pending.append((self._state.next_ticket, self._next_slot, record))
         self._next_slot += 1
 
     def _end_step(self, effects: Effects) -> None:
@@ -202,7 +162,7 @@ class Null(Protocol):
         if self._sealed is None:
             self._replay(effects)
         pending = self._pending
-        while pending and pending[0][0] <= self._durable and self._replayed and self._sealed is None:
+        while pending and pending[0][0] <= self._state.durable and self._replayed and self._sealed is None:
             _, slot, record = pending.popleft()
             if isinstance(record, Commands):
                 for command in record.commands:
@@ -210,9 +170,9 @@ class Null(Protocol):
                     self._queued_bytes -= len(command.payload)
             self._deliver(slot, record, effects)
         if self._sealed is not None:
-            effects.refused_reads.extend(RejectRead(token, Reason.SEALED) for token in self._reads)
+            effects.refused_reads.extend(api.RejectRead(token, Reason.SEALED) for token in self._reads)
         elif self._replayed:
-            effects.reads.extend(GrantRead(token, self._delivered) for token in self._reads)
+            effects.reads.extend(api.GrantRead(token, self._delivered) for token in self._reads)
         else:
             return
         self._reads = []
@@ -232,41 +192,41 @@ class Null(Protocol):
                 if self._sealed is not None:
                     return
         if not self._replayed:
-            effects.timers[REPLAY_TIMER] = self._now
+            effects.timers[REPLAY_TIMER] = self._state.now
 
     def _deliver(self, slot: int, record: Commands | Seal, effects: Effects) -> None:
         assert slot == self._delivered + 1, f"slot {slot} is to be delivered after {self._delivered}"
         if isinstance(record, Seal):
             self._sealing = True
-            self._sealed = effects.sealed = Sealed(slot, record.configuration)
+            self._sealed = effects.sealed = api.Sealed(slot, record.configuration)
             return
         self._delivered = slot
-        effects.deliveries.append(Deliver(slot, record.commands))
+        effects.deliveries.append(api.Deliver(slot, record.commands))
 
-    def _on_read(self, event: ReadRequested, effects: Effects) -> None:
-        if not self._voting:
-            effects.refused_reads.append(RejectRead(event.token, Reason.NOT_LEADER))
+    def _on_read(self, event: api.ReadRequested, effects: Effects) -> None:
+        if not self._state.voting:
+            effects.refused_reads.append(api.RejectRead(event.token, Reason.NOT_LEADER))
         elif len(self._reads) >= self._options.queue_max:
-            effects.refused_reads.append(RejectRead(event.token, Reason.OVERLOADED, hint=self._context.replica))
+            effects.refused_reads.append(api.RejectRead(event.token, Reason.OVERLOADED, hint=self._context.replica))
         else:
             self._reads.append(event.token)
 
-    def _on_reconfigure(self, event: Reconfigure, effects: Effects) -> None:
+    def _on_reconfigure(self, event: api.Reconfigure, effects: Effects) -> None:
         refuse = effects.refused_reads.append
         if event.configuration.epoch != self._context.configuration.epoch + 1:
-            refuse(RejectRead(event.token, Reason.UNSUPPORTED))
-        elif not self._voting:
-            refuse(RejectRead(event.token, Reason.NOT_LEADER))
+            refuse(api.RejectRead(event.token, Reason.UNSUPPORTED))
+        elif not self._state.voting:
+            refuse(api.RejectRead(event.token, Reason.NOT_LEADER))
         elif self._sealing:
-            refuse(RejectRead(event.token, Reason.SEALED))
+            refuse(api.RejectRead(event.token, Reason.SEALED))
         else:
             self._sealing = True
             self._write(Seal(event.configuration))
 
-    def _on_snapshot(self, event: SnapshotTaken | SnapshotInstalled) -> None:
+    def _on_snapshot(self, event: api.SnapshotTaken | api.SnapshotInstalled) -> None:
         frontier = event.frontier
         assert isinstance(frontier, int)
-        if isinstance(event, SnapshotInstalled):
+        if isinstance(event, api.SnapshotInstalled):
             # There is no peer to send one, but a driver may restore a backup into an idle replica.
             assert frontier >= self._delivered
             assert not self._pending, "a snapshot was installed over commands in flight"
@@ -274,19 +234,19 @@ class Null(Protocol):
             self._next_slot = max(self._next_slot, frontier + 1)
             self._replay_to = max(self._replay_to, frontier)
         assert frontier <= self._delivered, f"a snapshot at {frontier} of a state at {self._delivered}"
-        self._writes.append(Discard(LOG_TABLE, slot_key(0), slot_key(frontier + 1)))
+        self._state.writes.append(api.Discard(LOG_TABLE, slot_key(0), slot_key(frontier + 1)))
         self._floor = max(self._floor, frontier)
 
     # -------------------------------------------------------------------------------------------------------- queries
 
-    def status(self) -> Status:
-        return Status(
-            role="leader" if self._voting else "learner",
-            leader=self._context.replica if self._voting else None,
+    def status(self) -> api.Status:
+        return api.Status(
+            role="leader" if self._state.voting else "learner",
+            leader=self._context.replica if self._state.voting else None,
             ballot=str(self._context.configuration.epoch),
             decided=self._delivered,
             delivered=self._delivered,
-            accepting=self._voting and not self._sealing and self._queued_operations < self._options.queue_max,
+            accepting=self._state.voting and not self._sealing and self._queued_operations < self._options.queue_max,
             log_first=self._floor + 1,
             queued=self._queued_operations,
             in_flight=len(self._pending),
@@ -302,21 +262,21 @@ class Null(Protocol):
         assert tickets == sorted(tickets)
 
 
-def _validate(configuration: Configuration, options: NullOptions) -> None:
+def _validate(configuration: api.Configuration, options: NullOptions) -> None:
     if len(configuration.members) != 1:
-        raise ConfigurationError(
+        raise api.ConfigurationError(
             f"members: protocol 'null' replicates nothing and takes one member, not {len(configuration.members)}; "
             "choose another protocol"
         )
     for name in ("batch_max", "batch_bytes_max", "queue_max", "queue_bytes_max"):
         if getattr(options, name) < 1:
-            raise ConfigurationError(f"protocol.options.{name}: must be at least 1")
+            raise api.ConfigurationError(f"protocol.options.{name}: must be at least 1")
 
 
-PROTOCOL: Final = ProtocolSpec(
+PROTOCOL: Final = api.ProtocolSpec(
     name="null",
     summary="One replica without replication: the upper bound for benchmarks.",
-    capabilities=Capabilities(
+    capabilities=api.Capabilities(
         total_order=True,
         transactions=True,
         compare_and_set=True,

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.interface import ProtocolSpec
-from replica.consensus.multipaxos.messages import TABLES
-from replica.consensus.multipaxos.specification import CAPABILITIES
+from msgspec.structs import replace
+
+from replica.consensus.multipaxos import PROTOCOL as MULTIPAXOS
 
 from .messages import MESSAGES
 from .options import PigPaxosOptions, validate
 from .protocol import PigPaxos
 
-PROTOCOL: Final = ProtocolSpec(
+PROTOCOL: Final = replace(
+    MULTIPAXOS,
     name="pigpaxos",
     summary="PigPaxos: MultiPaxos whose leader talks to a few relays, which aggregate the votes of the others.",
-    capabilities=CAPABILITIES,
     messages=MESSAGES,
-    tables=TABLES,
     options=PigPaxosOptions,
     create=PigPaxos,
     validate=validate,

@@ -33,12 +33,12 @@ class Election:
 
     def __init__(
         self,
-        *,
         state: RaftState,
         log: Log,
         leadership: Leadership,
         replication: Replication,
         reads: Reads,
+        *,
         grants: LeaseGrants,
     ) -> None:
         self._state = state

@@ -46,23 +46,15 @@ class Raft(LeaderBasedProtocol):
         """`bugs` is for tests (see `planted`)."""
         self._context = context
         self._state = state = RaftState(context, options, Majority(context.configuration.replicas))
-        self._log = Log(state)
-        self._reads = Reads(state, self._log)
-        self._replication = Replication(state, self._log)
-        self._leadership = Leadership(state, self._log, self._replication, self._reads)
-        self._grants = LeaseGrants(state)
+        self._log = log = Log(state)
+        self._reads = reads = Reads(state, log)
+        self._replication = replication = Replication(state, log)
+        self._leadership = leadership = Leadership(state, log, replication, reads)
+        self._grants = grants = LeaseGrants(state)
         snapshot_requests = SnapshotRequester(state)
-        self._follower = Follower(state, self._log, self._leadership, self._grants, snapshot_requests)
-        self._election = Election(
-            state=state,
-            log=self._log,
-            leadership=self._leadership,
-            replication=self._replication,
-            reads=self._reads,
-            grants=self._grants,
-        )
-        self._campaign = self._election
-        self._snapshots = Snapshots(state, self._log, self._leadership, self._follower, snapshot_requests)
+        self._follower = Follower(state, log, leadership, grants, snapshot_requests)
+        self._election = self._campaign = Election(state, log, leadership, replication, reads, grants=grants)
+        self._snapshots = Snapshots(state, log, leadership, self._follower, snapshot_requests)
         plant(self, bugs, __package__)
 
     def start(self, now: float) -> Effects:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.composition.merged_logs import TABLES
-from replica.consensus.interface import Capabilities, ProtocolSpec
+from replica.consensus.composition.merged_logs import CAPABILITIES, TABLES
+from replica.consensus.interface import ProtocolSpec
 from replica.consensus.multipaxos.options import validate
 
 from .messages import MESSAGES
@@ -15,16 +15,7 @@ from .protocol import SdPaxos
 PROTOCOL: Final = ProtocolSpec(
     name="sdpaxos",
     summary="SDPaxos: each replica replicates its own clients' commands, and a sequencer orders them.",
-    capabilities=Capabilities(
-        total_order=True,
-        transactions=True,
-        compare_and_set=True,
-        exactly_once=True,
-        reads=frozenset({"log"}),
-        routing="nearest",
-        crash_recovery=True,
-        reconfiguration=True,
-    ),
+    capabilities=CAPABILITIES,
     messages=MESSAGES,
     tables=TABLES,
     options=SdPaxosOptions,
