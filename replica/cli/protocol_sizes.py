@@ -34,7 +34,7 @@ def parts_of(directory: Path, references: dict[str, str]) -> list[Part]:
     for path in sorted(directory.rglob("*.py")):
         place = path.relative_to(directory)
         name = place.parts[0].removesuffix(".py")
-        if place.name == "planted.py" or name == "__init__":
+        if place.name == "planted.py" or name in {"__init__", "planting"}:
             continue
         protocols = [each for each, where in references.items() if where.partition(":")[0] == f"{PACKAGE}.{name}"]
         part = parts.setdefault(name, Part(name, protocols, uses=set(), used_by=[]))

@@ -86,7 +86,7 @@ def test_its_own_invariant_checker_is_selected(site):
         text=True,
         check=True,
     )
-    assert watched.stdout.strip() == "ZippedWitness"
+    assert watched.stdout.strip() == "ZippedChecker"
 
 
 @pytest.mark.parametrize("name", available())
