@@ -518,11 +518,11 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """The features that a protocol supports. Node, client and benchmark reject other requests with a clear error."""
 
     total_order: bool
-    """One order over all commands; otherwise an order per key or object."""
+    """One order over all commands; otherwise an order per key or object, or registers."""
     transactions: bool
-    """Commands that touch several keys."""
+    """Commands may touch several keys."""
     compare_and_set: bool
-    """Commands whose effect depends on what they read."""
+    """A command's effect may depend on what it reads."""
     exactly_once: bool
     """A retried command is executed only once. Without this, a write with unknown outcome must not be retried."""
     reads: frozenset[str]

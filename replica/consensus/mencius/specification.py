@@ -13,7 +13,7 @@ from .protocol import Mencius
 
 PROTOCOL: Final = ProtocolSpec(
     name="mencius",
-    summary="Mencius: one order, in which the replicas take turns; each leads the slots that are its own.",
+    summary="Mencius: a total order with a rotating leader; each replica leads its share of the slots.",
     capabilities=CAPABILITIES,
     messages=(LogMessage,),
     tables=TABLES,

@@ -50,7 +50,7 @@ class Election:
         self._pre_votes = PreVoteTally(state, state.quorums)
         self._monitor = QuorumMonitor(state, state.options)
         self._transfer: LeadershipTransfer | None = None
-        self._leader_ballot = state.nothing
+        self._leader_ballot = state.no_ballot
         """The ballot that `_monitor` and `_transfer` belong to."""
 
     @property
@@ -163,8 +163,10 @@ class Election:
 
     def end_step(self) -> None:
         """Complete a pending transfer once the pipeline is drained or the deadline has passed."""
-        state, transfer, leading = self._state, self.transfer, self._replication.active
-        if transfer is None or not transfer.complete(self._timer, drained=not leading or self._replication.idle):
+        if self._transfer is None or (transfer := self.transfer) is None:
+            return
+        state, leading = self._state, self._replication.active
+        if not transfer.complete(self._timer, drained=not leading or self._replication.idle):
             return
         if leading:
             self._replication.commits.announce()

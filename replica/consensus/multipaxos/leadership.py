@@ -22,7 +22,7 @@ class Leadership:
         self.timer = ElectionTimer(state, state.options)
         self.round_seen = 0
         """The highest round of any ballot seen. This replica's next ballot exceeds it."""
-        self._followed = state.nothing
+        self._followed = state.no_ballot
         """The highest ballot followed, voter or not."""
 
     def see(self, ballot: Ballot) -> None:
@@ -38,7 +38,7 @@ class Leadership:
             state.timer(HEARTBEAT_TIMER, None)
         state.timer(RETRY_TIMER, None)
         state.role = Role.FOLLOWER
-        state.ballot = state.nothing
+        state.ballot = state.no_ballot
         state.leader = leader
         self.timer.reset()
 

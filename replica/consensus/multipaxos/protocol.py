@@ -179,6 +179,6 @@ class MultiPaxos(LeaderBasedProtocol):
             assert state.ballot.replica == state.replica
             assert state.ballot == state.promised, f"campaigns at {state.ballot}, but has promised {state.promised}"
         else:
-            assert state.ballot == state.nothing
+            assert state.ballot == state.no_ballot
         assert state.leader != state.replica or state.leads
         assert not state.leads or state.leader == state.replica

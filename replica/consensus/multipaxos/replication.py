@@ -118,12 +118,13 @@ class Replication:
             self._propose_recovered()
         if self.sealed_at is not None:
             self.pipeline.queue.refuse(Reason.SEALED, None)
-        elif self.next_slot > self.recovered_last:
+        elif self.next_slot > self.recovered_last and (self.pipeline.queue or self.pipeline.seal_request):
             for value, commands in self.pipeline.take(self._has_capacity):
                 if commands is None:
                     self.sealed_at = self.next_slot
                 self._propose(value, commands)
-        self._flush()
+        if self._unsent:
+            self._flush()
         self.commits.schedule()
 
     def _has_capacity(self) -> bool:
@@ -171,8 +172,6 @@ class Replication:
 
     def _flush(self) -> None:
         """Send the unsent proposals without waiting for the local write: the ballot is already durable."""
-        if not self._unsent:
-            return
         state, first, count = self._state, self._unsent_first, len(self._unsent)
         state.broadcast(Accept(state.ballot, first, tuple(self._unsent), self._log.decided))
         self.commits.sent = max(self.commits.sent, self._log.decided)

@@ -34,10 +34,10 @@ class PaxosState(StepState):
         self.options = options
         self.quorums = quorums
         self.role = Role.FOLLOWER
-        self.nothing = no_ballot(self.epoch)
-        self.ballot = self.nothing
+        self.no_ballot = no_ballot(self.epoch)
+        self.ballot = self.no_ballot
         """The ballot of this replica's campaign or leadership; `no_ballot` while there is none."""
-        self.promised = self.nothing
+        self.promised = self.no_ballot
         """The highest ballot promised, durable or about to be."""
         self.leader: ReplicaId | None = None
         """The presumed leader, possibly this replica."""

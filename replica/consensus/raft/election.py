@@ -241,8 +241,8 @@ class Election:
 
     def end_step(self) -> None:
         """Complete a pending transfer once the successor has the whole log or the deadline has passed."""
-        transfer, replication = self.transfer, self._replication
-        if transfer is None:
+        transfer, replication = self._transfer, self._replication
+        if transfer is None or not self._state.leads:
             return
         successor = transfer.successor
         drained = replication.idle and (successor is None or replication.is_caught_up(successor))

@@ -127,7 +127,7 @@ class Replication:
         self.pipeline.retire(log.decided)
         if log.seal is not None:
             self.pipeline.queue.refuse(Reason.SEALED, None)
-        else:
+        elif self.pipeline.queue or self.pipeline.seal_request:
             for value, commands in self.pipeline.take(self._has_capacity):
                 self._append(value, commands)
         if self._unsent:

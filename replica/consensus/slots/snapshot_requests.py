@@ -28,7 +28,7 @@ class SnapshotRequester:
         )
 
     def request(self, peer: ReplicaId, frontier: int) -> None:
-        """Ask the driver for a snapshot of ``peer`` that covers ``frontier``."""
+        """Request a snapshot from `peer` that covers `frontier`."""
         self._requested_at, self._frontier = self._state.now, frontier
         self._state.effects.snapshot_wish = SnapshotWish(peer, frontier)
 
