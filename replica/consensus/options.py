@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from .interface import ConfigurationError
+from .option_checks import require_durations, require_positive
 
 FRAME_BYTES_MAX: Final = 4 << 20
 """gRPC's default limit for a message, which every frame must stay below."""
@@ -59,9 +60,7 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 def validate_log_options(options: LogOptions) -> None:
     """Raise `ConfigurationError`, naming the option, if a value is out of range."""
-    for name in ("heartbeat_s", "election_timeout_min_s", "election_timeout_max_s", "retransmit_s"):
-        if not 0 < getattr(options, name) < 3600:
-            raise ConfigurationError(f"protocol.options.{name}: must be above 0 and below 3600 seconds")
+    require_durations(options, "heartbeat_s", "election_timeout_min_s", "election_timeout_max_s", "retransmit_s")
     if not 0 <= options.commit_delay_s <= 60:
         raise ConfigurationError("protocol.options.commit_delay_s: must be 0 to 60 seconds")
     if options.election_timeout_max_s <= options.election_timeout_min_s:
@@ -72,14 +71,12 @@ def validate_log_options(options: LogOptions) -> None:
         raise ConfigurationError(
             "protocol.options.election_timeout_min_s: must be at least two heartbeats, or a single loss forces a vote"
         )
-    for name in ("batch_max", "batch_bytes_max", "window_slots", "window_bytes_max", "queue_max", "queue_bytes_max"):
-        if getattr(options, name) < 1:
-            raise ConfigurationError(f"protocol.options.{name}: must be at least 1")
+    require_positive(options, "batch_max", "batch_bytes_max", "window_slots", "window_bytes_max")
+    require_positive(options, "queue_max", "queue_bytes_max")
     for name in ("tail_slots", "tail_bytes_max"):
         if getattr(options, name) < 0:
             raise ConfigurationError(f"protocol.options.{name}: must not be negative")
-    if options.reads_max < 1:
-        raise ConfigurationError("protocol.options.reads_max: must be at least 1")
+    require_positive(options, "reads_max")
     if options.batch_bytes_max > COMMAND_BYTES_MAX:
         raise ConfigurationError(
             f"protocol.options.batch_bytes_max: must be at most {COMMAND_BYTES_MAX}, or a slot exceeds a frame"

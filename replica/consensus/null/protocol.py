@@ -10,6 +10,7 @@ import msgspec
 
 from replica.consensus import interface as api
 from replica.consensus.interface import Command, Context, Effects, Reason, Reject
+from replica.consensus.option_checks import require_positive
 from replica.consensus.options import COMMAND_BYTES_MAX
 from replica.consensus.slots.window import SLOT_MAX, slot_key, slot_of
 from replica.consensus.step import StepState
@@ -268,9 +269,7 @@ def _validate(configuration: api.Configuration, options: NullOptions) -> None:
             f"members: protocol 'null' replicates nothing and takes one member, not {len(configuration.members)}; "
             "choose another protocol"
         )
-    for name in ("batch_max", "batch_bytes_max", "queue_max", "queue_bytes_max"):
-        if getattr(options, name) < 1:
-            raise api.ConfigurationError(f"protocol.options.{name}: must be at least 1")
+    require_positive(options, "batch_max", "batch_bytes_max", "queue_max", "queue_bytes_max")
 
 
 PROTOCOL: Final = api.ProtocolSpec(

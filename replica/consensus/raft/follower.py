@@ -77,7 +77,7 @@ class Follower:
             state.send(sender, HeartbeatAck(message.term, message.round), state.term_ticket)
         self._log.record_progress_when_quiet()
 
-    def on_discarded(self, sender: ReplicaId, message: Discarded) -> None:
+    def on_snapshot_hint(self, sender: ReplicaId, message: Discarded) -> None:
         """Request a snapshot, because the leader has discarded the missing entries."""
         if not self._leadership.follow(message.term, sender):
             return

@@ -117,7 +117,7 @@ class Raft(LeaderBasedProtocol):
         elif isinstance(message, messages.Heartbeat):
             self._follower.on_heartbeat(sender, message)
         elif isinstance(message, messages.Discarded):
-            self._follower.on_discarded(sender, message)
+            self._follower.on_snapshot_hint(sender, message)
         elif isinstance(message, FollowerReply):
             if self._state.leads and message.term == self._state.term:
                 self._on_reply(sender, message)

@@ -48,5 +48,5 @@ class Snapshots:
         self._follower.resume()
 
     def on_unavailable(self) -> None:
-        """Give up on the snapshot. The leader will send `Discarded` again."""
+        """Give up on the snapshot. The leader will send `SnapshotHint` again."""
         self._snapshot_requests.forget()
