@@ -9,7 +9,7 @@ from replica.consensus.composition.planted import BUGS as SEALING_BUGS
 from replica.consensus.interface import ProtocolSpec
 from replica.consensus.planting import bug, with_bugs
 
-from .merging import RoundRobinMerger
+from .merger import RoundRobinMerger
 from .protocol import Mencius
 from .specification import PROTOCOL
 

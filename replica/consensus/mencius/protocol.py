@@ -8,7 +8,7 @@ from replica.consensus.interface import Context, Message, Proposed, ReplicaId
 from replica.consensus.multipaxos.messages import Accept
 from replica.consensus.planting import plant
 
-from .merging import RoundRobinMerger, skip
+from .merger import RoundRobinMerger, skip
 from .options import MenciusOptions
 
 

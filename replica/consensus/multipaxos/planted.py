@@ -17,7 +17,7 @@ from .log import Log
 from .messages import LOG_TABLE, Accept, Prepare, Report
 from .protocol import MultiPaxos
 from .reads import Reads
-from .recovery import Answer, Recovery
+from .recovery import PromiseParts, Recovery
 from .replication import Replication
 from .specification import PROTOCOL
 from .state import PaxosState
@@ -146,7 +146,7 @@ class FirstReportWins(Recovery):
 
 @bug("phase 1b counted before it is whole")
 class PartialReply(Recovery):
-    def _is_complete(self, answer: Answer) -> bool:
+    def _is_complete(self, answer: PromiseParts) -> bool:
         return True
 
 

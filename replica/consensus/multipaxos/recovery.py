@@ -25,7 +25,7 @@ END = 0
 """The `end` of the last part of a reply: unbounded."""
 
 
-class Answer:
+class PromiseParts:
     """The parts of one acceptor's phase-1b reply that have arrived so far."""
 
     __slots__ = ("decided", "ends")
@@ -77,7 +77,7 @@ class Recovery:
         self._asked = 0
         self._own_ticket: Ticket | None = None
         """The ticket of the candidate's own promise; None once it is durable."""
-        self._answers: dict[ReplicaId, Answer] = {}
+        self._answers: dict[ReplicaId, PromiseParts] = {}
         self._complete: set[ReplicaId] = set()
         self._found: dict[int, tuple[bool, Ballot, bytes]] = {}
         """The best report per slot: a decided one, or else the highest ballot. Bounded by an earlier leader's window,
@@ -143,7 +143,7 @@ class Recovery:
         state = self._state
         if message.ballot != state.ballot or state.role is not Role.PREPARING:
             return
-        answer = self._answers.setdefault(sender, Answer())
+        answer = self._answers.setdefault(sender, PromiseParts())
         answer.add(message)
         for report in message.reports:
             self._merge_report(report)
@@ -151,7 +151,7 @@ class Recovery:
             self._complete.add(sender)
             self._try_to_lead()
 
-    def _is_complete(self, answer: Answer) -> bool:
+    def _is_complete(self, answer: PromiseParts) -> bool:
         return answer.complete(self._asked)
 
     def on_nack(self, message: Nack) -> None:

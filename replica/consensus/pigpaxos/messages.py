@@ -16,7 +16,7 @@ class Relay(Message, frozen=True, tag=21):
     members: tuple[ReplicaId, ...]
 
 
-class Passed(Message, frozen=True, tag=22):
+class GroupMessage(Message, frozen=True, tag=22):
     """From a relay to its group: a message of the leader that owns its ballot."""
 
     message: Accept | Commit
@@ -35,4 +35,4 @@ class Votes(Message, frozen=True, tag=24):
     voters: tuple[ReplicaId, ...]
 
 
-MESSAGES: Final = (*DIRECT, Relay, Passed, Vote, Votes)
+MESSAGES: Final = (*DIRECT, Relay, GroupMessage, Vote, Votes)

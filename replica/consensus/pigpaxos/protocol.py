@@ -24,10 +24,10 @@ from replica.consensus.multipaxos.messages import Accept, Accepted, Commit
 from replica.consensus.multipaxos.protocol import MultiPaxos
 from replica.consensus.planting import plant
 
+from .aggregator import Round, VoteAggregator
 from .groups import groups_of
-from .messages import Passed, Relay, Vote, Votes
+from .messages import GroupMessage, Relay, Vote, Votes
 from .options import PigPaxosOptions
-from .relaying import Round, VoteAggregator
 
 RELAY_TIMER = "relay"
 
@@ -87,9 +87,9 @@ class PigPaxos(Protocol):
                 if isinstance(inner, Accept):
                     self._aggregator.begin(inner, others, now)
                 if others:
-                    sends.append(Send(others, Passed(inner)))
+                    sends.append(Send(others, GroupMessage(inner)))
                 inner_events.append(Received(event.sender, inner))
-            case Passed(inner):
+            case GroupMessage(inner):
                 if isinstance(inner, Accept):
                     answer_to[inner.ballot, inner.first, len(inner.values)] = event.sender
                 if inner.ballot.replica != self._replica:

@@ -8,7 +8,7 @@ from replica.consensus.slots.snapshot_requests import SnapshotRequester
 from .leadership import Leadership
 from .leases import LeaseGrants
 from .log import Log
-from .messages import Append, Appended, Commit, Discarded, Heartbeat, HeartbeatAck, Mismatch, Resume
+from .messages import Append, Appended, Commit, Heartbeat, HeartbeatAck, Mismatch, Resume, SnapshotHint
 from .state import RaftState
 
 
@@ -77,7 +77,7 @@ class Follower:
             state.send(sender, HeartbeatAck(message.term, message.round), state.term_ticket)
         self._log.record_progress_when_quiet()
 
-    def on_snapshot_hint(self, sender: ReplicaId, message: Discarded) -> None:
+    def on_snapshot_hint(self, sender: ReplicaId, message: SnapshotHint) -> None:
         """Request a snapshot, because the leader has discarded the missing entries."""
         if not self._leadership.follow(message.term, sender):
             return

@@ -60,7 +60,7 @@ class Resume(Message, frozen=True, tag=4):
     last: int
 
 
-class Discarded(Message, frozen=True, tag=5):
+class SnapshotHint(Message, frozen=True, tag=5):
     """The leader has discarded the entries up to `floor`, so the recipient needs a snapshot."""
 
     term: int
@@ -147,7 +147,7 @@ MESSAGES: Final = (
     Appended,
     Mismatch,
     Resume,
-    Discarded,
+    SnapshotHint,
     Commit,
     Heartbeat,
     HeartbeatAck,

@@ -116,7 +116,7 @@ class Raft(LeaderBasedProtocol):
             self._follower.on_commit(sender, message)
         elif isinstance(message, messages.Heartbeat):
             self._follower.on_heartbeat(sender, message)
-        elif isinstance(message, messages.Discarded):
+        elif isinstance(message, messages.SnapshotHint):
             self._follower.on_snapshot_hint(sender, message)
         elif isinstance(message, FollowerReply):
             if self._state.leads and message.term == self._state.term:

@@ -17,7 +17,7 @@ from replica.consensus.leader.pipeline import CommitNotifier, Pipeline
 from replica.consensus.slots.values import NOOP
 
 from .log import Log
-from .messages import Append, Appended, Commit, Discarded, LogEntry, Mismatch, Resume
+from .messages import Append, Appended, Commit, LogEntry, Mismatch, Resume, SnapshotHint
 from .state import RaftState
 
 CHUNKS_MAX: Final = 4
@@ -295,7 +295,7 @@ class Replication:
         state, log = self._state, self._log
         if follower.next <= log.floor:
             follower.probing = True
-            state.send(replica, Discarded(state.term, log.floor))
+            state.send(replica, SnapshotHint(state.term, log.floor))
             return
         prev = follower.next - 1
         entries = log.entries_from(follower.next, state.options.chunk_bytes_max)

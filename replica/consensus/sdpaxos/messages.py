@@ -9,7 +9,7 @@ from replica.consensus.composition.merged_logs import LogMessage
 from replica.consensus.interface import Message
 
 
-class Voted(Message, frozen=True, tag=2):
+class SequencerVote(Message, frozen=True, tag=2):
     """The sequencer's own votes at `ballot` in `count` order slots from `first` on are durable."""
 
     ballot: Ballot
@@ -17,11 +17,11 @@ class Voted(Message, frozen=True, tag=2):
     count: int
 
 
-class Placed(Message, frozen=True, tag=3):
+class OrderNotice(Message, frozen=True, tag=3):
     """To a log's leader: the log is ordered up to `slot`, and the sender is waiting for those slots."""
 
     log: int
     slot: int
 
 
-MESSAGES: Final = (LogMessage, Voted, Placed)
+MESSAGES: Final = (LogMessage, SequencerVote, OrderNotice)

@@ -13,7 +13,7 @@ from replica.consensus.interface import Command, Message, ProtocolSpec, Received
 from replica.consensus.multipaxos.messages import Accept, Commit
 from replica.consensus.planting import bug, plant, with_bugs
 
-from .ordering import SequencedMerger
+from .merger import SequencedMerger
 from .protocol import SdPaxos
 from .specification import PROTOCOL
 

@@ -23,10 +23,10 @@ from replica.consensus.interface import (
 from replica.consensus.multipaxos.messages import Accept, Accepted
 from replica.consensus.planting import plant
 
-from .messages import Placed, Voted
+from .fast_path import FastPath
+from .merger import FILLER, SequencedMerger, order_entry
+from .messages import OrderNotice, SequencerVote
 from .options import SdPaxosOptions
-from .ordering import FILLER, SequencedMerger, order_entry
-from .votes import FastPath
 
 FAST_PATH_MEMBERS_MAX: Final = 3
 """The largest cluster in which two replicas are a majority."""
@@ -63,9 +63,9 @@ class SdPaxos(MergedLogs):
         match message:
             case LogMessage(log, Accept(_, first, values)) if log < self._order:
                 self._proposed[log] = max(self._proposed[log], first + len(values) - 1)
-            case Voted() if self._fast_path is not None:
+            case SequencerVote() if self._fast_path is not None:
                 self._fast_path.heard(message)
-            case Placed(log, slot) if log < self._order:
+            case OrderNotice(log, slot) if log < self._order:
                 self._waited_for[log] = max(self._waited_for[log], slot)
             case _:
                 pass
@@ -79,7 +79,7 @@ class SdPaxos(MergedLogs):
                     self._proposed[part.number] = max(self._proposed[part.number], first + len(values) - 1)
                 case Accept(ballot, first, values) if self._fast_path is not None:
                     # The local vote was written in this step or earlier.
-                    self._state.effects.sends.append(Send(send.to, Voted(ballot, first, len(values)), written))
+                    self._state.effects.sends.append(Send(send.to, SequencerVote(ballot, first, len(values)), written))
                 case Accepted() as accepted if self._fast_path is not None and part.number == self._order:
                     self._fast_path.cast(accepted, written)
                 case _:
@@ -128,7 +128,7 @@ class SdPaxos(MergedLogs):
             if merge.placed[log] > merge.known[log] == missed:
                 leader = part.status().leader
                 if leader is not None and leader != self._state.replica:
-                    self._state.send(leader, Placed(log, merge.placed[log]))
+                    self._state.send(leader, OrderNotice(log, merge.placed[log]))
         self._missed = merge.known[: self._order]
 
     def _on_rejected(self, part: EmbeddedProtocol) -> None:

@@ -15,13 +15,13 @@ from replica.consensus.raft.messages import (
     Append,
     Appended,
     Commit,
-    Discarded,
     Heartbeat,
     HeartbeatAck,
     Mismatch,
     PreVote,
     RequestVote,
     Resume,
+    SnapshotHint,
     StaleTerm,
     Vote,
 )
@@ -37,7 +37,7 @@ IN_TERM: Final = (
     Append,
     Appended,
     Commit,
-    Discarded,
+    SnapshotHint,
     Heartbeat,
     HeartbeatAck,
     Mismatch,
@@ -95,7 +95,7 @@ class RaftChecker(InvariantChecker):
             self._check_campaign(replica, message)
         if isinstance(message, Vote):
             self._check_vote(replica, message.term, send.to[0])
-        if isinstance(message, Append | Commit | Heartbeat | Discarded):
+        if isinstance(message, Append | Commit | Heartbeat | SnapshotHint):
             self._check_leader(replica, message)
         if isinstance(message, IN_TERM):
             if message.term < self._terms.get(replica, 0):
@@ -129,7 +129,7 @@ class RaftChecker(InvariantChecker):
         if known != candidate:
             raise Violation("one vote a term", f"r{replica} votes for r{candidate} in term {term}, after r{known}")
 
-    def _check_leader(self, replica: ReplicaId, message: Append | Commit | Heartbeat | Discarded) -> None:
+    def _check_leader(self, replica: ReplicaId, message: Append | Commit | Heartbeat | SnapshotHint) -> None:
         known = self._leaders.setdefault(message.term, replica)
         if known != replica:
             raise Violation(

@@ -23,7 +23,7 @@ from replica.consensus.interface import (
 from replica.consensus.multipaxos import FPAXOS, PROTOCOL
 from replica.consensus.multipaxos.messages import Progress, Promised
 from replica.consensus.multipaxos.options import FPaxosOptions, quorums_of
-from replica.consensus.multipaxos.recovery import END, Answer
+from replica.consensus.multipaxos.recovery import END, PromiseParts
 from replica.consensus.quorums import Grid
 from replica.consensus.registry import BUILT_IN, available, find_protocol
 from replica.consensus.slots.window import SLOT_MAX, Entry, Window, slot_key, slot_of
@@ -128,7 +128,7 @@ def test_a_promise_is_complete_once_its_parts_cover_all_slots_in_any_order():
     def part(first: int, end: int, decided: int = 0) -> Promised:
         return Promised(Ballot(1, 1, 1), decided=decided, first=first, end=end, reports=())
 
-    answer = Answer()
+    answer = PromiseParts()
     answer.add(part(1, 5))
     answer.add(part(9, END))
     assert not answer.complete(1)
@@ -138,13 +138,13 @@ def test_a_promise_is_complete_once_its_parts_cover_all_slots_in_any_order():
     assert answer.complete(1), "a part that came again, and reached further"
     answer.add(part(5, 6))
     assert answer.complete(1), "an old copy of it takes nothing back"
-    again = Answer()
+    again = PromiseParts()
     again.add(part(1, 5))
     again.add(part(1, END))
     assert again.complete(1)
     again.add(part(1, 3))
     assert again.complete(1)
-    known = Answer()
+    known = PromiseParts()
     known.add(part(8, END, decided=7))
     assert known.complete(1), "what is decided need not be reported"
 

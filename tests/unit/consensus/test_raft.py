@@ -24,7 +24,6 @@ from replica.consensus.raft.messages import (
     Append,
     Appended,
     Commit,
-    Discarded,
     Heartbeat,
     HeartbeatAck,
     LogEntry,
@@ -33,6 +32,7 @@ from replica.consensus.raft.messages import (
     PreVoteReply,
     RequestVote,
     Resume,
+    SnapshotHint,
     StaleTerm,
     TimeoutNow,
     Vote,
@@ -752,7 +752,7 @@ def test_a_follower_that_needs_no_snapshot_any_more_says_where_its_log_ends():
     story[1].propose(b"a")
     story.deliver_all()
     story.wires.clear()
-    story[2].step(Received(1, Discarded(1, 1)))
+    story[2].step(Received(1, SnapshotHint(1, 1)))
     assert story.codec.decode_message(story.wires[-1][3]) == Resume(1, 2)
     assert story[2].snapshot_requests == []
 

@@ -11,7 +11,7 @@ from replica.consensus.ballots import NEVER, Ballot
 from replica.consensus.interface import Ticket
 from replica.consensus.multipaxos.messages import Accepted, Commit
 
-from .messages import Voted
+from .messages import SequencerVote
 
 
 class FastPath:
@@ -30,7 +30,7 @@ class FastPath:
         """Record a local vote that is durable with `ticket`."""
         self._waiting.append((ticket, accepted))
 
-    def heard(self, voted: Voted) -> None:
+    def heard(self, voted: SequencerVote) -> None:
         """Record a durable vote of the sequencer."""
         if self._enter(voted.ballot):
             self._sequencer.update(range(voted.first, voted.first + voted.count))
