@@ -27,6 +27,7 @@ plugins:
           paths: [.]
           options:
             extensions: [scripts/docs_api.py]
+            docstring_options: { warn_missing_types: false, warn_unknown_params: false } # "a, b: ..." is fine
             filters: ["!^_"]
             heading_level: 3
             members_order: source
@@ -91,9 +92,13 @@ nav:
       - reference/performance.md
   - Internals:
       - internals/architecture.md
+      - internals/consensus.md
       - internals/node.md
       - internals/state-machine.md
       - internals/storage.md
       - internals/transport.md
       - internals/rpc.md
+      - internals/client.md
+      - internals/metadata.md
+      - internals/simulator.md
   - Glossary: glossary.md

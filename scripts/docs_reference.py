@@ -19,6 +19,8 @@ import msgspec
 from pymdownx.slugs import slugify
 
 from replica.consensus.registry import available, find_protocol
+from replica.gateways.etcd.metrics import EtcdMetrics
+from replica.node.telemetry.catalog import metric_catalog
 
 DIRECTIVE = re.compile(r"^<!-- generate: (\w+) ?(.*?) -->$", re.MULTILINE)
 
@@ -79,14 +81,13 @@ def doc_of_package(name: str) -> str:
 def metrics() -> Iterator[str]:
     """Tabulate every metric that a replica exports."""
     yield "| Name | Type | Labels | Meaning |\n| --- | --- | --- | --- |"
-    for metric in pkgutil.resolve_name(METRIC_CATALOG)():
+    for metric in metric_catalog(EtcdMetrics):
         labels = ", ".join(f"`{label}`" for label in metric.labels)
         yield f"| `{metric.name}` | {metric.type} | {labels} | {_cell(metric.help)} |"
 
 
 GENERATORS = {function.__name__: function for function in (api, doc, fields, protocols, metrics)}
 PROTOCOL_PACKAGES = {"fpaxos": "multipaxos", "craq": "chain"}
-METRIC_CATALOG = "replica.node.telemetry.catalog:metric_catalog"
 FIELDS_HEADER = "| Field | Type | Default | Meaning |\n| --- | --- | --- | --- |"
 
 

@@ -244,9 +244,10 @@ def routes() -> Listing:
 
 def metrics() -> list[str]:
     """Return the name of every metric that a replica exports."""
+    from replica.gateways.etcd.metrics import EtcdMetrics
     from replica.node.telemetry.catalog import metric_catalog
 
-    return sorted(metric.name for metric in metric_catalog())
+    return sorted(metric.name for metric in metric_catalog(EtcdMetrics))
 
 
 def listing(modules: Iterable[str]) -> Listing:

@@ -20,6 +20,7 @@ PAGES = sorted(
 )
 FENCE = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
+GENERATED = re.compile(r"^(<!-- generate:|::: )", re.MULTILINE)  # `make docs` checks the anchors of such pages
 PREFIXES = {"sudo", "time", "exec", "env"}
 MARKS = {"|", ";", "&&", "||", "&", ">", ">>", "<", "2>", "2>&1"}
 
@@ -50,7 +51,8 @@ def lost_links(page, text):
             continue
         path, _, anchor = link.partition("#")
         target = (page.parent / path).resolve() if path else page
-        if not target.exists() or (anchor and target.suffix == ".md" and anchor not in anchors(target)):
+        written = target.suffix == ".md" and target.exists() and not GENERATED.search(target.read_text())
+        if not target.exists() or (anchor and written and anchor not in anchors(target)):
             lost.append(link)
     return lost
 

@@ -262,7 +262,7 @@ def connect(url: str, **options: Unpack[OptionFields]) -> Store:
 
     Args:
         url: ``host:port,host:port,…`` (one endpoint is enough to discover the rest), ``@FILE`` with such a list, or
-        ``memory:`` or ``file:PATH`` for an embedded replica.
+            ``memory:`` or ``file:PATH`` for an embedded replica.
         **options: fields of `Options`.
 
     Raises:

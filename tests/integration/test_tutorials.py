@@ -1,0 +1,58 @@
+"""The manual's three tutorials work as written."""
+
+import os
+import re
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.docs import DOCS
+
+
+def blocks(tutorial, language):
+    return re.findall(rf"```{language}\n(.*?)```", (DOCS / "tutorials" / tutorial).read_text(), re.DOTALL)
+
+
+@pytest.fixture
+def run(tmp_path):
+    """Run a command in an empty directory and an environment of its own, and return its standard output."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("SYNOD_")}
+    environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{environment['PATH']}"
+    environment |= {"SYNOD_HOME": str(tmp_path / "home"), "SYNOD_LOCAL_IDLE_S": "1"}
+
+    def run(*command, status=0):
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+        assert done.returncode == status, done.stderr
+        return done.stdout
+
+    return run
+
+
+def test_the_ml_engineer_logs_runs_and_promotes_a_model(run):
+    run(sys.executable, "-c", "".join(blocks("ml-engineer.md", "python")))
+    assert run("synod", "md", "runs", "--endpoints", "local:").count("COMPLETE") == 3
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_the_operator_survives_a_kill_a_replacement_and_a_restore(run):
+    for port in (7001, 7002, 7003, 7004):
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            pytest.skip(f"the tutorial uses port {port}, which is taken")
+    script = "trap 'synod cluster down --wipe || true' EXIT\n" + "".join(blocks("operator.md", "sh"))
+    output = run("sh", "-ec", script)
+    assert (output.count("blue"), "config/size\t42" in output) == (2, True)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_the_researcher_gets_two_reports_and_finds_a_bug(run, tmp_path):
+    *passing, failing = blocks("researcher.md", "sh")
+    run("sh", "-ec", "".join(passing))
+    assert len(list(tmp_path.glob("results/*/report.html"))) == 2
+    run("sh", "-ec", failing, status=1)
