@@ -57,56 +57,25 @@ MOVED = {
 }
 
 RENAMED = {
+    "replica.simulation.abd_witness": {"AbdWitness": "AbdChecker"},
+    "replica.simulation.chain_witness": {"ChainWitness": "ChainChecker"},
+    "replica.simulation.dynamo_witness": {"DynamoWitness": "DynamoChecker"},
+    "replica.simulation.epaxos_witness": {"EPaxosWitness": "EPaxosChecker"},
+    "replica.simulation.logs_witness": {"LogsWitness": "MultiLogChecker"},
+    "replica.simulation.pigpaxos_witness": {"PigPaxosWitness": "PigPaxosChecker"},
+    "replica.simulation.placed_witness": {"PlacedWitness": "PlacementChecker"},
+    "replica.simulation.raft_witness": {"RaftWitness": "RaftChecker"},
+    "replica.simulation.wpaxos_witness": {"WPaxosWitness": "WPaxosChecker", "M2PaxosWitness": "M2PaxosChecker"},
     "replica.simulation.witness": {
         "Witness": "InvariantChecker",
         "SoloWitness": "SingleReplicaChecker",
         "MultiPaxosWitness": "replica.simulation.invariants.multipaxos:MultiPaxosChecker",
         "Controls": "replica.simulation.controls:Controls",
     },
-    "replica.simulation.witnesses": {
-        "WITNESSES": "CHECKERS",
-        "witness_named": "create_checker",
-        "watching": "default_checker_name",
-        "Witness": "InvariantChecker",
-        "MultiPaxosWitness": "MultiPaxosChecker",
-        "SoloWitness": "SingleReplicaChecker",
-        "AbdWitness": "AbdChecker",
-        "ChainWitness": "ChainChecker",
-        "DynamoWitness": "DynamoChecker",
-        "EPaxosWitness": "EPaxosChecker",
-        "LogsWitness": "MultiLogChecker",
-        "PigPaxosWitness": "PigPaxosChecker",
-        "PlacedWitness": "PlacementChecker",
-        "RaftWitness": "RaftChecker",
-        "WPaxosWitness": "WPaxosChecker",
-        "M2PaxosWitness": "M2PaxosChecker",
-    },
-    "replica.simulation.abd_witness": {
-        "AbdWitness": "AbdChecker",
-    },
-    "replica.simulation.chain_witness": {
-        "ChainWitness": "ChainChecker",
-    },
-    "replica.simulation.dynamo_witness": {
-        "DynamoWitness": "DynamoChecker",
-    },
-    "replica.simulation.epaxos_witness": {
-        "EPaxosWitness": "EPaxosChecker",
-    },
-    "replica.simulation.logs_witness": {
-        "LogsWitness": "MultiLogChecker",
-    },
-    "replica.simulation.pigpaxos_witness": {
-        "PigPaxosWitness": "PigPaxosChecker",
-    },
-    "replica.simulation.placed_witness": {
-        "PlacedWitness": "PlacementChecker",
-    },
-    "replica.simulation.raft_witness": {
-        "RaftWitness": "RaftChecker",
-    },
-    "replica.simulation.wpaxos_witness": {
-        "WPaxosWitness": "WPaxosChecker",
-        "M2PaxosWitness": "M2PaxosChecker",
-    },
+}
+# The registry imported every checker class, and defined three more names.
+RENAMED["replica.simulation.witnesses"] = {old: new for names in RENAMED.values() for old, new in names.items()} | {
+    "WITNESSES": "CHECKERS",
+    "witness_named": "create_checker",
+    "watching": "default_checker_name",
 }

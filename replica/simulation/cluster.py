@@ -45,7 +45,9 @@ class Cluster:
         others: Mapping[str, ProtocolSpec] | None = None,
         witness: InvariantChecker | None = None,
     ) -> None:
-        """``others`` are further protocols that a reconfiguration may switch to."""
+        """``others`` are further protocols that a reconfiguration may switch to; ``witness`` is the invariant
+        checker.
+        """
         self.plan = plan
         self.world = World(plan.seed, readable=readable)
         self.network = Network(self.world, plan.links, plan.client_links, spread=plan.spread)

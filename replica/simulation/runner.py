@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from typing import Final
 
 import msgspec
@@ -24,12 +25,7 @@ from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 from replica.simulation.invariants.registry import name_of
 from replica.simulation.oracles.convergence import ConvergenceOracle
 from replica.simulation.oracles.history_checks import check_complete, check_refusals
-from replica.simulation.plan import (
-    PROFILES,
-    FaultProfile,
-    Plan,
-    draw_plan,
-)
+from replica.simulation.plan import PROFILES, FaultProfile, Plan, draw_plan
 from replica.simulation.replay import format_traceback, replay_command
 from replica.simulation.server.host import Host
 from replica.simulation.violation import Violation
@@ -100,22 +96,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 class Simulation(Cluster):
     """One run of a plan on a simulated cluster, from the first start to the final checks."""
 
-    def __init__(
-        self,
-        plan: Plan,
-        spec: ProtocolSpec,
-        replicas: int,
-        *,
-        controls: Controls | None = None,
-        readable: bool = False,
-        others: Mapping[str, ProtocolSpec] | None = None,
-        witness: InvariantChecker | None = None,
-    ) -> None:
-        """``others`` are further protocols that a reconfiguration may switch to; ``witness`` is the invariant
-        checker.
-        """
-        super().__init__(plan, spec, replicas, controls=controls, readable=readable, others=others, witness=witness)
-        self.faults = FaultInjector(self)
+    @cached_property
+    def faults(self) -> FaultInjector:
+        """The fault injector of this run."""
+        return FaultInjector(self)
 
     def run(self) -> Report:
         """Inject the faults, heal the cluster, require progress and check the results. Raises `Violation`, or whatever

@@ -484,7 +484,7 @@ def parse_history(data: bytes) -> History:
             raise HistoryError(number, "a second header; histories cannot be joined end to end")
         if isinstance(line, End):
             if line.events != len(events):
-                raise HistoryError(number, f"the end counts {line.events} events, but {len(events)} stand before it")
+                raise HistoryError(number, f"the end counts {line.events} events, but {len(events)} precede it")
             end = number
         else:
             events.append(line)

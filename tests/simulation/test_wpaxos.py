@@ -10,10 +10,12 @@ import subprocess
 import sys
 
 import pytest
+from msgspec.structs import replace
 
 from replica.consensus.wpaxos import PROTOCOL
+from replica.consensus.wpaxos.catchup import CatchUp
 from replica.kv.layout import CorruptState
-from replica.simulation import PROFILES, run
+from replica.simulation import PROFILES, Fault, Simulation, Violation, plan_of, run
 from replica.simulation.environment.corruptible_store import CorruptibleStore
 from replica.simulation.survey import Survey, expected
 
@@ -31,7 +33,7 @@ def test_all_faults_leave_it_sound(replicas, options, seeds):
 
 @pytest.mark.parametrize("seed", [23, 34])
 def test_the_hub_of_a_partition_serves_objects_that_others_had_begun_to_claim(seed):
-    """Both plan a partition in which one replica alone reaches all others, with clients at all of them."""
+    """Both seeds have a partition in which only one replica reaches all others, with clients at every replica."""
     assert run(seed, PROTOCOL, 9, options={"zones": 3}).counters["endured: hub"] == 1
 
 
@@ -87,9 +89,40 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed():
     assert len(digests) == 1
 
 
-@pytest.mark.parametrize("seed", [700, 851])
-def test_an_epoch_ends_though_a_member_has_lost_with_its_power_what_it_said_it_had_applied(seed):
-    assert run(seed, PROTOCOL, 3).counters["epoch switches"] > 0
+def reconfigure_with_a_power_cut(monkeypatch):
+    """Replace a member. Cut the others' power when a replica first waits for positions that a peer has announced."""
+    plan = plan_of(3, PROTOCOL, 3, "none", operations=100)
+    plan = replace(
+        plan,
+        chaos_s=5 * plan.unit_s,
+        rivals=0.0,
+        hosts=tuple(replace(host, snapshot_every=10**6) for host in plan.hosts),
+        links=replace(plan.links, loss=0.15),
+        clients=tuple(replace(client, think_s=0.0, operations=40) for client in plan.clients),
+        faults=(Fault(at=plan.unit_s, kind="replace"),),
+    )
+    simulation = Simulation(plan, PROTOCOL, 3)
+    original = CatchUp.caught_up
+
+    def cut_power_once(self, peer, *arguments):
+        if any(self._logs[name].delivered < lag.told.get(peer, 0) for name, lag in self._lacking.items()):
+            monkeypatch.setattr(CatchUp, "caught_up", original)
+            for host in simulation.hosts.values():
+                if host.up and host.replica != self._core.replica:
+                    host.crash(power=True, why="power cut")
+                    simulation.world.after(0.1 * plan.unit_s, host.start)
+        return original(self, peer, *arguments)
+
+    monkeypatch.setattr(CatchUp, "caught_up", cut_power_once)
+    return simulation.run()
+
+
+def test_an_epoch_ends_although_a_power_cut_loses_positions_that_a_member_had_announced(monkeypatch):
+    assert reconfigure_with_a_power_cut(monkeypatch).counters["epoch switches"] > 0
+    # The scenario occurred: a replica that keeps a restarted peer's announcements waits forever.
+    monkeypatch.setattr(CatchUp, "_forget", lambda self, peer: None)
+    with pytest.raises(Violation, match="liveness"):
+        reconfigure_with_a_power_cut(monkeypatch)
 
 
 def test_a_snapshot_does_not_mistake_a_later_write_for_a_bit_flip_that_was_overwritten():

@@ -98,8 +98,7 @@ class Disk:
         group = max(number for number, _ in self._in_flight)
         if self._controls.sync:
             # A sync also flushes all earlier cached writes.
-            self._persist(self._cached)
-            self._cached = []
+            self.sync()
             self._persist(self._in_flight)
         else:
             self._cached.extend(self._in_flight)

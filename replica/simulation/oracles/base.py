@@ -3,6 +3,7 @@
 There is one oracle for each kind of ordering: `total_order`, `per_object`, `registers` and `convergence`.
 """
 
+# ruff: noqa: B027 - the hooks without a body are optional
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
@@ -44,6 +45,7 @@ class Oracle(ABC):
         self.undecided = 0
         """Histories on which the linearizability search ran out of budget."""
         self._minted: set[int] = set()
+        self._decided: set[tuple[int, int]] = set()
 
     # ------------------------------------------------------------------------------------------------------ replicas
 
@@ -52,15 +54,12 @@ class Oracle(ABC):
     def positions(self) -> int:
         """Number of decided positions, summed over all objects."""
 
-    @abstractmethod
     def started(self, replica: ReplicaId, state: Any) -> None:
         """Handle a replica's start."""
 
-    @abstractmethod
     def stopped(self, replica: ReplicaId) -> None:
         """Handle the end of a replica's process."""
 
-    @abstractmethod
     def state_replaced(self, replica: ReplicaId, state: Any) -> None:
         """Check a state that was replaced by a snapshot, or advanced over a seal."""
 
@@ -68,7 +67,6 @@ class Oracle(ABC):
     def delivered(self, replica: ReplicaId, delivery: Deliver, state: Any) -> None:
         """Check a delivery before the replica applies it."""
 
-    @abstractmethod
     def applied(self, replica: ReplicaId, state: Any) -> None:
         """Check a replica's state after it has applied a delivery."""
 
@@ -106,13 +104,12 @@ class Oracle(ABC):
     def is_caught_up(self, state: Any) -> bool:
         """Return True if ``state`` has applied every decision."""
 
-    @abstractmethod
     def check_final_state(self, replica: ReplicaId, state: Any) -> None:
         """Check a caught-up state at the end of the run. Raises `Violation`."""
 
     # ------------------------------------------------------------------------------------------------------- clients
 
-    def sent(self, operation: kv.AnyOperation) -> None:  # noqa: B027 - optional hook
+    def sent(self, operation: kv.AnyOperation) -> None:
         """Note that a client has invoked an operation."""
 
     def minted(self, session: int) -> None:
@@ -130,9 +127,12 @@ class Oracle(ABC):
     def session_unknown(self, session: int) -> None:
         """Check that a session reported as unknown was really evicted."""
 
-    @abstractmethod
+    def _note_decided(self, commands: Sequence[Command]) -> None:
+        self._decided.update((each.session, each.sequence + index) for each in commands for index in range(each.count))
+
     def was_decided(self, session: int, sequence: int) -> bool:
-        """Return True if the operation has been decided."""
+        """Return True if the operation has been decided. Registers decide nothing; their search covers rejections."""
+        return (session, sequence) in self._decided
 
     @abstractmethod
     def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:

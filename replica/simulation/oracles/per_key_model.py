@@ -11,7 +11,7 @@ import msgspec
 from replica.consensus.interface import Command
 from replica.kv import operations as kv
 from replica.kv.batches import unpack
-from replica.simulation.oracles.total_order_model import Entry, OperationFailed, compare, require_revision
+from replica.simulation.oracles.total_order_model import Entry, OperationFailed, compare, range_result, require_revision
 
 
 class KeySession(msgspec.Struct):
@@ -150,11 +150,7 @@ class PerKeyModel:
                     if operation.first <= key and (not operation.last or key < operation.last)
                 )
                 found = [entry for key in keys if (entry := self._lookup(key, draft, saw)) is not None]
-                if operation.reverse:
-                    found.reverse()
-                more = bool(operation.limit) and len(found) > operation.limit
-                items = tuple(found[: operation.limit] if operation.limit else found)
-                return kv.Ranged(0, items, len(items), more)
+                return range_result(operation, found, 0)
             case kv.Delete(key=key):
                 before = self._lookup(key, draft, saw)
                 require_revision(before, operation.if_revision)

@@ -66,7 +66,6 @@ class ObjectOracle(Oracle):
         """By replica and key, the number of writes delivered."""
         self._steps: dict[ReplicaId, int] = {}
         self._digests: dict[str, str] = {}
-        self._decided: set[tuple[int, int]] = set()
 
     @property
     def positions(self) -> int:
@@ -136,9 +135,7 @@ class ObjectOracle(Oracle):
         ]
         self._delivered.setdefault(name, Positions(above=[])).add(position)
         self.checker.decided_in(name, position, delivery.commands, self.configuration, self.ledgers)
-        for command in delivery.commands:
-            for offset in range(command.count):
-                self._decided.add((command.session, command.sequence + offset))
+        self._note_decided(delivery.commands)
 
     def _order(self, replica: ReplicaId, place: Place, touched: Footprint, *, first: bool) -> None:
         cursors = self._cursors[replica]
@@ -233,9 +230,6 @@ class ObjectOracle(Oracle):
     def session_unknown(self, session: int) -> None:
         if not any(session <= key.floor for key in self.store.keys.values()):
             raise Violation("exactly once", f"session {session} was answered as unknown, and no key has evicted it")
-
-    def was_decided(self, session: int, sequence: int) -> bool:
-        return (session, sequence) in self._decided
 
     def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
         executed = self.store.executed.get((call.session, call.sequence))

@@ -40,29 +40,14 @@ class RegisterOracle(Oracle):
     def positions(self) -> int:
         return 0
 
-    def started(self, replica: ReplicaId, state: RegisterState) -> None:
-        """Do nothing: registers have no applied state."""
-
-    def stopped(self, replica: ReplicaId) -> None:
-        """Do nothing: registers have no applied state."""
-
-    def state_replaced(self, replica: ReplicaId, state: RegisterState) -> None:
-        """Do nothing: a snapshot of registers holds only the configuration."""
-
     def delivered(self, replica: ReplicaId, delivery: Deliver, state: RegisterState) -> None:
         raise Violation("invariants of the protocol", f"r{replica} delivers a position, but the protocol has registers")
-
-    def applied(self, replica: ReplicaId, state: RegisterState) -> None:
-        """Do nothing: registers have no applied state."""
 
     def answered(self, replica: ReplicaId, command: Command) -> None:
         self.checker.answered(replica, command, self.configuration, self.ledgers)
 
     def is_caught_up(self, state: RegisterState) -> bool:
         return True
-
-    def check_final_state(self, replica: ReplicaId, state: RegisterState) -> None:
-        """Do nothing: the final reads are part of the history."""
 
     # ------------------------------------------------------------------------------------------------------- clients
 
@@ -72,10 +57,6 @@ class RegisterOracle(Oracle):
 
     def session_unknown(self, session: int) -> None:
         raise Violation("exactly once", f"session {session} was answered as unknown, but registers keep no sessions")
-
-    def was_decided(self, session: int, sequence: int) -> bool:
-        """Return False. The search covers this: a definitely rejected write must never be read."""
-        return False
 
     def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
         if isinstance(result, kv.Failed):

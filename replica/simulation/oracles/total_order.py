@@ -56,7 +56,6 @@ class TotalOrderOracle(Oracle):
         self._at: dict[ReplicaId, int] = {}
         self._revisions: dict[int, int] = {0: 0}
         self._digests: dict[int, str] = {}
-        self._decided: set[tuple[int, int]] = set()
 
     @property
     def positions(self) -> int:
@@ -113,9 +112,7 @@ class TotalOrderOracle(Oracle):
             self.configurations.append(decision)
         else:
             self.checker.decided(position, decision, self.configuration, self.ledgers)
-            for command in decision:
-                for offset in range(command.count):
-                    self._decided.add((command.session, command.sequence + offset))
+            self._note_decided(decision)
             self.model.execute(decision)
 
     def applied(self, replica: ReplicaId, state: TotalOrderState) -> None:
@@ -150,9 +147,6 @@ class TotalOrderOracle(Oracle):
         return first_difference(held.items, expected.items)
 
     # ------------------------------------------------------------------------------------------------------- clients
-
-    def was_decided(self, session: int, sequence: int) -> bool:
-        return (session, sequence) in self._decided
 
     def opened(self, nonce: bytes, session: int) -> None:
         if session not in self.model.openings.get(nonce, ()):

@@ -123,11 +123,7 @@ class TotalOrderModel:
             case kv.Range():
                 found = self._interval(operation.first, operation.last, draft)
                 found = [item for item in found if item.mod_revision > operation.changed_since]
-                if operation.reverse:
-                    found.reverse()
-                more = bool(operation.limit) and len(found) > operation.limit
-                items = tuple(found[: operation.limit] if operation.limit else found)
-                return kv.Ranged(self._now(draft), items, len(items), more)
+                return range_result(operation, found, self._now(draft))
             case kv.Delete():
                 before = self._lookup(operation.key, draft)
                 require_revision(before, operation.if_revision)
@@ -227,17 +223,19 @@ class TotalOrderModel:
             key for key in self.versions if operation.first <= key and (not operation.last or key < operation.last)
         )
         found = [entry for key in keys if (entry := self._entry_at(key, revision)) is not None]
-        if operation.reverse:
-            found.reverse()
-        more = bool(operation.limit) and len(found) > operation.limit
-        items = tuple(found[: operation.limit] if operation.limit else found)
-        return kv.Ranged(revision, items, len(items), more)
+        return range_result(operation, found, revision)
 
     def _entry_at(self, key: bytes, revision: int) -> Entry | None:
         for written, entry in reversed(self.versions.get(key, [])):
             if written <= revision:
                 return entry
         return None
+
+
+def range_result(operation: kv.Range, found: list[Entry], revision: int) -> kv.Ranged:
+    """Apply a range read's order and limit to the ascending entries ``found``."""
+    items = tuple(found[::-1] if operation.reverse else found)[: operation.limit or None]
+    return kv.Ranged(revision, items, len(items), len(items) < len(found))
 
 
 def require_revision(entry: Entry | None, wanted: int | None) -> None:

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.interface import (
-    PeerReset,
-    ReplicaId,
-)
+from replica.consensus.interface import PeerReset, ReplicaId
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE
 from replica.simulation.environment import frames
 from replica.simulation.server.component import Component

@@ -5,15 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from replica.consensus.frontiers import covers
-from replica.consensus.interface import (
-    Answer,
-    Command,
-    Frontier,
-    ReadRequested,
-    Reason,
-    Reject,
-    RejectRead,
-)
+from replica.consensus.interface import Answer, Command, Frontier, ReadRequested, Reason, Reject, RejectRead
 from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.simulation.environment import frames
 from replica.simulation.environment.network import Endpoint

@@ -19,11 +19,7 @@ from typing import Any
 
 import msgspec
 
-from replica.consensus.interface import (
-    Configuration,
-    ReplicaId,
-    parse_options,
-)
+from replica.consensus.interface import Configuration, ReplicaId, parse_options
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.controls import Controls

@@ -7,9 +7,7 @@ from typing import Final, Literal
 import msgspec
 
 from replica.consensus.codec import Codec
-from replica.consensus.interface import (
-    ProtocolSpec,
-)
+from replica.consensus.interface import ProtocolSpec
 
 HOST_GROUP: Final = 0
 """The group number of writes that the host makes itself, not through the protocol driver."""

@@ -7,13 +7,7 @@ from collections import deque
 import msgspec
 
 from replica.consensus.frontiers import covers, joined, reach
-from replica.consensus.interface import (
-    Configuration,
-    Frontier,
-    ReplicaId,
-    SnapshotUnavailable,
-    SnapshotWish,
-)
+from replica.consensus.interface import Configuration, Frontier, ReplicaId, SnapshotUnavailable, SnapshotWish
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.simulation.environment import frames
 from replica.simulation.environment.disk import EncodedWrite, encode_writes

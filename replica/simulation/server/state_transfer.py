@@ -6,9 +6,7 @@ from __future__ import annotations
 
 import msgspec
 
-from replica.consensus.interface import (
-    ReplicaId,
-)
+from replica.consensus.interface import ReplicaId
 from replica.driver.catch_up import CatchUpAborted, CatchUpSender, Learner
 from replica.driver.protocol_driver import StepResult
 from replica.simulation.environment import frames

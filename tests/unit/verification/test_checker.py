@@ -351,7 +351,7 @@ def test_a_single_wrong_number_in_an_answer_is_found():
 
 
 def hard_history() -> History:
-    """Concurrent writes in plenty, and at the end a read that none of them explains."""
+    """Return many concurrent writes, followed by a read that none of them explains."""
     recorder = Recorder(Header(model="register"))
     writes = [recorder.invoke(number, "write", 0.0, key="x", arguments={"value": number}) for number in range(14)]
     for number, identifier in enumerate(writes):
