@@ -105,10 +105,10 @@ def reconfigure_with_a_power_cut(monkeypatch):
     original = CatchUp.caught_up
 
     def cut_power_once(self, peer, *arguments):
-        if any(self._logs[name].delivered < lag.told.get(peer, 0) for name, lag in self._lacking.items()):
+        if any(self._logs[name].delivered < lag.reported.get(peer, 0) for name, lag in self._lagging.items()):
             monkeypatch.setattr(CatchUp, "caught_up", original)
             for host in simulation.hosts.values():
-                if host.up and host.replica != self._core.replica:
+                if host.up and host.replica != self._state.replica:
                     host.crash(power=True, why="power cut")
                     simulation.world.after(0.1 * plan.unit_s, host.start)
         return original(self, peer, *arguments)
