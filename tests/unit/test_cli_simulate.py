@@ -71,7 +71,7 @@ def test_histories_that_were_not_judged_are_told_and_fail_the_command(synod, mon
     result = synod(*arguments)
     assert result.exit_code == 1
     assert "2 of 2 histories undecided" in result.stdout
-    assert "ran out of budget" in result.stderr
+    assert "search ran out of budget" in result.stderr
     monkeypatch.undo()
     result = synod(*arguments)
     assert result.exit_code == 0, result.output
