@@ -1,15 +1,15 @@
-"""Hand-driven clusters and random schedules for EPaxos: `story` and `chaos`, with an order by dependencies.
+"""Scripted clusters and random fault schedules for EPaxos, with checks of its dependency order.
 
-`Gathering` is a `Story` whose replicas keep, for each key, the sequence of the instances that wrote it and, for each
-read, how many writes came before it. Whatever is delivered is compared across all replicas and incarnations:
+`EPaxosCluster` is a `Story` whose replicas record, for each key, the sequence of its writes and how many preceded each
+read. Deliveries are compared across all replicas and incarnations:
 
-- *agreement*: an instance is decided once, commands and dependencies alike, and delivered with those commands;
+- *agreement*: an instance is decided once, with its commands and dependencies, and delivered with those commands;
 - *visibility*: of two decided instances that interfere, one depends on the other;
-- *one order*: the writes of a key come in one sequence, and every read stands at one place in it;
-- a command is decided in one instance only, and everything delivered was proposed.
+- *one order*: a key's writes have one sequence, and every read has one place in it;
+- a command is decided in only one instance, and everything delivered was proposed.
 
-`Turmoil` is `Chaos` over a gathering: loss, duplication, reordering, slow disks, crashes of processes and machines,
-partitions, snapshots; then everything heals, and everybody must execute everything, a fresh command of each included.
+`RandomFaults` injects loss, duplication, reordering, slow disks, process and machine crashes, partitions and snapshots.
+Then all faults heal, and every replica must execute everything, including a new command from each.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Image:
         return other
 
     def frontier(self) -> dict[str, int]:
-        """By object, the last position up to which everything has been applied."""
+        """Return the end of the applied prefix of each space."""
         frontier: dict[str, int] = {}
         for name in sorted({name for name, _ in self.executed}):
             position = 0
@@ -70,13 +70,13 @@ class Image:
 class Peer(Replica):
     """One replica; its state is an `Image`."""
 
-    story: Gathering
+    story: EPaxosCluster
 
     def __init__(self, story: Story, replica: int, manifest: SnapshotManifest, voting: bool) -> None:
         super().__init__(story, replica, manifest, voting)
         self.image = Image()
         self.saved = Image()
-        """What the durable snapshot holds."""
+        """The contents of the durable snapshot."""
         self.applied: Any = {}
 
     def crash(self, *, keep_writes: int = 0, state_survives: bool = True) -> None:
@@ -94,7 +94,7 @@ class Peer(Replica):
             self.disk.write(turn.group, turn.writes)
         for delivery in turn.deliveries:
             name = (delivery.object, delivery.position)
-            self.story.judge_delivery(self, name, delivery.commands)
+            self.story.check_delivery(self, name, delivery.commands)
             if name in self.image.executed:
                 continue
             self.image.executed.add(name)
@@ -106,7 +106,7 @@ class Peer(Replica):
         self.refused_reads.extend(turn.refused_reads)
         if turn.snapshot_request is not None:
             self.snapshot_requests.append(turn.snapshot_request)
-        self.story.judge_decisions(self)
+        self.story.check_decisions(self)
         if self.syncs:
             self.sync()
 
@@ -120,13 +120,13 @@ class Peer(Replica):
             alone_write = AccessSet({key: None}, {})
             if touched.interferes(alone_read):  # it writes the key
                 names = image.writes.setdefault(key, [])
-                self.story.judge_write(self, key, len(names), command.payload)
+                self.story.check_write(self, key, len(names), command.payload)
                 names.append(command.payload)
             elif touched.interferes(alone_write):
-                self.story.judge_read(self, key, len(image.writes.get(key, ())), command.payload)
+                self.story.check_read(self, key, len(image.writes.get(key, ())), command.payload)
 
     def propose_commands(self, *commands: Command) -> None:
-        """Clients of this replica ask for these."""
+        """Submit commands from this replica's clients."""
         self.story.proposed.update(command.payload for command in commands)
         self.step(Proposed(commands))
 
@@ -150,7 +150,7 @@ class Peer(Replica):
         return True
 
 
-class Gathering(Story):
+class EPaxosCluster(Story):
     """Replicas 1 to n of EPaxos."""
 
     def __init__(
@@ -183,21 +183,21 @@ class Gathering(Story):
         return [self[replica] for replica in sorted(self.replicas)]
 
     def counters(self, name: str) -> int:
-        """A counter of the protocol, summed over the replicas that are up."""
+        """Return a protocol counter, summed over the live replicas."""
         return sum(peer.driver.status().counters.get(name, 0) for peer in self.peers if peer.up)
 
-    # What is checked.
+    # Invariant checks.
 
-    def judge_delivery(self, peer: Peer, name: Name, commands: tuple[Command, ...]) -> None:
+    def check_delivery(self, peer: Peer, name: Name, commands: tuple[Command, ...]) -> None:
         known = self.values.setdefault(name, commands)
         assert known == commands, f"agreement: replica {peer.id} delivers {commands} at {name}, not {known}"
         for command in commands:
-            assert command.payload in self.proposed, f"nobody proposed {command.payload!r}"
+            assert command.payload in self.proposed, f"{command.payload!r} was never proposed"
             place = self.places.setdefault(command.payload, name)
             assert place == name, f"{command.payload!r} is decided at {place} and at {name}"
 
-    def judge_decisions(self, peer: Peer) -> None:
-        # A decision that is not durable has not been told to anybody: a crash may still undo it.
+    def check_decisions(self, peer: Peer) -> None:
+        # A decision that is not durable has not been announced, and a crash may still undo it.
         durable = peer.inner._state.durable
         for space in peer.inner._instances.spaces:
             for instance in space.live.values():
@@ -207,8 +207,8 @@ class Gathering(Story):
                     known = self.decisions.setdefault(name, (*decision, None if instance.noop else instance.access))
                     assert known[:2] == decision, f"agreement: replica {peer.id} has {decision} for {name}, not {known}"
 
-    def judge_visibility(self) -> None:
-        """Of two decided instances that interfere, one depends on the other."""
+    def check_visibility(self) -> None:
+        """Assert that of two decided instances that interfere, one depends on the other."""
         real = [(name, decision) for name, decision in self.decisions.items() if decision[2] is not None]
         for index, (name, (_, dependencies, touch)) in enumerate(real):
             for other, (_, other_dependencies, other_touch) in real[:index]:
@@ -220,7 +220,7 @@ class Gathering(Story):
                         f"visibility: {name} and {other} interfere, and neither depends on the other"
                     )
 
-    def judge_write(self, peer: Peer, key: bytes, place: int, payload: bytes) -> None:
+    def check_write(self, peer: Peer, key: bytes, place: int, payload: bytes) -> None:
         names = self.writes.setdefault(key, [])
         if place == len(names):
             names.append(payload)
@@ -228,7 +228,7 @@ class Gathering(Story):
             f"one order: write {place} of {key!r} is {payload!r} at replica {peer.id}, {names[place]!r} elsewhere"
         )
 
-    def judge_read(self, peer: Peer, key: bytes, place: int, payload: bytes) -> None:
+    def check_read(self, peer: Peer, key: bytes, place: int, payload: bytes) -> None:
         known = self.reads.setdefault((key, payload), place)
         assert known == place, (
             f"one order: {payload!r} reads {key!r} after {place} writes at replica {peer.id}, after {known} elsewhere"
@@ -242,11 +242,11 @@ SMALL: dict[str, int | float | str | bool] = {
     "queue_max": 40,
     "tail_instances": 40,
 }
-"""Bounds so tight that a short run hits them."""
+"""Limits that are small enough for a short test to reach."""
 
 
-class Turmoil:
-    """One run."""
+class RandomFaults:
+    """One random fault schedule."""
 
     def __init__(
         self,
@@ -258,22 +258,22 @@ class Turmoil:
         keys: int = 3,
         machine_crashes: bool = True,
     ) -> None:
-        self.dice = random.Random(seed)
+        self.rng = random.Random(seed)
         self.keys = tuple(b"k%d" % number for number in range(keys))
-        self.story = Gathering(n, spec=spec, options={**SMALL, **(options or {})}, keys=self.keys, seed=seed)
+        self.story = EPaxosCluster(n, spec=spec, options={**SMALL, **(options or {})}, keys=self.keys, seed=seed)
         self.machine_crashes = machine_crashes
         self.commands = 0
         for peer in self.story.peers:
-            peer.syncs = self.dice.random() < 0.5
+            peer.syncs = self.rng.random() < 0.5
 
     def run(self, steps: int) -> None:
-        """Misbehave for so many steps, then demand progress."""
+        """Inject faults for ``steps`` steps, then require progress."""
         actions = [
             (self.deliver, 120),
             (self.tick, 20),
             (self.propose, 12),
             (self.sync, 30),
-            (self.calm, 0.7),
+            (self.idle, 0.7),
             (self.duplicate, 2),
             (self.lose, 3),
             (self.crash, 1.2),
@@ -286,31 +286,31 @@ class Turmoil:
         ]
         functions, weights = zip(*actions, strict=True)
         for _ in range(steps):
-            self.dice.choices(functions, weights)[0]()
+            self.rng.choices(functions, weights)[0]()
         self.heal()
 
-    def anyone(self) -> Peer:
-        return self.dice.choice(self.story.peers)
+    def random_peer(self) -> Peer:
+        return self.rng.choice(self.story.peers)
 
     def deliver(self) -> None:
         wires = self.story.wires
         if wires:
-            index = 0 if self.dice.random() < 0.7 else self.dice.randrange(len(wires))
+            index = 0 if self.rng.random() < 0.7 else self.rng.randrange(len(wires))
             self.story.deliver(index)
 
-    def calm(self) -> None:
+    def idle(self) -> None:
         self.story.wait(0.1)
 
     def tick(self) -> None:
-        peer = self.anyone()
-        peer.clock += self.dice.choice((0.01, 0.05, 0.05, 0.2, 0.5))
+        peer = self.random_peer()
+        peer.clock += self.rng.choice((0.01, 0.05, 0.05, 0.2, 0.5))
         peer.step()
 
     def command(self) -> Command:
         self.commands += 1
         payload = b"%d" % self.commands
-        keys = tuple(self.dice.sample(self.keys, self.dice.choice((1, 1, 1, 2))))
-        kind = self.dice.random()
+        keys = tuple(self.rng.sample(self.keys, self.rng.choice((1, 1, 1, 2))))
+        kind = self.rng.random()
         if kind < 0.05:
             return Command(payload, footprint=Footprint(ranges=((b"k", b"k9"),), read_only=True))
         if kind < 0.08:
@@ -322,50 +322,50 @@ class Turmoil:
         return write(payload, *keys)
 
     def propose(self) -> None:
-        peer = self.anyone()
+        peer = self.random_peer()
         if peer.up:
-            peer.propose_commands(*(self.command() for _ in range(self.dice.randrange(1, 4))))
+            peer.propose_commands(*(self.command() for _ in range(self.rng.randrange(1, 4))))
 
     def sync(self) -> None:
-        self.anyone().sync()
+        self.random_peer().sync()
 
     def duplicate(self) -> None:
         if self.story.wires:
-            self.story.wires.append(self.dice.choice(self.story.wires))
+            self.story.wires.append(self.rng.choice(self.story.wires))
 
     def lose(self) -> None:
         if self.story.wires:
-            del self.story.wires[self.dice.randrange(len(self.story.wires))]
+            del self.story.wires[self.rng.randrange(len(self.story.wires))]
 
     def crash(self) -> None:
-        peer = self.anyone()
+        peer = self.random_peer()
         if peer.up:
             peer.crash(
-                keep_writes=self.dice.randrange(0, len(peer.disk.unsynced) + 1),
-                state_survives=not self.machine_crashes or self.dice.random() < 0.6,
+                keep_writes=self.rng.randrange(0, len(peer.disk.unsynced) + 1),
+                state_survives=not self.machine_crashes or self.rng.random() < 0.6,
             )
 
     def restart(self) -> None:
-        peer = self.anyone()
+        peer = self.random_peer()
         if not peer.up:
-            peer.syncs = self.dice.random() < 0.5
+            peer.syncs = self.rng.random() < 0.5
             peer.start()
 
     def snapshot(self) -> None:
-        peer = self.anyone()
+        peer = self.random_peer()
         if peer.up:
             peer.take_snapshot()
 
     def install(self) -> None:
-        peer = self.anyone()
+        peer = self.random_peer()
         while peer.up and peer.snapshot_requests:
             self.fulfil(peer)
 
     def partition(self) -> None:
-        if self.dice.random() < 0.5:
-            self.story.isolate(self.anyone().id)
+        if self.rng.random() < 0.5:
+            self.story.isolate(self.random_peer().id)
         else:
-            a, b = self.anyone().id, self.anyone().id
+            a, b = self.random_peer().id, self.random_peer().id
             if a != b:
                 self.story.cut.add((a, b))
 
@@ -373,12 +373,12 @@ class Turmoil:
         self.story.heal()
 
     def reset(self) -> None:
-        a, b = self.anyone(), self.anyone()
+        a, b = self.random_peer(), self.random_peer()
         if a is not b:
             a.step(PeerReset(b.id))
 
     def heal(self) -> None:
-        """No more faults: everybody must come to execute the same, and something new of each."""
+        """Stop the faults, and require all replicas to execute the same commands, including a new one from each."""
         story = self.story
         story.heal()
         latest = max(peer.clock for peer in story.peers)
@@ -405,51 +405,51 @@ class Turmoil:
                 and all(probe in peer.image.log for probe in probes)
                 for peer in story.peers
             ):
-                story.judge_visibility()
+                story.check_visibility()
                 return
         view = [peer.driver.status() for peer in story.peers]
         raise AssertionError(f"no progress after everything healed: {view}")
 
     def fulfil(self, peer: Peer) -> None:
-        wish = peer.snapshot_requests[-1]
+        request = peer.snapshot_requests[-1]
         peer.snapshot_requests.clear()
-        other = self.story[wish.peer]
-        assert isinstance(wish.frontier, dict)
+        other = self.story[request.peer]
+        assert isinstance(request.frontier, dict)
         frontier = other.image.frontier()
-        covered = all(frontier.get(name, 0) >= position for name, position in wish.frontier.items())
+        covered = all(frontier.get(name, 0) >= position for name, position in request.frontier.items())
         if not (other.up and covered and peer.install_from(other)):
-            peer.snapshot_unavailable(wish.peer)
+            peer.snapshot_unavailable(request.peer)
 
 
-class Ambush:
-    """Random schedules about one contested instance: it is proposed, and then recovered again and again.
+class ContestedRecovery:
+    """A random schedule for one contested instance, which is proposed and then recovered repeatedly.
 
-    Each recovery is heard by some only, and what it asks to be voted for, or has decided, is lost on the way to some;
-    in between replicas crash and come back. A run is short, so that many fit where `Turmoil` has one: the mistakes that
-    a recovery can make take four ballots in a row that few other schedules contain.
+    Each recovery reaches only some replicas, its Accept and Commit messages are partly lost, and replicas crash and
+    restart in between. Schedules are short, so that many can run: recovery bugs need four consecutive ballots, which
+    few `RandomFaults` schedules contain.
     """
 
     def __init__(self, seed: int, *, n: int = 5, spec: ProtocolSpec = PROTOCOL) -> None:
-        self.dice = random.Random(f"ambush {seed}")
-        self.story = Gathering(n, spec=spec, seed=seed)
+        self.rng = random.Random(f"ambush {seed}")
+        self.story = EPaxosCluster(n, spec=spec, seed=seed)
 
     def run(self, recoveries: int = 10) -> None:
-        """Propose, recover so many times, then let everything heal."""
-        story, dice = self.story, self.dice
-        leaders = dice.sample(story.peers, dice.choice((1, 1, 2)))
+        """Propose, recover ``recoveries`` times, then heal all faults."""
+        story, rng = self.story, self.rng
+        leaders = rng.sample(story.peers, rng.choice((1, 1, 2)))
         for leader in leaders:
-            self.hear(kinds=(PreAccept, PreAccepted, Accept, Commit))
+            self.restrict_links(kinds=(PreAccept, PreAccepted, Accept, Commit))
             leader.propose_commands(write(b"of %d" % leader.id, b"x"))
             story.deliver_all()
         for _ in range(recoveries):
             for peer in story.peers:
-                if peer.up and dice.random() < 0.08:
-                    peer.crash(state_survives=dice.random() < 0.7)
-                elif not peer.up and dice.random() < 0.6:
+                if peer.up and rng.random() < 0.08:
+                    peer.crash(state_survives=rng.random() < 0.7)
+                elif not peer.up and rng.random() < 0.6:
                     peer.start()
             story.wires.clear()
-            self.hear(kinds=dice.choice(((Accept, Commit), (Commit,))))
-            self.recover(dice.choice(story.peers), dice.choice(leaders))
+            self.restrict_links(kinds=rng.choice(((Accept, Commit), (Commit,))))
+            self.recover(rng.choice(story.peers), rng.choice(leaders))
             story.deliver_all()
         story.lose = lambda sender, to, message: False
         latest = max(peer.clock for peer in story.peers)
@@ -467,25 +467,25 @@ class Ambush:
                 break
         else:
             raise AssertionError(f"no progress after everything healed: {[p.driver.status() for p in story.peers]}")
-        story.judge_visibility()
+        story.check_visibility()
 
-    def hear(self, kinds: tuple[type[Message], ...]) -> None:
-        """From now on only some hear each other, and messages of these kinds are lost on some links besides."""
+    def restrict_links(self, kinds: tuple[type[Message], ...]) -> None:
+        """Connect only a random subset of replicas, and also drop these message kinds on random links."""
         members = sorted(self.story.replicas)
-        audience = set(self.dice.sample(members, self.dice.randrange(2, len(members) + 1)))
-        chance = self.dice.choice((0.5, 0.9, 1.0))
-        cut = {(kind, a, b) for kind in kinds for a in members for b in members if self.dice.random() < chance}
+        audience = set(self.rng.sample(members, self.rng.randrange(2, len(members) + 1)))
+        chance = self.rng.choice((0.5, 0.9, 1.0))
+        cut = {(kind, a, b) for kind in kinds for a in members for b in members if self.rng.random() < chance}
         self.story.lose = lambda sender, to, message: (
             sender not in audience or to not in audience or (type(message), sender, to) in cut
         )
 
     def recover(self, peer: Peer, leader: Peer) -> None:
-        """Let time pass at one replica until it recovers the instance."""
+        """Advance one replica's clock until it recovers the instance."""
         if not peer.up or peer.inner._instances.has_executed(leader.id, 1):
             return
         peer.inner._recovery._track((leader.id, 1))
         for member in self.story.replicas:
-            peer.inner._recovery.heard_from(member)  # at another time, it may be
+            peer.inner._recovery.heard_from(member)  # as if heard from earlier
         begun = peer.driver.status().counters.get("recoveries", 0)
         for _ in range(200):
             peer.clock += 0.1

@@ -1,4 +1,4 @@
-"""A cluster of registers, driven by hand: ask, deliver, cut, wait. For the protocols that answer by themselves."""
+"""A scripted in-memory cluster for the register protocols (ABD, Dynamo), with manual message delivery."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from replica.kv.objects import PlainRegisters
 
 
 class Site:
-    """One replica, its disk, and what its clients were told."""
+    """One replica, its disk, and the replies to its clients."""
 
     def __init__(self, cluster: Cluster, replica: int, *, voting: bool = True) -> None:
         self.cluster = cluster
@@ -50,7 +50,7 @@ class Site:
         self.start()
 
     def start(self) -> None:
-        """Start, or start again after a crash that kept what was synced."""
+        """Start, or restart with only the synced writes."""
         self.incarnation += 1
         self.waiting.clear()
         self.gated.clear()
@@ -94,7 +94,7 @@ class Site:
             self.sync()
 
     def sync(self) -> None:
-        """Everything written so far is on disk."""
+        """Make all writes so far durable."""
         while self.waiting:
             ticket, writes = self.waiting.popleft()
             for write in writes:
@@ -111,11 +111,11 @@ class Site:
             self.step(Persisted(ticket))
 
     def ask(self, operation: kv.AnyOperation) -> None:
-        """A client asks for an operation."""
+        """Submit a client operation."""
         self.step(Proposed((self.cluster.command(operation),)))
 
     def wait(self, seconds: float) -> None:
-        """Time passes, and the timer fires."""
+        """Advance the clock and fire the timer."""
         self.now += seconds
         self.step(TimerFired("repeat"))
 
@@ -126,18 +126,18 @@ class Site:
 
     @property
     def values(self) -> list[bytes | None]:
-        """What this replica's clients have read, in order."""
+        """Return the values that this replica's clients have read, in order."""
         results = [decode_results(answer.results, 1)[0] for answer in self.answers]
         return [None if result.item is None else result.item.value for result in results if isinstance(result, kv.Got)]
 
     @property
     def written(self) -> int:
-        """How many writes were acknowledged."""
+        """Return the number of acknowledged writes."""
         return sum(isinstance(decode_results(each.results, 1)[0], kv.Written) for each in self.answers)
 
 
 class Cluster:
-    """Replicas, and messages that wait until the story says otherwise."""
+    """Replicas whose messages are queued until the test delivers them."""
 
     def __init__(self, spec: ProtocolSpec, count: int = 3, **options: Any) -> None:
         self.spec = spec
@@ -153,7 +153,7 @@ class Cluster:
         return self.sites[replica]
 
     def command(self, operation: kv.AnyOperation) -> Command:
-        """An operation of a client as a command."""
+        """Wrap a client operation in a command."""
         self.sequence += 1
         payload = pack_payload(0, encode_operations([operation]))
         return Command(payload, 1, self.sequence, 1, Footprint(*footprint([operation])))
@@ -162,7 +162,7 @@ class Cluster:
         self.wire.extend((sender, each, message) for each in to)
 
     def deliver(self, chosen: Callable[[int, int, Message], bool] = lambda *_: True) -> int:
-        """Deliver what waits now and is chosen; the rest goes on waiting."""
+        """Deliver the queued messages that ``chosen`` selects, and keep the rest."""
         batch, self.wire = self.wire, deque()
         delivered = 0
         for sender, to, message in batch:

@@ -1,4 +1,4 @@
-"""ABD told as stories: quorums, stamps, write-backs, what waits for the disk."""
+"""Scripted tests of ABD: quorums, stamps, write-backs and durability."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.unit.consensus.register_cluster import GET, Site, put
 
 
 class Cluster(register_cluster.Cluster):
-    """Of ABD."""
+    """An ABD cluster."""
 
     def __init__(self, count: int = 3, **options: Any) -> None:
         super().__init__(PROTOCOL, count, **options)
@@ -46,7 +46,7 @@ def test_a_write_is_read_through_every_replica():
         assert cluster[replica].values == [b"one"]
 
 
-def test_a_key_nobody_has_written_is_read_in_one_round():
+def test_an_unwritten_key_is_read_in_one_round():
     cluster = Cluster()
     cluster[2].ask(GET)
     cluster.deliver()
@@ -55,7 +55,7 @@ def test_a_key_nobody_has_written_is_read_in_one_round():
     assert not cluster.wire
 
 
-def test_a_unanimous_quorum_spares_the_write_back():
+def test_a_unanimous_quorum_skips_the_write_back():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
     cluster.deliver_all()
@@ -88,7 +88,7 @@ def test_a_read_that_finds_disagreement_writes_back_before_it_answers():
     assert cluster[2].stamp(b"k") == Stamp(1, 1, 1)
 
 
-def test_writers_at_once_choose_different_stamps_and_all_agree_on_the_highest():
+def test_concurrent_writers_choose_different_stamps_and_all_agree_on_the_highest():
     cluster = Cluster()
     for replica in (1, 2, 3):
         cluster[replica].ask(put(b"%d" % replica))
@@ -119,7 +119,7 @@ def test_a_write_that_queried_before_another_stored_does_not_take_its_stamp():
     cluster[1].ask(put(b"one"))
     cluster.deliver(lambda _, to, message: to == 2)
     cluster[1].ask(put(b"two"))
-    # The second is answered by replica 3 as things stood before the first was stored.
+    # Replica 3 answers the second with its state from before the first was stored.
     cluster.deliver(lambda _, to, message: to == 3 and isinstance(message, Query))
     cluster.deliver(lambda sender, to, message: sender == 2)
     cluster.deliver(lambda _, to, message: to == 2 and isinstance(message, Store))
@@ -164,7 +164,7 @@ def test_nothing_is_acknowledged_before_it_is_on_disk():
     assert cluster[1].written == 1
 
 
-def test_what_is_not_on_disk_is_not_told_either():
+def test_a_query_does_not_report_a_write_that_is_not_durable():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
     cluster.deliver()
@@ -185,7 +185,7 @@ def test_what_is_not_on_disk_is_not_told_either():
     assert cluster[3].values == [b"one"]
 
 
-def test_what_was_lost_is_asked_for_again():
+def test_lost_requests_are_retransmitted():
     cluster = Cluster(repeat_s=0.2)
     cluster[1].ask(put(b"one"))
     cluster.wire.clear()
@@ -200,7 +200,7 @@ def test_what_was_lost_is_asked_for_again():
     assert cluster[1].written == 1
 
 
-def test_a_repeated_answer_counts_once_and_a_late_one_not_at_all():
+def test_a_duplicate_reply_counts_once_and_a_late_one_not_at_all():
     cluster = Cluster(5)
     cluster[1].ask(put(b"one"))
     cluster.cut.update((3, 4, 5))
@@ -217,7 +217,7 @@ def test_a_repeated_answer_counts_once_and_a_late_one_not_at_all():
     assert cluster[1].written == 1
 
 
-def test_a_replica_that_was_not_admitted_neither_tells_nor_holds_nor_mints():
+def test_an_unadmitted_replica_neither_replies_nor_stores_nor_creates_stamps():
     cluster = Cluster()
     cluster.sites[3] = fresh = Site(cluster, 3, voting=False)
     fresh.ask(put(b"one"))
@@ -242,21 +242,21 @@ def test_unanimity_of_a_small_read_quorum_is_not_enough():
     assert cluster[2].values == [b"one"]
 
 
-def test_what_does_not_touch_one_key_is_refused():
+def test_a_command_on_other_than_one_key_is_rejected():
     cluster = Cluster()
     for touched in (None, Footprint(writes=(b"a", b"b")), Footprint(ranges=((b"a", b"b"),), read_only=True)):
         cluster[1].step(Proposed((Command(b"", 1, 1, 1, touched),)))
     assert [(each.reason, each.definite) for each in cluster[1].rejections] == [(Reason.UNSUPPORTED, True)] * 3
 
 
-def test_more_than_fits_is_refused_before_it_is_proposed():
+def test_commands_beyond_the_queue_limit_are_rejected():
     cluster = Cluster(queue_max=2)
     for number in range(3):
         cluster[1].ask(put(b"%d" % number))
     assert [(each.reason, each.definite) for each in cluster[1].rejections] == [(Reason.OVERLOADED, True)]
 
 
-def test_what_is_under_way_is_bounded_in_bytes_too():
+def test_operations_in_flight_are_also_bounded_in_bytes():
     cluster = Cluster(queue_bytes_max=1500)
     for number in range(3):
         cluster[1].ask(put(bytes(500), b"%d" % number))
@@ -267,7 +267,7 @@ def test_what_is_under_way_is_bounded_in_bytes_too():
     assert cluster[1].written == 3
 
 
-def test_no_message_is_larger_than_a_frame_however_much_a_turn_has_to_say():
+def test_no_message_exceeds_a_frame_however_much_a_step_sends():
     cluster = Cluster()
     codec, sizes = Codec(PROTOCOL), []
     post = cluster.post
@@ -295,7 +295,7 @@ def test_no_message_is_larger_than_a_frame_however_much_a_turn_has_to_say():
     assert max(sizes) <= MESSAGE_BYTES_MAX
 
 
-def test_reads_by_grant_are_refused():
+def test_read_index_requests_are_rejected():
     cluster = Cluster()
     effects = cluster[1].protocol.step(0.0, [ReadRequested(7)])
     assert [(each.token, each.reason) for each in effects.refused_reads] == [(7, Reason.UNSUPPORTED)]
@@ -318,7 +318,7 @@ def test_a_single_replica_answers_by_itself():
         ({"chunk_bytes_max": 0}, "chunk_bytes_max"),
     ],
 )
-def test_a_configuration_that_cannot_work_is_refused(options, named):
+def test_an_invalid_configuration_is_rejected(options, named):
     members = tuple(Member(each) for each in (1, 2, 3))
     with pytest.raises(ConfigurationError, match=named):
         validate_configuration(PROTOCOL, Configuration(epoch=1, members=members, protocol="abd", options=options))
@@ -333,13 +333,13 @@ def spare_without(cluster, absent, operation):
 
 
 @pytest.mark.parametrize("operation", [put(b"one"), GET], ids=["put", "get"])
-def test_who_was_in_no_last_quorum_is_spare(operation):
+def test_a_replica_outside_the_last_quorums_is_spare(operation):
     cluster = Cluster()
     assert not cluster[1].protocol.spare
     assert [spare_without(cluster, absent, operation) for absent in (3, 2, 3)] == [{3}, {2}, {3}]
 
 
-def test_nobody_is_spare_whom_one_of_the_two_rounds_needs():
+def test_a_replica_that_either_phase_needs_is_not_spare():
     cluster = Cluster(q1=1, q2=3)
     cluster[1].ask(put(b"one"))
     cluster.deliver_all()
@@ -356,14 +356,14 @@ def test_a_replica_is_spare_only_while_it_has_no_clients():
     assert set(cluster[1].protocol.spare) == {3}
 
 
-def test_nobody_is_spare_while_the_members_change():
+def test_no_replica_is_spare_during_a_reconfiguration():
     cluster = Cluster()
     assert spare_without(cluster, 3, put(b"one")) == {3}
     cluster[1].protocol._handover.active = True
     assert not cluster[1].protocol.spare
 
 
-def test_an_answer_can_wait_only_while_nothing_is_under_way():
+def test_a_reply_can_wait_only_while_no_operation_is_in_flight():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
     assert not cluster[1].protocol.can_wait(StoreAck((1,)))
@@ -372,7 +372,7 @@ def test_an_answer_can_wait_only_while_nothing_is_under_way():
     assert not cluster[1].protocol.can_wait(Query(()))
 
 
-def test_what_is_kept_in_memory_never_hides_a_later_record():
+def test_the_cache_never_hides_a_later_record():
     cluster = Cluster()
     for value in [b"small", bytes(5000), b"small again", b"and again"]:
         cluster[1].ask(put(value))
@@ -382,7 +382,7 @@ def test_what_is_kept_in_memory_never_hides_a_later_record():
         assert cluster[2].values[-1] == value
 
 
-def test_few_records_stay_in_memory_and_no_large_one(monkeypatch):
+def test_the_cache_is_bounded_and_holds_no_large_record(monkeypatch):
     monkeypatch.setattr(registers, "RECENT_MAX", 2)
     cluster = Cluster(1)
     site = cluster[1]
@@ -395,8 +395,8 @@ def test_few_records_stay_in_memory_and_no_large_one(monkeypatch):
     assert remembered == keys[-1:]
 
 
-def test_a_record_that_is_dropped_is_forgotten_in_memory_too():
-    """As Dynamo drops what it held for another replica."""
+def test_a_dropped_record_is_evicted_from_the_cache():
+    """Dynamo drops records that it stored for another replica."""
     site = Cluster(1)[1]
     site.ask(put(b"one"))
     site.protocol._storage.drop(b"k", site.stamp(b"k"))

@@ -1,4 +1,4 @@
-"""Chain replication and CRAQ, told as stories: who may join, and what may be believed."""
+"""Scripted tests of chain replication and CRAQ: joins, view changes, rolled-back disks and broken links."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from replica.consensus.interface import Command, Proposed, Received, SnapshotIns
 from tests.unit.consensus.story import Story
 
 
-def begun(n: int = 3, **options: int) -> Story:
-    """A chain of all, in the order of their ids, that has decided one write."""
+def started_chain(n: int = 3, **options: int) -> Story:
+    """Return a chain of all replicas, ordered by id, that has decided one write."""
     story = Story(n, spec=CRAQ, options=dict(options))
     story.wait(1.5)
     story[1].propose(b"first")
@@ -31,8 +31,8 @@ def cut_between(story: Story, one: int, other: int) -> None:
     story.cut |= {(one, other), (other, one)}
 
 
-def test_a_newcomer_gets_what_its_source_has_decided_and_forgotten_in_a_crash():
-    story = begun()
+def test_a_newcomer_gets_entries_whose_decision_its_source_forgot_in_a_crash():
+    story = started_chain()
     story.isolate(3)
     story.wait(1.5)
     story[1].propose(b"acknowledged")
@@ -50,8 +50,8 @@ def test_a_newcomer_gets_what_its_source_has_decided_and_forgotten_in_a_crash():
     assert story[3].granted[1] == 2
 
 
-def test_a_replica_that_was_left_out_takes_none_of_its_own_leftovers_for_decided():
-    story = begun()
+def test_a_removed_replica_does_not_treat_its_stale_entries_as_decided():
+    story = started_chain()
     story.isolate(1)
     story[1].propose(b"left over")
     story.wait(3)
@@ -63,8 +63,8 @@ def test_a_replica_that_was_left_out_takes_none_of_its_own_leftovers_for_decided
     assert roles(story) == ["tail", "head", "middle"]
 
 
-def test_a_head_whose_disk_went_back_delivers_nothing_of_its_own():
-    story = begun()
+def test_a_head_with_a_rolled_back_disk_delivers_none_of_its_own_entries():
+    story = started_chain()
     older = copy.deepcopy(story[1].disk.durable)
     story[1].propose(b"second")
     story.deliver_all()
@@ -80,7 +80,7 @@ def test_a_head_whose_disk_went_back_delivers_nothing_of_its_own():
 
 
 def test_a_frozen_member_answers_no_read_since_its_newcomer_may_be_deciding():
-    story = begun(5)
+    story = started_chain(5)
     story.isolate(5)
     story.wait(1.5)
     story[3].step(Received(5, CopyRequest(1, 2, True)))
@@ -89,8 +89,8 @@ def test_a_frozen_member_answers_no_read_since_its_newcomer_may_be_deciding():
     assert not story[4].granted
 
 
-def test_a_snapshot_from_a_later_order_takes_a_replica_out_of_its_own():
-    story = begun(5)
+def test_a_snapshot_from_a_later_view_makes_a_replica_leave_its_view():
+    story = started_chain(5)
     for one in (1, 2):
         for other in (3, 4, 5):
             cut_between(story, one, other)
@@ -105,8 +105,8 @@ def test_a_snapshot_from_a_later_order_takes_a_replica_out_of_its_own():
     assert story[1].log == [b"first"]
 
 
-def test_an_order_is_learnt_though_the_first_answer_about_it_is_lost():
-    story = begun(tail_slots=0)
+def test_a_view_is_learned_although_the_first_reply_about_it_is_lost():
+    story = started_chain(tail_slots=0)
     story.isolate(3)
     story.wait(1.5)
     story.heal()
@@ -119,7 +119,7 @@ def test_an_order_is_learnt_though_the_first_answer_about_it_is_lost():
 
 @pytest.mark.parametrize("hub", [1, 3, 5])
 def test_a_chain_writes_and_reads_while_one_replica_reaches_the_others(hub):
-    story = begun(5)
+    story = started_chain(5)
     for one, other in combinations(sorted(set(story.replicas) - {hub}), 2):
         cut_between(story, one, other)
     story.wait(4)
@@ -131,8 +131,8 @@ def test_a_chain_writes_and_reads_while_one_replica_reaches_the_others(hub):
     assert story[4].granted[1] >= 2
 
 
-def test_what_overtakes_on_the_way_down_is_not_passed_again():
-    story = begun()
+def test_entries_that_arrive_out_of_order_are_not_passed_again():
+    story = started_chain()
     story[1].propose(b"second")
     story[1].propose(b"third")
     story.wires.reverse()
@@ -140,8 +140,8 @@ def test_what_overtakes_on_the_way_down_is_not_passed_again():
     assert story[3].log == [b"first", b"second", b"third"]
 
 
-def test_a_command_that_is_under_way_takes_no_second_position():
-    story = begun()
+def test_a_command_in_flight_takes_no_second_position():
+    story = started_chain()
     story.lose = lambda sender, to, message: isinstance(message, Pass)
     story[2].step(Proposed((Command(b"slow", session=1, sequence=1),)))
     story.wait(2)
@@ -150,8 +150,8 @@ def test_a_command_that_is_under_way_takes_no_second_position():
     assert story[3].log == [b"first", b"slow"]
 
 
-def test_a_member_lets_nobody_in_behind_a_log_that_a_crash_may_shorten():
-    story = begun(5)
+def test_a_member_admits_no_newcomer_before_its_own_freeze_is_durable():
+    story = started_chain(5)
     story.isolate(4)
     story.isolate(5)
     story.wait(1.5)
@@ -184,8 +184,8 @@ def test_a_member_lets_nobody_in_behind_a_log_that_a_crash_may_shorten():
     assert b"third" in story[3].log
 
 
-def test_a_head_whose_disk_went_back_gives_no_position_anew_over_a_detour():
-    story = begun(5)
+def test_a_head_with_a_rolled_back_disk_reuses_no_position_over_a_detour():
+    story = started_chain(5)
     story.isolate(5)
     story.wait(1.5)
     older = copy.deepcopy(story[1].disk.durable)
@@ -196,7 +196,7 @@ def test_a_head_whose_disk_went_back_gives_no_position_anew_over_a_detour():
     story[1].disk.crash(0)
     story[1].incarnation -= 1
     story.heal()
-    for other in (2, 3, 4):  # all who could know, and would refuse it
+    for other in (2, 3, 4):  # every replica that could detect the rollback and refuse it
         cut_between(story, 1, other)
     story[1].start()
     story[1].propose(b"another second")

@@ -1,4 +1,4 @@
-"""Dynamo told as stories: writes that never wait, and how replicas come to agree."""
+"""Scripted tests of Dynamo: always-available writes, hinted handoff, read repair and anti-entropy."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from tests.unit.consensus import register_cluster
 from tests.unit.consensus.register_cluster import GET, put
 
 SILENCE_S = 3.0
-"""After so long without a word a replica is taken for away."""
+"""A replica that is silent for this long counts as unreachable."""
 
 
 class Cluster(register_cluster.Cluster):
-    """Of Dynamo."""
+    """A Dynamo cluster."""
 
     def __init__(self, count: int = 3, **options: Any) -> None:
         super().__init__(PROTOCOL, count, **options)
 
-    def rest(self, rounds: int = 20) -> None:
-        """Time passes, and everything arrives."""
+    def converge(self, rounds: int = 20) -> None:
+        """Advance the clock and deliver all messages."""
         for _ in range(rounds):
             for site in self.sites.values():
                 site.wait(0.5)
@@ -40,7 +40,7 @@ def holders(cluster: Cluster, key: bytes = b"k") -> set[int]:
     return {replica for replica, site in cluster.sites.items() if key in site.disk}
 
 
-def test_a_write_is_acknowledged_by_its_own_disk_and_a_read_asks_nobody():
+def test_by_default_a_write_needs_only_the_local_disk_and_a_read_is_local():
     cluster = Cluster()
     cluster.cut |= {2, 3}
     cluster[1].ask(put(b"one"))
@@ -50,7 +50,7 @@ def test_a_write_is_acknowledged_by_its_own_disk_and_a_read_asks_nobody():
     assert not [message for _, _, message in cluster.wire if isinstance(message, Query)]
 
 
-def test_a_read_may_miss_what_was_acknowledged():
+def test_a_read_may_miss_an_acknowledged_write():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
     cluster[2].ask(GET)
@@ -59,7 +59,7 @@ def test_a_read_may_miss_what_was_acknowledged():
     assert cluster.read(2) == b"one"
 
 
-def test_with_more_copies_and_more_answers_than_replicas_a_read_meets_the_write():
+def test_with_r_plus_w_above_n_a_read_sees_the_write():
     cluster = Cluster(r=2, w=2)
     cluster[1].ask(put(b"one"))
     cluster.deliver(lambda _, to, message: to == 2)
@@ -69,7 +69,7 @@ def test_with_more_copies_and_more_answers_than_replicas_a_read_meets_the_write(
     assert cluster.read(3) == b"one"
 
 
-def test_nothing_leaves_before_it_is_on_disk():
+def test_a_write_is_not_replicated_before_it_is_durable():
     cluster = Cluster()
     cluster[1].syncs = False
     cluster[1].ask(put(b"one"))
@@ -80,9 +80,9 @@ def test_nothing_leaves_before_it_is_on_disk():
     assert [type(message) for _, _, message in cluster.wire] == [Store, Store]
 
 
-def test_who_was_away_is_sent_what_it_lacks_as_soon_as_it_is_heard_of():
+def test_hints_are_handed_off_as_soon_as_the_home_is_reachable():
     cluster = Cluster(exchange_s=1000.0)
-    cluster.rest()
+    cluster.converge()
     cluster.cut.add(3)
     cluster[1].ask(put(b"one"))
     cluster.deliver_all()
@@ -97,7 +97,7 @@ def test_who_was_away_is_sent_what_it_lacks_as_soon_as_it_is_heard_of():
     assert holders(cluster) == {1, 2, 3}
 
 
-def test_what_is_forgotten_in_a_restart_is_found_by_comparing():
+def test_anti_entropy_repairs_what_lost_hints_miss():
     cluster = Cluster()
     cluster.cut.add(3)
     for number in range(20):
@@ -106,7 +106,7 @@ def test_what_is_forgotten_in_a_restart_is_found_by_comparing():
     cluster.wire.clear()
     cluster.cut.clear()
     cluster[3].ask(put(b"mine", b"k7"))
-    cluster.rest()
+    cluster.converge()
     for key in range(20):
         found = {cluster.read(replica, b"k%d" % key) for replica in (1, 2, 3)}
         assert len(found) == 1
@@ -120,7 +120,7 @@ def test_of_two_writes_on_both_sides_of_a_partition_one_is_lost_everywhere():
     cluster[3].ask(put(b"three"))
     cluster.deliver_all()
     cluster.cut.clear()
-    cluster.rest()
+    cluster.converge()
     assert [cluster[1].written, cluster[3].written] == [1, 1]
     assert {cluster.read(replica) for replica in (1, 2, 3)} == {b"three"}
 
@@ -136,7 +136,7 @@ def test_a_write_after_a_restart_replaces_those_before_it():
     assert {cluster.read(replica) for replica in (1, 2, 3)} == {b"last"}
 
 
-def test_who_answers_a_read_with_something_older_is_put_right():
+def test_a_replica_that_returns_an_older_record_is_repaired():
     cluster = Cluster(r=2, exchange_s=1000.0)
     cluster[1].ask(put(b"one"))
     cluster.deliver(lambda _, to, message: to == 2)
@@ -146,50 +146,50 @@ def test_who_answers_a_read_with_something_older_is_put_right():
     assert holders(cluster) == {1, 2, 3}
 
 
-def test_a_replica_keeps_a_record_for_its_homes_and_forgets_it_when_they_have_it():
+def test_a_non_home_stores_a_record_until_its_homes_have_it():
     cluster = Cluster(5, n=3)
     cluster[1].ask(put(b"one"))
-    cluster.rest()
+    cluster.converge()
     homes = holders(cluster)
     assert len(homes) == 3
     (_, guest) = sorted({1, 2, 3, 4, 5} - homes)
     cluster.cut |= homes
     cluster[guest].ask(put(b"two"))
-    cluster.rest(1)
+    cluster.converge(1)
     assert cluster[guest].written == 0, "it has to know which stamp it is to replace"
     cluster.cut.clear()
-    cluster.rest()
+    cluster.converge()
     assert cluster[guest].written == 1
     assert holders(cluster) == homes
     assert {cluster.read(replica) for replica in cluster.sites} == {b"two"}
 
 
-def test_a_stand_in_takes_a_write_while_too_few_homes_are_up():
+def test_a_non_home_accepts_a_write_while_too_few_homes_are_up():
     cluster = Cluster(5, n=3, w=2)
     cluster[1].ask(put(b"one"))
-    cluster.rest()
+    cluster.converge()
     homes = sorted(holders(cluster))
     cluster.cut |= set(homes[1:])
     cluster[homes[0]].ask(put(b"two"))
-    cluster.rest(3)
+    cluster.converge(3)
     assert cluster[homes[0]].written == (2 if homes[0] == 1 else 1)
-    assert holders(cluster) - set(homes), "somebody keeps it for those who are away"
+    assert holders(cluster) - set(homes), "a non-home stores it for the unreachable homes"
     cluster.cut.clear()
-    cluster.rest()
+    cluster.converge()
     assert holders(cluster) == set(homes)
     assert {cluster.read(replica) for replica in cluster.sites} == {b"two"}
 
 
-def test_a_deletion_that_found_something_wins_like_any_write():
+def test_a_delete_of_an_existing_key_wins_like_any_write():
     cluster = Cluster()
     cluster[1].ask(put(b"one"))
     cluster.deliver_all()
     cluster[2].ask(kv.Delete(b"k"))
-    cluster.rest()
+    cluster.converge()
     assert {cluster.read(replica) for replica in (1, 2, 3)} == {None}
 
 
-def test_stamps_of_one_replica_grow_though_it_is_asked_for_several_writes_at_once():
+def test_stamps_of_one_replica_increase_across_concurrent_writes():
     cluster = Cluster()
     for number in range(3):
         cluster[1].ask(put(b"%d" % number))
@@ -208,7 +208,7 @@ def test_stamps_of_one_replica_grow_though_it_is_asked_for_several_writes_at_onc
         ({"exchange_s": 0}, "exch"),
     ],
 )
-def test_options_that_cannot_work_are_refused_by_name(options, named):
+def test_invalid_options_are_rejected_by_name(options, named):
     members = tuple(Member(each) for each in (1, 2, 3))
     with pytest.raises(ConfigurationError, match=named):
         validate_configuration(PROTOCOL, Configuration(epoch=1, members=members, protocol="dynamo", options=options))

@@ -1,4 +1,4 @@
-"""EPaxos as stories: both paths, what interferes, execution, recovery by every rule, restarts, catch-up."""
+"""Scripted tests of EPaxos: both paths, interference, execution, every recovery rule, restarts and catch-up."""
 
 from __future__ import annotations
 
@@ -47,28 +47,28 @@ from replica.consensus.interface import (
 )
 from replica.consensus.slots.values import encode_batch
 
-from .epaxos_cluster import Gathering, Peer, read, write
+from .epaxos_cluster import EPaxosCluster, Peer, read, write
 
-Tale = Callable[[ProtocolSpec], None]
+Scenario = Callable[[ProtocolSpec], None]
 
 told: set[str] = set()
 
 
-def trap(bug: str) -> Callable[[Tale], Callable[[bool], None]]:
-    """The story holds, and does not hold once ``bug`` is planted."""
+def catches(bug: str) -> Callable[[Scenario], Callable[[bool], None]]:
+    """Run a scenario twice: it must pass, and must fail once ``bug`` is planted."""
 
-    def decorate(tale: Tale) -> Callable[[bool], None]:
+    def decorate(scenario: Scenario) -> Callable[[bool], None]:
         told.add(bug)
 
         def test(planted_bug: bool) -> None:
             if not planted_bug:
-                tale(PROTOCOL)
+                scenario(PROTOCOL)
                 return
             with pytest.raises(AssertionError):
-                tale(planted(bug))
+                scenario(planted(bug))
 
-        test.__name__ = tale.__name__
-        test.__doc__ = tale.__doc__
+        test.__name__ = scenario.__name__
+        test.__doc__ = scenario.__doc__
         parametrized: Callable[[bool], None] = pytest.mark.parametrize(
             "planted_bug", [False, True], ids=["sound", "planted"]
         )(test)
@@ -78,17 +78,17 @@ def trap(bug: str) -> Callable[[Tale], Callable[[bool], None]]:
 
 
 def only(*kinds: type[Message], links: set[tuple[int, int]]) -> Callable[[int, int, Message], bool]:
-    """Lose messages of these kinds on all links but these, and everything else not at all."""
+    """Return a filter that drops messages of these kinds except on ``links``."""
     return lambda sender, to, message: isinstance(message, kinds) and (sender, to) not in links
 
 
-def recover(story: Gathering, peer: Peer, number: int = 1, space: int = 1) -> None:
-    """Let time pass at one replica until it recovers that instance anew; what it sends waits on the wires."""
+def recover(story: EPaxosCluster, peer: Peer, number: int = 1, space: int = 1) -> None:
+    """Advance one replica's clock until it starts a new recovery of the instance. Its messages stay queued."""
     peer.inner._recovery._track((space, number))
     attempts = peer.inner._recovery.attempts
     before = attempts.get((space, number))
     for member in story.replicas:
-        peer.inner._recovery.heard_from(member)  # at another time, it may be
+        peer.inner._recovery.heard_from(member)  # as if heard from earlier
     for _ in range(400):
         peer.clock += 0.05
         peer.step()
@@ -98,15 +98,15 @@ def recover(story: Gathering, peer: Peer, number: int = 1, space: int = 1) -> No
 
 
 def between(*members: int) -> Callable[[int, int, Message], bool]:
-    """Only these hear each other."""
+    """Return a filter that connects only these replicas."""
     return lambda sender, to, message: sender not in members or to not in members
 
 
 # ------------------------------------------------------------------------------------------------------- the two paths
 
 
-def test_a_command_without_company_is_decided_in_one_round_trip():
-    story = Gathering(3)
+def test_an_uncontended_command_is_decided_in_one_round_trip():
+    story = EPaxosCluster(3)
     heard = story.tap(Accept)
     story[2].propose_commands(write(b"a", b"x"))
     story.deliver_all()
@@ -117,7 +117,7 @@ def test_a_command_without_company_is_decided_in_one_round_trip():
 
 
 def test_commands_that_do_not_interfere_stay_on_the_fast_path():
-    story = Gathering(5)
+    story = EPaxosCluster(5)
     for peer, key in zip(story.peers, (b"a", b"b", b"c", b"d", b"e"), strict=True):
         peer.propose_commands(write(key, key))
     story.deliver_all()
@@ -126,7 +126,7 @@ def test_commands_that_do_not_interfere_stay_on_the_fast_path():
 
 
 def test_without_the_fast_path_every_command_takes_the_slow_one():
-    story = Gathering(3, options={"fast_path": False})
+    story = EPaxosCluster(3, options={"fast_path": False})
     story[1].propose_commands(write(b"a", b"x"))
     story.deliver_all()
     assert (story.counters("fast"), story.counters("slow")) == (0, 1)
@@ -134,15 +134,15 @@ def test_without_the_fast_path_every_command_takes_the_slow_one():
 
 
 def test_reads_of_one_key_do_not_interfere():
-    story = Gathering(3)
+    story = EPaxosCluster(3)
     for peer in story.peers:
         peer.propose_commands(read(b"%d" % peer.id, b"x"))
     story.deliver_all()
     assert story.counters("fast") == 3
 
 
-def test_commands_that_meet_take_the_slow_path_and_get_one_order():
-    story = Gathering(3)
+def test_interfering_commands_take_the_slow_path_and_get_one_order():
+    story = EPaxosCluster(3)
     for peer in story.peers:
         peer.propose_commands(write(b"%d" % peer.id, b"x"))
     story.deliver_all()
@@ -151,7 +151,7 @@ def test_commands_that_meet_take_the_slow_path_and_get_one_order():
 
 
 def test_many_writers_of_one_key_on_all_replicas_get_one_order():
-    story = Gathering(5, options={"batch_max": 1})
+    story = EPaxosCluster(5, options={"batch_max": 1})
     for number in range(20):
         for peer in story.peers:
             peer.propose_commands(write(b"%d-%d" % (peer.id, number), b"x"))
@@ -160,8 +160,8 @@ def test_many_writers_of_one_key_on_all_replicas_get_one_order():
     assert len({tuple(peer.image.writes[b"x"]) for peer in story.peers}) == 1
 
 
-def test_a_transaction_comes_after_what_it_met_on_each_of_its_keys():
-    story = Gathering(3)
+def test_a_transaction_follows_the_interfering_commands_on_each_of_its_keys():
+    story = EPaxosCluster(3)
     story[1].propose_commands(write(b"a", b"x"))
     story[2].propose_commands(write(b"b", b"y"))
     story.deliver_all()
@@ -172,7 +172,7 @@ def test_a_transaction_comes_after_what_it_met_on_each_of_its_keys():
 
 
 def test_a_batch_interferes_as_the_union_of_its_commands():
-    story = Gathering(3)
+    story = EPaxosCluster(3)
     story[1].propose_commands(write(b"a", b"x"), write(b"b", b"y"))
     story[2].propose_commands(write(b"c", b"y"))
     story.deliver_all()
@@ -181,7 +181,7 @@ def test_a_batch_interferes_as_the_union_of_its_commands():
 
 
 def test_an_interval_interferes_with_the_keys_in_it_and_a_command_without_footprint_with_all():
-    story = Gathering(3)
+    story = EPaxosCluster(3)
     story[1].propose_commands(write(b"a", b"x"))
     story[2].propose_commands(Command(b"r", footprint=Footprint(ranges=((b"w", b"z"),), read_only=True)))
     story.deliver_all()
@@ -190,7 +190,7 @@ def test_an_interval_interferes_with_the_keys_in_it_and_a_command_without_footpr
 
 
 def test_a_command_that_is_executed_before_another_is_proposed_comes_first():
-    story = Gathering(3)
+    story = EPaxosCluster(3)
     story[1].propose_commands(write(b"first", b"x"))
     story.deliver_all()
     story[3].propose_commands(write(b"second", b"x"))
@@ -199,7 +199,7 @@ def test_a_command_that_is_executed_before_another_is_proposed_comes_first():
 
 
 def test_with_a_larger_fast_quorum_a_replica_that_is_down_costs_a_round_trip_and_no_more():
-    story = Gathering(5, options={"e": 0})
+    story = EPaxosCluster(5, options={"e": 0})
     story[5].crash()
     story[1].propose_commands(write(b"a", b"x"))
     story.deliver_all()
@@ -209,9 +209,9 @@ def test_with_a_larger_fast_quorum_a_replica_that_is_down_costs_a_round_trip_and
     assert story[2].image.log == [b"a"]
 
 
-def test_a_leader_does_not_wait_for_a_fast_quorum_of_those_who_are_gone():
-    """Seven, three of them gone: four are enough to decide and not to decide fast, and recoveries would come first."""
-    story = Gathering(7, options={"recovery_s": 0.1, "retransmit_s": 0.25})
+def test_a_leader_does_not_wait_for_an_unreachable_fast_quorum():
+    """With three of seven down, four can decide but not on the fast path, and recoveries would preempt the wait."""
+    story = EPaxosCluster(7, options={"recovery_s": 0.1, "retransmit_s": 0.25})
     for member in (5, 6, 7):
         story[member].crash()
     story[1].propose_commands(write(b"a", b"x"))
@@ -222,8 +222,8 @@ def test_a_leader_does_not_wait_for_a_fast_quorum_of_those_who_are_gone():
     assert story[1].image.log == [b"a", b"b"], "at once, no time has passed"
 
 
-def test_lost_messages_are_repeated():
-    story = Gathering(3)
+def test_lost_messages_are_retransmitted():
+    story = EPaxosCluster(3)
     lost: set[type[Message]] = set()
 
     def once(sender: int, to: int, message: Message) -> bool:
@@ -242,14 +242,14 @@ def test_lost_messages_are_repeated():
 # --------------------------------------------------------------------------------------------------------- durability
 
 
-def test_what_is_repeated_in_one_turn_is_bounded_and_all_has_its_time(monkeypatch):
+def test_retransmissions_per_step_are_bounded_and_all_happen_eventually(monkeypatch):
     monkeypatch.setattr(rounds, "RETRANSMIT_BYTES_MAX", 1000)
-    story = Gathering(3, options={"batch_max": 1})
+    story = EPaxosCluster(3, options={"batch_max": 1})
     story.lose = only(PreAccept, links=set())
     for number in range(20):
         story[1].propose_commands(write(b"%300d" % number, b"x"))
     story.deliver_all()
-    for events in ((PeerReset(2),), ()):  # the second time it is the clock that has them repeated
+    for events in ((PeerReset(2),), ()):  # the second time, the timer triggers the retransmission
         story[1].clock += 0.3 if not events else 0.0
         story[1].step(*events)
         assert 1 <= sum(to == 2 for _, to, _, _ in story.wires) <= 5
@@ -260,8 +260,8 @@ def test_what_is_repeated_in_one_turn_is_bounded_and_all_has_its_time(monkeypatc
     assert len(story[3].image.log) == 20
 
 
-def test_nothing_leaves_a_replica_before_its_disk_has_it():
-    story = Gathering(3)
+def test_no_message_is_sent_before_its_state_is_durable():
+    story = EPaxosCluster(3)
     for peer in story.peers:
         peer.syncs = False
     story[1].propose_commands(write(b"a", b"x"))
@@ -278,9 +278,9 @@ def test_nothing_leaves_a_replica_before_its_disk_has_it():
     assert story[1].image.log == [b"a"]
 
 
-@trap("vote before its sync")
-def test_a_vote_that_a_crash_takes_back_has_not_been_counted(spec):
-    story = Gathering(3, spec=spec)
+@catches("vote before its sync")
+def test_a_vote_that_a_crash_undoes_has_not_been_counted(spec):
+    story = EPaxosCluster(3, spec=spec)
     story[2].syncs = False
     story.lose = only(PreAccept, links={(1, 2)})
     story[1].propose_commands(write(b"a", b"x"))
@@ -301,12 +301,12 @@ def test_a_vote_that_a_crash_takes_back_has_not_been_counted(spec):
     assert not done, "what was acknowledged stood on one disk"
 
 
-@trap("instance minted twice")
+@catches("instance minted twice")
 def test_a_number_is_never_used_twice(spec):
-    story = Gathering(3, spec=spec)
+    story = EPaxosCluster(3, spec=spec)
     story[1].syncs = False
     story[1].propose_commands(write(b"a", b"x"))
-    story.deliver_all()  # what leaves before it is durable arrives
+    story.deliver_all()  # deliver whatever was sent before it was durable
     story[1].crash()
     story[1].syncs = True
     story[1].start()
@@ -316,7 +316,7 @@ def test_a_number_is_never_used_twice(spec):
 
 
 def proposed_and_forgotten(story):
-    """Replica 1 proposes a write of x under a reserved number; replica 2 alone hears of it, and replica 1 crashes."""
+    """Replica 1 proposes a write of x under a reserved number, reaches only replica 2, and crashes."""
     story[1].propose_commands(write(b"first", b"y"))
     story.deliver_all()
     story.lose = only(PreAccept, links={(1, 2)})
@@ -327,16 +327,16 @@ def proposed_and_forgotten(story):
     story[1].syncs = True
 
 
-def warmed_up() -> Gathering:
-    """Replica 1 has numbers in reserve, and its disk stands still."""
-    story = Gathering(3)
+def warmed_up() -> EPaxosCluster:
+    """Return a cluster in which replica 1 has reserved numbers and its disk is stalled."""
+    story = EPaxosCluster(3)
     story[1].propose_commands(write(b"first", b"y"))
     story.deliver_all()
     story[1].syncs = False
     return story
 
 
-def test_a_proposal_by_itself_costs_its_leader_one_sync_and_nothing_comes_of_it_before():
+def test_a_lone_proposal_costs_its_leader_one_sync_and_has_no_effect_before_it():
     story = warmed_up()
     commits = story.tap(Commit)
     story[1].propose_commands(write(b"a", b"x"))
@@ -353,7 +353,7 @@ def test_a_proposal_by_itself_costs_its_leader_one_sync_and_nothing_comes_of_it_
     assert story[1].image.log == [b"first", b"a"], "from its own disk"
 
 
-def test_a_vote_for_another_is_not_put_off_with_an_own_proposal_of_the_same_turn():
+def test_a_vote_for_a_peer_is_not_deferred_with_a_proposal_of_the_same_step():
     story = warmed_up()
     story.isolate(1)
     asked = PreAccept(2, 1, encode_batch((write(b"b", b"z"),)), (1, 0, 0))
@@ -361,8 +361,8 @@ def test_a_vote_for_another_is_not_put_off_with_an_own_proposal_of_the_same_turn
     assert story[1].disk.unsynced
 
 
-def test_a_replica_that_is_a_quorum_by_itself_puts_nothing_off():
-    story = Gathering(1)
+def test_a_replica_that_is_a_quorum_by_itself_defers_no_write():
+    story = EPaxosCluster(1)
     for payload in (b"a", b"b"):
         story[1].propose_commands(write(payload, b"x"))
         story.deliver_all()
@@ -381,7 +381,7 @@ def test_a_leader_that_crashes_with_vote_and_decision_unwritten_has_decided_noth
     assert [peer.image.log for peer in story.peers] == [[b"first", b"b"]] * 3
 
 
-def test_a_proposal_that_nobody_answers_is_written_with_the_next_tick():
+def test_an_unanswered_proposal_is_written_at_the_next_tick():
     story = warmed_up()
     story.isolate(1)
     story[1].propose_commands(write(b"a", b"x"))
@@ -389,7 +389,7 @@ def test_a_proposal_that_nobody_answers_is_written_with_the_next_tick():
     assert story[1].disk.unsynced
 
 
-def test_a_large_proposal_is_written_while_it_travels_and_is_not_decided_before_the_own_sync():
+def test_a_large_proposal_is_written_in_parallel_and_is_not_decided_before_the_leaders_sync():
     story = warmed_up()
     answers = story.tap(PreAccepted)
     story[1].propose_commands(write(bytes(DEFERRED_BYTES_MAX), b"x"))
@@ -401,20 +401,20 @@ def test_a_large_proposal_is_written_while_it_travels_and_is_not_decided_before_
 
 
 def test_a_reserved_number_is_not_used_after_a_restart():
-    story = Gathering(3)
+    story = EPaxosCluster(3)
     proposed_and_forgotten(story)
     story.lose = lambda sender, to, message: False
     heard = story.tap(PreAccept)
     story[1].start()
     story[1].propose_commands(write(b"b", b"x"))
-    story.wait(0.2)  # less than anybody waits for the instances of others
+    story.wait(0.2)  # less than any replica's recovery timeout
     assert {message.number for _, _, message in heard} == {2 + AHEAD_MAX}
     assert [peer.image.log for peer in story.peers] == [[b"first", b"b"]] * 3
 
 
-@trap("forgotten proposal meets nothing")
-def test_what_a_leader_proposes_after_a_restart_comes_after_what_it_has_forgotten(spec):
-    story = Gathering(3, spec=spec)
+@catches("forgotten proposal meets nothing")
+def test_proposals_after_a_restart_depend_on_the_forgotten_ones(spec):
+    story = EPaxosCluster(3, spec=spec)
     proposed_and_forgotten(story)
     story.lose = lambda sender, to, message: {sender, to} != {1, 3}
     story[1].start()
@@ -423,12 +423,12 @@ def test_what_a_leader_proposes_after_a_restart_comes_after_what_it_has_forgotte
     story[1].crash()
     story.lose = lambda sender, to, message: False
     story.wait(10)
-    story.judge_visibility()
+    story.check_visibility()
     assert story[2].image.log == story[3].image.log == [b"first", b"a", b"b"]
 
 
 def test_no_number_is_reserved_beyond_the_window():
-    story = Gathering(3, options={"window_instances": 2})
+    story = EPaxosCluster(3, options={"window_instances": 2})
     story[1].propose_commands(write(b"a", b"x"))
     story.deliver_all()
     story[1].crash()
@@ -437,8 +437,8 @@ def test_no_number_is_reserved_beyond_the_window():
     assert story[2].inner.status().decided == {"1": 2}
 
 
-def test_a_leader_that_restarts_goes_on_with_what_it_proposed():
-    story = Gathering(3)
+def test_a_restarted_leader_resumes_its_proposal():
+    story = EPaxosCluster(3)
     story.lose = only(PreAccept, links=set())
     story[1].propose_commands(write(b"a", b"x"))
     story.deliver_all()
@@ -450,8 +450,8 @@ def test_a_leader_that_restarts_goes_on_with_what_it_proposed():
     assert story.counters("recoveries") == 0
 
 
-def test_a_leader_that_restarts_goes_on_with_its_vote():
-    story = Gathering(3)
+def test_a_restarted_leader_resumes_its_accept_round():
+    story = EPaxosCluster(3)
     story.lose = only(Accept, links=set())
     story[1].propose_commands(write(b"a", b"x"))
     story[2].propose_commands(write(b"b", b"x"))
@@ -467,7 +467,7 @@ def test_a_leader_that_restarts_goes_on_with_its_vote():
 
 
 def test_a_machine_that_lost_its_state_executes_in_the_same_order_again():
-    story = Gathering(3, options={"batch_max": 1})
+    story = EPaxosCluster(3, options={"batch_max": 1})
     for number in range(10):
         for peer in story.peers:
             peer.propose_commands(write(b"%d-%d" % (peer.id, number), b"x"))
@@ -480,9 +480,9 @@ def test_a_machine_that_lost_its_state_executes_in_the_same_order_again():
     assert story[2].image.writes[b"x"] == before
 
 
-def test_what_all_have_executed_still_comes_before_a_proposal_that_was_made_without_knowing_it(monkeypatch):
+def test_an_instance_executed_everywhere_still_precedes_a_proposal_made_without_knowing_it(monkeypatch):
     monkeypatch.setattr(interference, "YOUNG_MIN", 1)
-    story = Gathering(3)
+    story = EPaxosCluster(3)
     story.lose = lambda sender, to, message: sender == 1 and isinstance(message, PreAccept | PreAccepted)
     story[1].propose_commands(write(b"proposed first", b"x"))
     story[2].propose_commands(write(b"decided first", b"x"))
@@ -493,13 +493,13 @@ def test_what_all_have_executed_still_comes_before_a_proposal_that_was_made_with
     story.lose = lambda sender, to, message: False
     story.wait(1)
     assert [peer.image.log for peer in story.peers] == [[b"decided first", b"proposed first"]] * 3
-    story.judge_visibility()
+    story.check_visibility()
     story[1].crash(state_survives=False)
     story[1].start()
     assert story[1].image.log == [b"decided first", b"proposed first"]
 
 
-def test_forgetting_takes_no_dependency_back(monkeypatch):
+def test_forgetting_keys_removes_no_dependency(monkeypatch):
     monkeypatch.setattr(interference, "YOUNG_MIN", 3)
     monkeypatch.setattr(interference, "KEYS_MAX", 6)
     dice = random.Random(7)
@@ -523,10 +523,10 @@ def test_forgetting_takes_no_dependency_back(monkeypatch):
             assert all(number >= least for number, least in zip(found, owed[asked], strict=True))
 
 
-def test_the_keys_that_are_remembered_are_bounded_though_a_replica_was_never_heard_of(monkeypatch):
+def test_the_conflict_index_is_bounded_although_a_replica_never_reports(monkeypatch):
     monkeypatch.setattr(interference, "YOUNG_MIN", 1)
     monkeypatch.setattr(interference, "KEYS_MAX", 8)
-    story = Gathering(3, options={"batch_max": 1})
+    story = EPaxosCluster(3, options={"batch_max": 1})
     story.isolate(3)
     for number in range(30):
         story[1].propose_commands(write(b"%d" % number, b"key %d" % number))
@@ -537,7 +537,7 @@ def test_the_keys_that_are_remembered_are_bounded_though_a_replica_was_never_hea
 
 
 def test_a_replica_that_has_not_been_admitted_learns_and_does_not_vote():
-    story = Gathering(3, voting=False)
+    story = EPaxosCluster(3, voting=False)
     story[1].propose_commands(write(b"a", b"x"))
     assert story[1].rejections[0].definite
     for peer in (story[1], story[2]):
@@ -553,16 +553,16 @@ def test_a_replica_that_has_not_been_admitted_learns_and_does_not_vote():
 # ----------------------------------------------------------------------------------------------------------- execution
 
 
-@trap("executes ignoring dependencies")
-def test_execution_follows_dependencies_and_not_the_order_of_news(spec):
-    story = Gathering(3, spec=spec)
+@catches("executes ignoring dependencies")
+def test_execution_follows_dependencies_and_not_the_arrival_order_of_decisions(spec):
+    story = EPaxosCluster(3, spec=spec)
     held: list[tuple[int, int, int, bytes]] = []
     story[1].propose_commands(write(b"a", b"x"))
     story.lose = only(Commit, links={(1, 2)})
     story.deliver_all()
     story.lose = lambda sender, to, message: False
     story[2].propose_commands(write(b"b", b"x"))
-    story.deliver_all()  # replica 3 has heard of the second decision alone
+    story.deliver_all()  # replica 3 has learned only the second decision
     assert not held
     assert story[3].image.log == []
     story.wait(3)
@@ -570,7 +570,7 @@ def test_execution_follows_dependencies_and_not_the_order_of_news(spec):
 
 
 def test_an_instance_does_not_wait_for_what_it_does_not_interfere_with():
-    story = Gathering(3)
+    story = EPaxosCluster(3)
     story.lose = only(Accept, PreAccepted, links=set())
     story[1].propose_commands(write(b"stuck", b"y"))
     story.deliver_all()
@@ -581,8 +581,8 @@ def test_an_instance_does_not_wait_for_what_it_does_not_interfere_with():
     assert story[1].image.executed == {("1", 2)}
 
 
-def test_a_window_bounds_what_a_replica_leads_and_the_rest_waits():
-    story = Gathering(3, options={"window_instances": 2, "batch_max": 1, "queue_max": 3})
+def test_the_window_bounds_a_leaders_instances_and_the_rest_is_queued():
+    story = EPaxosCluster(3, options={"window_instances": 2, "batch_max": 1, "queue_max": 3})
     story.isolate(1)
     story[1].propose_commands(*(write(b"%d" % number, b"x") for number in range(4)))
     status = story[1].driver.status()
@@ -596,8 +596,8 @@ def test_a_window_bounds_what_a_replica_leads_and_the_rest_waits():
 # ------------------------------------------------------------------------------------------------------------ recovery
 
 
-def lone_proposal(story: Gathering, reached: set[int], payload: bytes = b"a", leader: int = 1) -> None:
-    """A leader proposes; only these pre-accept, nobody answers it, and it dies."""
+def lone_proposal(story: EPaxosCluster, reached: set[int], payload: bytes = b"a", leader: int = 1) -> None:
+    """A leader proposes and crashes. Only ``reached`` pre-accept, and their replies are lost."""
     story.lose = only(PreAccept, links={(leader, to) for to in reached})
     story[leader].propose_commands(write(payload, b"x"))
     story.lose = lambda sender, to, message: (
@@ -608,8 +608,8 @@ def lone_proposal(story: Gathering, reached: set[int], payload: bytes = b"a", le
     story.lose = lambda sender, to, message: False
 
 
-def test_what_may_have_been_decided_on_the_fast_path_is_kept():
-    story = Gathering(3)
+def test_a_possible_fast_path_decision_is_preserved():
+    story = EPaxosCluster(3)
     lone_proposal(story, {2})
     heard = story.tap(Validate)
     story.wait(3)
@@ -617,8 +617,8 @@ def test_what_may_have_been_decided_on_the_fast_path_is_kept():
     assert story[2].image.log == story[3].image.log == [b"a"]
 
 
-def test_what_nobody_who_is_left_has_seen_becomes_nothing():
-    story = Gathering(3)
+def test_an_instance_that_no_survivor_has_seen_becomes_a_noop():
+    story = EPaxosCluster(3)
     story.lose = only(PreAccept, links=set())
     story[1].propose_commands(write(b"a", b"x"), write(b"b", b"y"))
     story.deliver_all()
@@ -630,8 +630,8 @@ def test_what_nobody_who_is_left_has_seen_becomes_nothing():
     assert story[2].image.log == story[3].image.log == [b"c"]
 
 
-def test_a_missing_number_that_others_cover_is_found_out():
-    story = Gathering(3, options={"batch_max": 1})
+def test_a_missing_number_that_dependencies_cover_is_recovered():
+    story = EPaxosCluster(3, options={"batch_max": 1})
     story.lose = lambda sender, to, message: isinstance(message, PreAccept) and message.number == 1
     story[1].propose_commands(write(b"lost", b"y"), write(b"kept", b"x"))
     story.deliver_all()
@@ -641,8 +641,8 @@ def test_a_missing_number_that_others_cover_is_found_out():
     assert story[2].image.frontier() == {"1": 2}
 
 
-def test_a_leader_that_hears_from_no_quorum_sends_its_clients_away_instead_of_proposing_in_vain_for_ever():
-    story = Gathering(5)
+def test_a_leader_without_a_quorum_rejects_its_commands_instead_of_proposing_for_ever():
+    story = EPaxosCluster(5)
     story.lose = lambda sender, to, message: 3 not in {sender, to}
     story.wait(3)
     story[1].propose_commands(write(b"a", b"x"))
@@ -651,8 +651,8 @@ def test_a_leader_that_hears_from_no_quorum_sends_its_clients_away_instead_of_pr
     assert story.counters("led") == 1
 
 
-def test_a_leader_that_answers_a_recovery_has_not_decided_and_its_commands_are_proposed_anew():
-    story = Gathering(3)
+def test_a_leader_that_answers_a_recovery_has_not_decided_and_proposes_its_commands_again():
+    story = EPaxosCluster(3)
     story.lose = lambda sender, to, message: isinstance(message, PreAccepted) or (sender, to) == (1, 3)
     story[1].propose_commands(write(b"a", b"x"))
     story.deliver_all()
@@ -666,8 +666,8 @@ def test_a_leader_that_answers_a_recovery_has_not_decided_and_its_commands_are_p
     assert story.places[b"a"][1] > 1
 
 
-def test_a_decided_instance_that_does_not_know_it_speaks_against_a_fast_decision():
-    story = Gathering(5)
+def test_a_decided_conflict_rules_out_a_fast_decision():
+    story = EPaxosCluster(5)
     lone_proposal(story, {3})
     story.lose = lambda sender, to, message: 3 in {sender, to}
     story[2].propose_commands(write(b"b", b"x"))
@@ -681,8 +681,8 @@ def test_a_decided_instance_that_does_not_know_it_speaks_against_a_fast_decision
     assert [peer.image.log for peer in story.peers if peer.up] == [[b"b"]] * 4
 
 
-def discarding(story: Gathering, *members: int, key: bytes, restart: bool = False) -> None:
-    """The first of these proposes, these execute that and discard it behind a snapshot; and perhaps start again."""
+def execute_and_discard(story: EPaxosCluster, *members: int, key: bytes, restart: bool = False) -> None:
+    """The first member proposes; all execute that, discard it after a snapshot, and optionally restart."""
     for number in range(6):
         story[members[0]].propose_commands(write(b"%d" % number, key if number < 3 else b"z"))
     story.deliver_all()
@@ -697,23 +697,23 @@ def discarding(story: Gathering, *members: int, key: bytes, restart: bool = Fals
 
 
 @pytest.fixture
-def reckless(monkeypatch):
-    """What lies behind a snapshot is discarded whoever lacks it, as after a long silence."""
+def eager_discard(monkeypatch):
+    """Discard records after a snapshot even if a peer lacks them, as after a long silence."""
     monkeypatch.setattr(catchup, "SILENT_PERIODS", 0)
 
 
 @pytest.fixture
-def forgetful(monkeypatch, reckless):
-    """Next to nothing is remembered by key, as if many keys had been used while a replica was away."""
+def tiny_history(monkeypatch, eager_discard):
+    """Keep almost no history of keys, as if many had been used while a replica was down."""
     monkeypatch.setattr(history, "KEYS_MAX", 1)
     monkeypatch.setattr(history, "RECENT_MAX", 0)
 
 
-@pytest.mark.usefixtures("forgetful")
-def test_what_was_forgotten_is_nothing_against_a_value_that_somebody_in_every_quorum_held_first():
-    story = Gathering(3, options={"tail_instances": 1, "batch_max": 1})
+@pytest.mark.usefixtures("tiny_history")
+def test_forgotten_instances_cannot_conflict_with_a_value_pre_accepted_in_every_quorum():
+    story = EPaxosCluster(3, options={"tail_instances": 1, "batch_max": 1})
     lone_proposal(story, {2})
-    discarding(story, 3, 2, key=b"y", restart=True)
+    execute_and_discard(story, 3, 2, key=b"y", restart=True)
     heard = story.tap(PartialValidateReply)
     story.wait(3)
     assert heard
@@ -721,38 +721,38 @@ def test_what_was_forgotten_is_nothing_against_a_value_that_somebody_in_every_qu
     assert story[2].image.writes[b"x"] == [b"a"]
 
 
-@pytest.mark.usefixtures("reckless")
+@pytest.mark.usefixtures("eager_discard")
 @pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize(("key", "outcome"), [(b"x", []), (b"y", [b"a"])])
-def test_whether_something_interferes_is_remembered_by_key_when_it_has_been_discarded(key, outcome, restart):
-    """Replica 3 pre-accepted the value and was cut off while the others, three of five, went on and forgot."""
-    story = Gathering(5, options={"tail_instances": 1, "batch_max": 1})
+def test_interference_is_remembered_by_key_after_records_are_discarded(key, outcome, restart):
+    """Replica 3 pre-accepted the value and was partitioned while three of five continued and discarded records."""
+    story = EPaxosCluster(5, options={"tail_instances": 1, "batch_max": 1})
     lone_proposal(story, {3})
     story.lose = lambda sender, to, message: 3 in {sender, to}
-    discarding(story, 2, 4, 5, key=key, restart=restart)
+    execute_and_discard(story, 2, 4, 5, key=key, restart=restart)
     story[5].crash()
     story.lose = lambda sender, to, message: False
     heard = story.tap(ValidateReply)
     story.wait(3)
     assert heard
     for member in (2, 3, 4):
-        for wish in story[member].snapshot_requests[-1:]:
-            story[member].install_from(story[wish.peer])
+        for request in story[member].snapshot_requests[-1:]:
+            story[member].install_from(story[request.peer])
     story.wait(3)
     assert [story[member].inner.status().decided["1"] for member in (2, 3, 4)] == [1] * 3
     assert [[name for name in story[member].image.log if name == b"a"] for member in (2, 3, 4)] == [outcome] * 3
 
 
-@pytest.mark.usefixtures("reckless")
-def test_whoever_installs_a_snapshot_remembers_by_key_what_its_giver_executed():
+@pytest.mark.usefixtures("eager_discard")
+def test_a_replica_that_installs_a_snapshot_gets_its_senders_history_of_keys():
     """Of five, 1 proposed and is gone, 3 pre-accepted it and was cut off. 2 and 5 executed what interferes; 4 has their
     state, and neither values nor records."""
-    story = Gathering(5, options={"tail_instances": 1, "batch_max": 1})
+    story = EPaxosCluster(5, options={"tail_instances": 1, "batch_max": 1})
     lone_proposal(story, {3})
     story.lose = lambda sender, to, message: (
         3 in {sender, to} or (4 in {sender, to} and isinstance(message, Commit | FetchReply))
     )
-    discarding(story, 2, 5, key=b"x")
+    execute_and_discard(story, 2, 5, key=b"x")
     assert story[4].install_from(story[2])
     for _ in range(2):
         story[4].take_snapshot()
@@ -768,14 +768,14 @@ def test_whoever_installs_a_snapshot_remembers_by_key_what_its_giver_executed():
 
 
 def concerns(message: Message, space: int, number: int) -> bool:
-    """Is it about that instance?"""
+    """Return True if the message is about that instance."""
     return (getattr(message, "space", 0), getattr(message, "number", 0)) == (space, number)
 
 
-def test_a_snapshot_tells_of_what_the_state_holds_and_has_not_been_executed_again_since_the_start():
+def test_a_snapshot_mark_covers_applied_instances_not_executed_again_since_the_start():
     """Of five, 1 proposed to 2 alone and is gone. 3 to 5 decided what interferes as (4, 2), behind an open (4, 1).
-    5 executed it, started again, and can't execute it anew at once; then its state closes the gap."""
-    story = Gathering(5, options={"batch_max": 1})
+    5 executed it, started again, and cannot execute it again at once; then its state closes the gap."""
+    story = EPaxosCluster(5, options={"batch_max": 1})
 
     def lose(*rules: Callable[[int, int, Message], bool]) -> None:
         story.lose = lambda sender, to, message: (
@@ -831,8 +831,8 @@ def test_a_snapshot_tells_of_what_the_state_holds_and_has_not_been_executed_agai
     assert all(answers[member] == ((4, 2, True),) for member in {3, 5} & answers.keys())
 
 
-def test_what_a_replica_told_of_its_proposals_holds_after_its_machine_lost_the_state():
-    story = Gathering(3, options={"batch_max": 1})
+def test_a_replicas_progress_report_holds_after_it_loses_its_state():
+    story = EPaxosCluster(3, options={"batch_max": 1})
     # (1, 2) is executed at 2 before (1, 1); 3 installs the state of 2, which holds it above the frontier.
     story.lose = lambda sender, to, message: (
         3 in {sender, to}
@@ -869,27 +869,27 @@ def test_what_a_replica_told_of_its_proposals_holds_after_its_machine_lost_the_s
     assert proposal.initial[0] == 2
 
 
-@pytest.mark.usefixtures("forgetful")
-def test_all_but_the_leader_are_enough_whatever_has_been_forgotten():
-    story = Gathering(5, options={"tail_instances": 1, "batch_max": 1})
+@pytest.mark.usefixtures("tiny_history")
+def test_replies_from_all_but_the_leader_suffice_whatever_was_forgotten():
+    story = EPaxosCluster(5, options={"tail_instances": 1, "batch_max": 1})
     lone_proposal(story, {3})
     story.lose = lambda sender, to, message: 3 in {sender, to}
-    discarding(story, 2, 4, 5, key=b"x", restart=True)
+    execute_and_discard(story, 2, 4, 5, key=b"x", restart=True)
     story.lose = lambda sender, to, message: False
     story.wait(5)
     assert [story[member].inner.status().decided["1"] for member in (2, 4, 5)] == [1] * 3
 
 
 def test_a_vote_holds_for_an_instance_that_was_executed_in_a_snapshot_and_is_not_in_the_next():
-    story = Gathering(3, options={"batch_max": 1, "tail_instances": 1})
+    story = EPaxosCluster(3, options={"batch_max": 1, "tail_instances": 1})
 
-    def of_the_second(message: Message) -> bool:
+    def is_about_second(message: Message) -> bool:
         return (getattr(message, "space", 0), getattr(message, "number", 0)) == (1, 2)
 
-    def of_catching_up(message: Message) -> bool:
+    def is_catch_up(message: Message) -> bool:
         return isinstance(message, Progress | Fetch | FetchReply)
 
-    # Replica 1 decides its second instance with 3, which never hears so, and executes it before its first.
+    # Replica 1 decides its second instance with 3, which never learns that, and executes it before its first.
     story.lose = lambda sender, to, message: (
         2 in {sender, to}
         or (isinstance(message, PreAccept) and message.number == 1)
@@ -899,9 +899,9 @@ def test_a_vote_holds_for_an_instance_that_was_executed_in_a_snapshot_and_is_not
     story.deliver_all()
     assert story[3].install_from(story[1])
     # Once the first is decided as well, nothing is missing in the state of 3, though its disk has the vote alone.
-    story.lose = lambda sender, to, message: of_the_second(message) or of_catching_up(message)
+    story.lose = lambda sender, to, message: is_about_second(message) or is_catch_up(message)
     story.wait(0.3)
-    story.lose = lambda sender, to, message: 3 in {sender, to} or of_the_second(message) or of_catching_up(message)
+    story.lose = lambda sender, to, message: 3 in {sender, to} or is_about_second(message) or is_catch_up(message)
     for number in range(4):
         story[2].propose_commands(write(b"b%d" % number, b"z"))
     story.deliver_all()
@@ -914,22 +914,22 @@ def test_a_vote_holds_for_an_instance_that_was_executed_in_a_snapshot_and_is_not
     for _ in range(20):
         story.wait(0.5)
         for peer in (story[2], story[3]):
-            wishes, peer.snapshot_requests = peer.snapshot_requests, []
-            for wish in wishes:
-                installed |= story[wish.peer].up and peer.install_from(story[wish.peer])
+            requests, peer.snapshot_requests = peer.snapshot_requests, []
+            for request in requests:
+                installed |= story[request.peer].up and peer.install_from(story[request.peer])
     assert installed, "replica 3 stands at a state in which the second instance is not executed"
     story[1].start()
     story.wait(5)
     assert [story[member].image.writes[b"y"] for member in (1, 2, 3)] == [[b"voted"]] * 3
 
 
-@pytest.mark.usefixtures("forgetful")
+@pytest.mark.usefixtures("tiny_history")
 @pytest.mark.parametrize(("key", "restart"), [(b"x", False), (b"x", True), (b"y", True)])
-def test_what_was_forgotten_and_may_speak_against_a_value_is_not_guessed(key: bytes, restart: bool):
-    story = Gathering(5, options={"tail_instances": 1, "batch_max": 1})
+def test_recovery_does_not_guess_about_a_forgotten_possible_conflict(key: bytes, restart: bool):
+    story = EPaxosCluster(5, options={"tail_instances": 1, "batch_max": 1})
     lone_proposal(story, {3})
     story.lose = lambda sender, to, message: 3 in {sender, to}
-    discarding(story, 2, 4, 5, key=key, restart=restart)
+    execute_and_discard(story, 2, 4, 5, key=key, restart=restart)
     story[5].crash()
     story.lose = lambda sender, to, message: False
     heard = story.tap(PartialValidateReply)
@@ -937,7 +937,7 @@ def test_what_was_forgotten_and_may_speak_against_a_value_is_not_guessed(key: by
     assert heard
     assert story[3].inner.status().decided.get("1", 0) == 0
     story[5].start()
-    story[1].start()  # it has not decided, so nobody has
+    story[1].start()  # it has not decided, so no replica has
     for _ in range(3):
         story.wait(3)
         for peer in story.peers:
@@ -947,8 +947,8 @@ def test_what_was_forgotten_and_may_speak_against_a_value_is_not_guessed(key: by
     assert [peer.inner.status().decided["1"] for peer in story.peers] == [1 + AHEAD_MAX] * 5
 
 
-def test_whoever_hears_from_no_quorum_does_not_take_one_ballot_after_the_other():
-    story = Gathering(5)
+def test_a_replica_without_a_quorum_does_not_keep_raising_ballots():
+    story = EPaxosCluster(5)
     lone_proposal(story, {2})
     story.lose = between(2, 5)
     story.wait(30)
@@ -959,25 +959,25 @@ def test_whoever_hears_from_no_quorum_does_not_take_one_ballot_after_the_other()
     assert [story[member].inner.status().decided["1"] for member in (2, 3, 4, 5)] == [1] * 4
 
 
-def test_a_replica_that_reaches_a_quorum_alone_recovers_what_others_can_not():
-    """All hear replica 5 alone, and what it asks and is told takes longer than others leave an instance to it."""
-    story = Gathering(5, options={"recovery_s": 0.05})
+def test_the_only_replica_that_reaches_a_quorum_completes_the_recovery():
+    """All replicas reach only replica 5, whose round trips take longer than their recovery timeouts."""
+    story = EPaxosCluster(5, options={"recovery_s": 0.05})
     story.lose = lambda sender, to, message: 5 not in {sender, to}
     story[1].propose_commands(write(b"a", b"x"))
     for _ in range(200):
         for peer in story.peers:
             peer.clock += 0.05
             peer.step()
-        # A step of everybody for each hop.
+        # One step of every replica per hop.
         for _ in range(len(story.wires)):
             story.deliver(0)
         if all(peer.inner.status().decided.get("1") for peer in story.peers):
             return
-    raise AssertionError("nobody decides the instance")
+    raise AssertionError("the instance is never decided")
 
 
 def test_votes_that_are_a_quorum_decide_whatever_has_been_promised_since():
-    story = Gathering(5)
+    story = EPaxosCluster(5)
     lone_proposal(story, {2})
     late: list[tuple[int, Message]] = []
 
@@ -1009,7 +1009,7 @@ def test_votes_that_are_a_quorum_decide_whatever_has_been_promised_since():
 
 def test_two_recoveries_that_wait_for_each_other_end():
     """Of five, 1 and 2 proposed and are gone; each was pre-accepted by one of the rest that had not seen the other."""
-    story = Gathering(5)
+    story = EPaxosCluster(5)
     story.lose = only(PreAccept, links={(1, 3)})
     story[1].propose_commands(write(b"a", b"x"))
     story.lose = lambda sender, to, message: to == 1 or (isinstance(message, PreAccept) and (sender, to) != (1, 3))
@@ -1030,8 +1030,8 @@ def test_two_recoveries_that_wait_for_each_other_end():
     assert len({tuple(peer.image.log) for peer in story.peers if peer.up}) == 1
 
 
-def test_a_recovery_waits_for_what_speaks_against_it_and_goes_by_how_that_is_decided():
-    story = Gathering(5)
+def test_a_recovery_waits_for_a_conflict_and_follows_its_decision():
+    story = EPaxosCluster(5)
     # (1, 1) reaches 3 and 4, which pre-accept it alone; (2, 1) reaches 5 alone, and its leader answers recoveries.
     lone_proposal(story, {3, 4})
     story.lose = only(PreAccept, links={(2, 5)})
@@ -1048,14 +1048,18 @@ def test_a_recovery_waits_for_what_speaks_against_it_and_goes_by_how_that_is_dec
     assert len({tuple(peer.image.log) for peer in story.peers if peer.up}) == 1
 
 
-@trap("single-ballot recovery")
-def test_a_promise_is_no_vote(spec):
-    """The schedule that Sutra published against the original: a replica that voted long ago, and promised since, tells
-    of its old vote as if it were of the promised ballot, and what was decided in between is decided otherwise."""
-    story = Gathering(5, spec=spec)
+@catches("single-ballot recovery")
+def test_a_promise_is_not_a_vote(spec):
+    """Sutra's counterexample to the original protocol.
+
+    A replica that voted long ago and has promised since reports its old vote under the promised ballot, which overturns
+    a decision made in between.
+    """
+    story = EPaxosCluster(5, spec=spec)
     lone_proposal(story, {2, 3})
 
-    # At a first ballot 4 learns from 2 that the value may have been decided, and votes for it. Nobody hears that.
+    # At the first ballot, 4 learns from 2 that the value may have been decided, and votes for it. Its messages are
+    # lost.
     recover(story, story[4])
     hears = between(2, 4, 5)
     story.lose = lambda sender, to, message: hears(sender, to, message) or isinstance(message, Accept)
@@ -1073,7 +1077,7 @@ def test_a_promise_is_no_vote(spec):
     assert story[5].image.executed == {("1", 1)}
     assert story[5].image.log == []
 
-    # A third is promised by 4 and by 2, who voted for nothing at it.
+    # The third ballot is promised by 4 and by 2, which does not vote at it.
     story[4].running_driver = asleep
     story[1].crash()
     story[5].crash()
@@ -1098,7 +1102,7 @@ def test_a_promise_is_no_vote(spec):
 
 
 def test_a_replica_that_missed_decisions_fetches_them():
-    story = Gathering(3, options={"chunk_bytes_max": 300, "batch_max": 1})
+    story = EPaxosCluster(3, options={"chunk_bytes_max": 300, "batch_max": 1})
     story.isolate(3)
     for number in range(30):
         story[1 + number % 2].propose_commands(write(b"%*d" % (1000 if number == 20 else 1, number), b"x"))
@@ -1112,8 +1116,8 @@ def test_a_replica_that_missed_decisions_fetches_them():
     assert story[3].image.writes[b"x"] == story[1].image.writes[b"x"]
 
 
-def test_a_copy_of_an_answer_brings_about_no_further_question():
-    story = Gathering(3, options={"chunk_bytes_max": 1, "batch_max": 1})
+def test_a_duplicate_fetch_reply_causes_no_further_fetch():
+    story = EPaxosCluster(3, options={"chunk_bytes_max": 1, "batch_max": 1})
     story.isolate(3)
     for number in range(12):
         story[1].propose_commands(write(b"%d" % number, b"x"))
@@ -1134,9 +1138,9 @@ def test_a_copy_of_an_answer_brings_about_no_further_question():
     assert questions <= 12 + 2, "one for each chunk, not twice as many with every answer"
 
 
-@pytest.mark.usefixtures("reckless")
+@pytest.mark.usefixtures("eager_discard")
 def test_a_replica_that_missed_everything_takes_a_snapshot():
-    story = Gathering(3, options={"tail_instances": 2, "batch_max": 1})
+    story = EPaxosCluster(3, options={"tail_instances": 2, "batch_max": 1})
     story.isolate(3)
     for number in range(20):
         story[1].propose_commands(write(b"%d" % number, b"x"))
@@ -1145,9 +1149,9 @@ def test_a_replica_that_missed_everything_takes_a_snapshot():
         peer.take_snapshot()
     story.heal()
     story.wait(3)
-    wish = story[3].snapshot_requests[-1]
-    assert wish.frontier == {"1": 18}
-    assert story[3].install_from(story[wish.peer])
+    request = story[3].snapshot_requests[-1]
+    assert request.frontier == {"1": 18}
+    assert story[3].install_from(story[request.peer])
     story[2].propose_commands(write(b"more", b"x"))
     story.wait(3)
     assert story[3].image.writes[b"x"] == story[1].image.writes[b"x"]
@@ -1155,14 +1159,14 @@ def test_a_replica_that_missed_everything_takes_a_snapshot():
 
 
 def floor_of(peer: Peer) -> list[int]:
-    """Up to where a replica has discarded, after a snapshot."""
+    """Take a snapshot, and return up to where the replica has discarded records."""
     peer.take_snapshot()
     return list(peer.inner._instances.floor)
 
 
-def test_two_that_lack_something_of_each_other_discard_none_of_it():
-    """1 and 3 decided these, and hear of each other's decisions no more; 2 is gone."""
-    story = Gathering(3, options={"tail_instances": 1, "batch_max": 1})
+def test_two_replicas_that_each_lack_the_others_decisions_discard_none():
+    """1 and 3 decided these, and no longer receive each other's decisions; 2 is down."""
+    story = EPaxosCluster(3, options={"tail_instances": 1, "batch_max": 1})
     story[2].crash()
     story.lose = lambda sender, to, message: isinstance(message, Commit | FetchReply)
     for number in range(5):
@@ -1184,8 +1188,8 @@ def test_two_that_lack_something_of_each_other_discard_none_of_it():
     assert floor_of(story[1]) == floor_of(story[3]) == [4, 0, 4]
 
 
-def test_what_a_peer_lacks_is_discarded_where_a_snapshot_helps_it_or_it_has_been_silent_for_long():
-    story = Gathering(3, options={"tail_instances": 1, "batch_max": 1})
+def test_records_that_a_peer_lacks_are_discarded_if_a_snapshot_helps_it_or_it_is_long_silent():
+    story = EPaxosCluster(3, options={"tail_instances": 1, "batch_max": 1})
     story.lose = lambda sender, to, message: to == 3
     for number in range(5):
         story[1].propose_commands(write(b"a%d" % number, b"x"))
@@ -1199,9 +1203,9 @@ def test_what_a_peer_lacks_is_discarded_where_a_snapshot_helps_it_or_it_has_been
     assert floor_of(story[2]) == [4, 2, 0]
 
 
-@pytest.mark.usefixtures("reckless")
-def test_what_is_kept_behind_a_snapshot_is_bounded_in_bytes_too():
-    story = Gathering(3, options={"tail_instances": 1000, "tail_bytes_max": 300, "batch_max": 1})
+@pytest.mark.usefixtures("eager_discard")
+def test_records_retained_after_a_snapshot_are_also_bounded_in_bytes():
+    story = EPaxosCluster(3, options={"tail_instances": 1000, "tail_bytes_max": 300, "batch_max": 1})
     for number in range(20):
         story[1].propose_commands(write(b"%100d" % number, b"x"))
     story.deliver_all()
@@ -1213,7 +1217,7 @@ def test_what_is_kept_behind_a_snapshot_is_bounded_in_bytes_too():
 
 
 def test_a_snapshot_of_more_than_is_known_to_be_executed_discards_no_more_than_that():
-    story = Gathering(3, options={"tail_instances": 1, "batch_max": 1})
+    story = EPaxosCluster(3, options={"tail_instances": 1, "batch_max": 1})
     story.lose = lambda sender, to, message: (
         3 in {sender, to} or (isinstance(message, PreAccept) and message.number == 1)
     )
@@ -1234,9 +1238,9 @@ def test_a_snapshot_of_more_than_is_known_to_be_executed_discards_no_more_than_t
     assert story[3].inner.status().delivered == {"1": 10}
 
 
-def with_one_behind() -> Gathering:
+def with_one_behind() -> EPaxosCluster:
     """Replicas 1 and 3 have executed three commands, 2 is cut off and has executed the first."""
-    story = Gathering(3, options={"batch_max": 1})
+    story = EPaxosCluster(3, options={"batch_max": 1})
     story[1].propose_commands(write(b"a", b"x"))
     story.deliver_all()
     story.isolate(2)
@@ -1245,7 +1249,7 @@ def with_one_behind() -> Gathering:
     return story
 
 
-def test_a_snapshot_that_takes_the_state_back_is_followed_by_what_it_lacks():
+def test_instances_beyond_an_older_installed_snapshot_are_executed_again():
     story = with_one_behind()
     assert story[3].install_from(story[2]) is True
     assert story[3].image.log == [b"a", b"b", b"c"]
@@ -1254,7 +1258,7 @@ def test_a_snapshot_that_takes_the_state_back_is_followed_by_what_it_lacks():
     assert story[2].image.writes == story[3].image.writes == story[1].image.writes
 
 
-def test_what_a_replica_proposes_comes_after_what_it_had_executed_when_a_snapshot_took_it_back():
+def test_proposals_follow_what_was_executed_before_a_snapshot_moved_the_state_back():
     story = with_one_behind()
     story.lose = lambda sender, to, message: 3 in {sender, to}
     assert story[3].install_from(story[2])
@@ -1271,8 +1275,8 @@ def test_what_a_replica_proposes_comes_after_what_it_had_executed_when_a_snapsho
     assert story[3].inner._instances.find(3, 1).initial == (3, 0, 0)
 
 
-def test_a_replica_that_was_shown_a_snapshot_starts_on_it():
-    story = Gathering(3, options={"tail_instances": 1, "batch_max": 1})
+def test_a_replica_restarts_from_an_installed_snapshot():
+    story = EPaxosCluster(3, options={"tail_instances": 1, "batch_max": 1})
     for number in range(10):
         story[1].propose_commands(write(b"%d" % number, b"x"))
     story.deliver_all()
@@ -1285,8 +1289,8 @@ def test_a_replica_that_was_shown_a_snapshot_starts_on_it():
     assert story[2].image.writes[b"x"] == story[1].image.writes[b"x"]
 
 
-def test_whoever_asks_about_something_executed_is_told_the_decision():
-    story = Gathering(3)
+def test_a_request_about_an_executed_instance_is_answered_with_the_decision():
+    story = EPaxosCluster(3)
     story.lose = only(Commit, links={(1, 2)})
     story[1].propose_commands(write(b"a", b"x"))
     story.deliver_all()
@@ -1296,11 +1300,11 @@ def test_whoever_asks_about_something_executed_is_told_the_decision():
     assert story[3].image.log == [b"a"]
 
 
-# ------------------------------------------------------------------------------------------------- what it is asked for
+# ------------------------------------------------------------------------------------------------- requests and options
 
 
-def test_what_it_does_not_offer_is_refused():
-    story = Gathering(3)
+def test_unsupported_requests_are_rejected():
+    story = EPaxosCluster(3)
     story[1].step(ReadRequested(1), Reconfigure(2, story.configuration), Yield())
     assert [(refused.token, refused.reason) for refused in story[1].refused_reads] == [
         (1, "unsupported"),
@@ -1326,7 +1330,7 @@ def configuration(n: int, **options: float) -> Configuration:
         (3, {"chunk_bytes_max": 1 << 30}, "chunk_bytes_max"),
     ],
 )
-def test_a_configuration_that_cannot_work_is_refused_by_the_name_of_the_option(n, options, field):
+def test_an_invalid_configuration_is_rejected_naming_the_option(n, options, field):
     with pytest.raises(ConfigurationError, match=rf"protocol\.options\.{field}"):
         validate_configuration(PROTOCOL, configuration(n, **options))
 
@@ -1334,13 +1338,13 @@ def test_a_configuration_that_cannot_work_is_refused_by_the_name_of_the_option(n
 @pytest.mark.parametrize(
     ("n", "fast", "classic"), [(1, 1, 1), (2, 2, 2), (3, 2, 2), (4, 3, 3), (5, 3, 3), (6, 4, 4), (7, 5, 4), (9, 6, 5)]
 )
-def test_quorums_are_as_small_as_can_be(n, fast, classic):
-    story = Gathering(n)
+def test_quorums_are_minimal(n, fast, classic):
+    story = EPaxosCluster(n)
     quorums = story[1].inner._state.quorums
     assert (quorums.fast_size, quorums.phase2_size) == (fast, classic)
 
 
-def test_every_planted_bug_has_its_story():
+def test_every_planted_bug_has_a_scenario():
     assert told == BUGS.keys()
     with pytest.raises(ValueError, match="no bug of the name"):
         planted("no such bug")

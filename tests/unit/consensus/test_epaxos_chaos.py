@@ -1,4 +1,4 @@
-"""Random schedules over EPaxos: agreement, visibility, one order a key and progress, whatever is lost or crashes."""
+"""Random fault schedules for EPaxos: agreement, visibility, one order per key and progress."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from replica.consensus.epaxos import PROTOCOL
 from replica.consensus.epaxos.planted import planted
 from replica.consensus.interface import ProtocolSpec
 
-from .epaxos_cluster import Ambush, Turmoil
+from .epaxos_cluster import ContestedRecovery, RandomFaults
 
 SEEDS = 6
 STEPS = 1200
@@ -18,7 +18,7 @@ STEPS = 1200
 
 def run_seeds(seeds: Iterable[int], spec: ProtocolSpec = PROTOCOL, *, n: int = 3, **options: int) -> None:
     for seed in seeds:
-        Turmoil(seed, n=n, spec=spec, options=dict(options)).run(STEPS)
+        RandomFaults(seed, n=n, spec=spec, options=dict(options)).run(STEPS)
 
 
 @pytest.mark.parametrize("n", [1, 2, 3, 4, 5])
@@ -48,22 +48,22 @@ def test_many_schedules(n):
     run_seeds(range(1000, 1500), n=n)
 
 
-def run_ambushes(seeds: Iterable[int], spec: ProtocolSpec = PROTOCOL, *, n: int = 5) -> None:
+def run_contested_recoveries(seeds: Iterable[int], spec: ProtocolSpec = PROTOCOL, *, n: int = 5) -> None:
     for seed in seeds:
-        Ambush(seed, n=n, spec=spec).run()
+        ContestedRecovery(seed, n=n, spec=spec).run()
 
 
 @pytest.mark.parametrize("n", [3, 5])
 def test_an_instance_that_is_recovered_again_and_again_is_decided_once(n):
-    run_ambushes(range(25), n=n)
+    run_contested_recoveries(range(25), n=n)
 
 
-def test_contested_recoveries_find_the_single_ballot():
+def test_contested_recoveries_find_the_single_ballot_bug():
     with pytest.raises(AssertionError, match="agreement"):
-        run_ambushes(range(200), planted("single-ballot recovery"))
+        run_contested_recoveries(range(200), planted("single-ballot recovery"))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("n", [3, 4, 5, 7])
 def test_many_contested_recoveries(n):
-    run_ambushes(range(1000, 2000), n=n)
+    run_contested_recoveries(range(1000, 2000), n=n)

@@ -1,4 +1,4 @@
-"""A replica that has missed the end of an epoch must not take what lies beyond it for free."""
+"""EPaxos reconfiguration: a replica that missed the end of an epoch must not propose beyond its bound."""
 
 import pytest
 
@@ -6,17 +6,17 @@ from replica.consensus.epaxos.messages import PreAccept
 from replica.consensus.handover.messages import MESSAGES
 from replica.consensus.interface import Configuration, Member
 
-from .epaxos_cluster import Gathering, write
+from .epaxos_cluster import EPaxosCluster, write
 
 WINDOW = 4
 
 
 @pytest.mark.parametrize("way", ["messages", "a snapshot", "a snapshot and a restart"])
-def test_who_has_not_heard_of_the_decree_proposes_nothing_beyond_the_bound(way, monkeypatch):
+def test_a_replica_that_missed_the_decree_proposes_nothing_beyond_the_bound(way, monkeypatch):
     monkeypatch.setattr(
         "replica.consensus.epaxos.epoch_end.EpochEnd.seal", lambda _: None
-    )  # as while something is open
-    story = Gathering(options={"window_instances": WINDOW})
+    )  # as if an instance were still undecided
+    story = EPaxosCluster(options={"window_instances": WINDOW})
     proposed = []
 
     def lose(sender, to, message):

@@ -1,4 +1,4 @@
-"""The parts of EPaxos by themselves: what interferes, what is depended on, and components of a graph."""
+"""Unit tests of EPaxos's data structures: interference, the conflict index, the dependency graph and the history."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ footprints = st.builds(Footprint, reads=keys, writes=keys, ranges=intervals, wri
 
 
 def touched(footprint: Footprint) -> tuple[set[bytes], set[bytes]]:
-    """The keys read and written, by looking at each."""
+    """Return the keys read and written, by brute force."""
 
     def within(ranges: tuple[tuple[bytes, bytes], ...]) -> set[bytes]:
         return {key for key in KEYS for first, last in ranges if first <= key and (not last or key < last)}
@@ -31,7 +31,7 @@ def touched(footprint: Footprint) -> tuple[set[bytes], set[bytes]]:
     return {*footprint.reads} | within(footprint.ranges), {*footprint.writes} | within(footprint.written_ranges)
 
 
-def touch(footprint: Footprint) -> AccessSet:
+def access_set(footprint: Footprint) -> AccessSet:
     return access_set_of((Command(b"", footprint=footprint),))
 
 
@@ -39,14 +39,14 @@ def touch(footprint: Footprint) -> AccessSet:
 def test_commands_interfere_when_one_writes_what_the_other_touches(one, other):
     (reads, writes), (other_reads, other_writes) = touched(one), touched(other)
     expected = bool(writes & (other_reads | other_writes) or other_writes & reads)
-    found = touch(one).interferes(touch(other))
-    assert found == touch(other).interferes(touch(one))
+    found = access_set(one).interferes(access_set(other))
+    assert found == access_set(other).interferes(access_set(one))
     assert found or not expected  # intervals may overlap between the keys that are looked at here
 
 
 def test_a_command_without_footprint_interferes_with_everything_that_touches_anything():
     unknown = access_set_of((Command(b""),))
-    assert unknown.interferes(touch(Footprint(reads=(b"a",))))
+    assert unknown.interferes(access_set(Footprint(reads=(b"a",))))
     assert unknown.interferes(unknown)
 
 
@@ -57,22 +57,22 @@ def test_dependencies_cover_whatever_interferes(known, asked):
     placed = []
     for rank, footprint in known:
         numbers[rank] += 1
-        conflicts.add(rank, numbers[rank], touch(footprint))
-        placed.append((rank, numbers[rank], touch(footprint)))
+        conflicts.add(rank, numbers[rank], access_set(footprint))
+        placed.append((rank, numbers[rank], access_set(footprint)))
     dependencies = [0, 0, 0]
-    conflicts.collect(touch(asked), dependencies)
+    conflicts.collect(access_set(asked), dependencies)
     for rank, number, other in placed:
-        assert not touch(asked).interferes(other) or dependencies[rank] >= number
+        assert not access_set(asked).interferes(other) or dependencies[rank] >= number
     assert all(number <= highest for number, highest in zip(dependencies, numbers, strict=True))
     assert conflicts.lies_within(numbers)
     for rank, number in enumerate(dependencies):
         assert not number or not conflicts.lies_within([*numbers[:rank], number - 1, *numbers[rank + 1 :]])
 
 
-def test_what_all_have_executed_is_forgotten_by_key_and_becomes_the_floor():
+def test_instances_executed_everywhere_are_forgotten_by_key_and_raise_the_floor():
     conflicts = ConflictIndex(1)
     for number in range(1, 3001):
-        conflicts.add(0, number, touch(Footprint(writes=(b"%d" % number,))))
+        conflicts.add(0, number, access_set(Footprint(writes=(b"%d" % number,))))
     conflicts.forget([0])
     conflicts.forget([2999])
     assert len(conflicts) == 3000
@@ -81,7 +81,7 @@ def test_what_all_have_executed_is_forgotten_by_key_and_becomes_the_floor():
     for floor, expected in ((7, 3000), (4000, 4000)):
         conflicts.raise_floor([floor])
         dependencies = [0]
-        conflicts.collect(touch(Footprint(writes=(b"1",))), dependencies)
+        conflicts.collect(access_set(Footprint(writes=(b"1",))), dependencies)
         assert dependencies == [expected]
 
 
@@ -91,7 +91,7 @@ def graph(edges: dict[int, list[int]]) -> dict[int, Instance]:
 
 @settings(max_examples=200)
 @given(st.integers(1, 8).flatmap(lambda n: st.lists(st.lists(st.integers(1, n), max_size=4), min_size=n, max_size=n)))
-def test_components_are_those_of_reachability_each_after_what_it_depends_on(rows):
+def test_components_match_reachability_and_follow_their_dependencies(rows):
     edges = dict(enumerate(rows, 1))
     nodes = graph(edges)
     reach = {number: {number} for number in edges}
@@ -117,7 +117,7 @@ def test_a_chain_may_be_longer_than_any_stack():
     assert [component[0].number for component in found] == list(range(1, length + 1))
 
 
-def test_whatever_reaches_what_is_missing_waits_for_it():
+def test_every_instance_that_reaches_a_missing_one_waits_for_it():
     nodes = graph({number: [] for number in range(1, 5)})
     edges = {4: [2, 3], 3: [1], 2: []}
     found = components(
@@ -130,12 +130,12 @@ def test_whatever_reaches_what_is_missing_waits_for_it():
     assert sorted(blocked.value.names) == [(1, 1), (1, 3), (1, 4)]
 
 
-def test_the_highest_that_writes_a_key_stands_for_those_before_it():
+def test_the_highest_writer_of_a_key_represents_the_earlier_ones():
     space = Space(1, 0)
     pending = DependencyGraph([space])
     for number in range(1, 6):
         instance = Instance(1, number, 0, no_ballot(1), (number - 1,))
-        instance.access = touch(Footprint(writes=(b"a",)) if number != 4 else Footprint(reads=(b"a",)))
+        instance.access = access_set(Footprint(writes=(b"a",)) if number != 4 else Footprint(reads=(b"a",)))
         space.live[number] = instance
         pending.add(instance)
     assert [other.number for other in pending.edges(space.live[5])] == [4, 3]
@@ -147,8 +147,8 @@ def test_the_highest_that_writes_a_key_stands_for_those_before_it():
 # -------------------------------------------------------------------------------------------------------------- history
 
 
-class Executed:
-    """Three spaces, what was executed in them, and what a replica remembers of it."""
+class HistoryModel:
+    """A model of three spaces' executed instances, with a replica's `History` of them."""
 
     def __init__(self) -> None:
         self.disk: list[Trace] = []
@@ -162,14 +162,14 @@ class Executed:
         return tuple(max((trace.number for trace in self.disk if trace.rank == rank), default=0) for rank in RANKS)
 
     def execute(self, rank: int, footprint: Footprint, ahead: tuple[int, ...] = (0, 0, 0)) -> None:
-        """The next of a space; it depends on everything, and on what is ``ahead`` of that."""
+        """Execute a space's next instance. It depends on all earlier ones, plus ``ahead`` more."""
         dependencies = tuple(done + more for done, more in zip(self.numbers, ahead, strict=True))
-        trace = Trace(rank, self.numbers[rank] + 1, dependencies, touch(footprint))
+        trace = Trace(rank, self.numbers[rank] + 1, dependencies, access_set(footprint))
         self.disk.append(trace)
         self.history.add(*trace)
 
     def against(self, rank: int, number: int, asked: AccessSet, dependencies: tuple[int, ...]) -> set[tuple[int, int]]:
-        """What speaks against an instance, by looking at all."""
+        """Return the conflicts of an instance, by brute force."""
         return {
             (trace.rank, trace.number)
             for trace in self.disk
@@ -193,8 +193,8 @@ executions = st.lists(st.tuples(st.sampled_from(RANKS), footprints, ahead), max_
 
 @settings(max_examples=200)
 @given(executions, executions, st.booleans(), footprints, st.data())
-def test_what_speaks_against_a_value_is_remembered_by_key_and_over_restarts(before, after, folded, asked, data):
-    world = Executed()
+def test_conflicts_are_remembered_by_key_and_across_restarts(before, after, folded, asked, data):
+    world = HistoryModel()
     with pytest.MonkeyPatch.context() as patch:
         if folded:
             patch.setattr(history, "RECENT_MAX", 0)
@@ -216,21 +216,21 @@ def test_what_speaks_against_a_value_is_remembered_by_key_and_over_restarts(befo
             rank = data.draw(st.sampled_from(RANKS))
             number = world.numbers[rank] + data.draw(st.integers(1, 3))
             dependencies = tuple(data.draw(st.integers(0, done)) for done in world.numbers)
-            found = world.history.against(rank, number, touch(asked), dependencies)
-            expected = world.against(rank, number, touch(asked), dependencies)
+            found = world.history.against(rank, number, access_set(asked), dependencies)
+            expected = world.against(rank, number, access_set(asked), dependencies)
             assert (found is None) == (not expected)
             assert not world.history.is_blind(rank, dependencies)
 
 
-def test_what_all_have_executed_is_forgotten_once_nothing_older_can_come_up():
-    world = Executed()
+def test_instances_are_forgotten_once_they_are_stable():
+    world = HistoryModel()
     written = Footprint(writes=(b"a",))
     for _ in range(3):
         world.execute(1, written)
     # All have executed these, but replica 0 had proposed two by then that may not know them.
     world.history.tick(world.numbers, (0, 3, 0), (2, 3, 0))
     world.history.tick(world.numbers, (0, 3, 0), (2, 3, 0))
-    assert world.history.against(0, 2, touch(written), (0, 0, 0)) is not None
+    assert world.history.against(0, 2, access_set(written), (0, 0, 0)) is not None
     for _ in range(2):
         world.execute(0, Footprint(writes=(b"b",)))
     world.history.tick(world.numbers, (0, 3, 0), (2, 3, 0))
@@ -239,10 +239,10 @@ def test_what_all_have_executed_is_forgotten_once_nothing_older_can_come_up():
 
 
 @pytest.mark.parametrize("folded", [False, True])
-def test_a_snapshot_from_before_what_made_it_forgettable_says_that_it_is_forgotten(folded, monkeypatch):
+def test_a_snapshot_from_before_an_instance_was_stable_is_blind_to_it(folded, monkeypatch):
     if folded:
         monkeypatch.setattr(history, "RECENT_MAX", 0)
-    world = Executed()
+    world = HistoryModel()
     world.execute(1, Footprint(writes=(b"a",)))
     world.tick()
     world.history.tick(world.numbers, (0, 1, 0), (1, 1, 0))
@@ -255,28 +255,28 @@ def test_a_snapshot_from_before_what_made_it_forgettable_says_that_it_is_forgott
         assert world.history.is_blind(0, (0, 0, 0)) is blind
 
 
-def test_with_too_many_keys_the_older_are_forgotten_and_the_replica_is_blind_for_them(monkeypatch):
+def test_with_too_many_keys_the_replica_becomes_blind_to_the_older_ones(monkeypatch):
     monkeypatch.setattr(history, "RECENT_MAX", 4)
     monkeypatch.setattr(history, "KEYS_MAX", 10)
-    world = Executed()
+    world = HistoryModel()
     for number in range(100):
         world.execute(1, Footprint(writes=(b"%d" % number,)))
         world.tick()
         assert len(world.history) <= 2 * 10 + 4 + 2
     blind = next(number for number in range(100) if not world.history.is_blind(0, (0, number, 0)))
     assert 60 < blind < 90
-    assert world.history.against(0, 1, touch(Footprint(reads=(b"%d" % blind,))), (0, 0, 0)) == (1, blind + 1)
+    assert world.history.against(0, 1, access_set(Footprint(reads=(b"%d" % blind,))), (0, 0, 0)) == (1, blind + 1)
     mark = world.history.mark(world.numbers, world.numbers)
     world.restart(mark, world.numbers)
     assert world.history.is_blind(0, (0, blind - 1, 0))
     assert not world.history.is_blind(0, (0, blind, 0))
 
 
-def test_a_mark_of_a_frontier_ahead_of_what_is_known_to_be_executed_says_what_is_unknown():
+def test_a_mark_ahead_of_the_executed_instances_is_blind_to_the_unknown_ones():
     """A snapshot of an earlier release held 7 above its frontier; 6 was executed since, so the state stands at 7."""
-    world = Executed()
+    world = HistoryModel()
     world.history.load(b"", (0, 5, 0), (0, 5, 0))
-    world.history.add(1, 6, (0, 5, 0), touch(Footprint(writes=(b"a",))))
+    world.history.add(1, 6, (0, 5, 0), access_set(Footprint(writes=(b"a",))))
     mark = world.history.mark((0, 7, 0), (0, 6, 0))
     world.history.load(mark, (0, 7, 0), (0, 7, 0))
     assert world.history.is_blind(0, (0, 6, 0))
@@ -284,27 +284,27 @@ def test_a_mark_of_a_frontier_ahead_of_what_is_known_to_be_executed_says_what_is
 
 
 @pytest.mark.parametrize("earlier", [Footprint(reads=(b"a",)), Footprint(ranges=((b"a", b"b"),))])
-def test_a_write_is_told_of_earlier_reads_after_a_restart(earlier, monkeypatch):
+def test_a_write_conflicts_with_earlier_reads_after_a_restart(earlier, monkeypatch):
     monkeypatch.setattr(history, "RECENT_MAX", 0)
-    world = Executed()
+    world = HistoryModel()
     world.execute(1, earlier)
     world.tick()
     world.restart(world.history.mark(world.numbers, world.numbers), world.numbers)
-    assert world.history.against(0, 1, touch(Footprint(writes=(b"a",))), (0, 0, 0)) == (1, 1)
-    assert world.history.against(0, 1, touch(Footprint(reads=(b"a",))), (0, 0, 0)) is None
+    assert world.history.against(0, 1, access_set(Footprint(writes=(b"a",))), (0, 0, 0)) == (1, 1)
+    assert world.history.against(0, 1, access_set(Footprint(reads=(b"a",))), (0, 0, 0)) is None
 
 
 def test_the_keys_of_a_snapshot_of_an_earlier_release_are_unknown():
-    world = Executed()
+    world = HistoryModel()
     world.execute(1, Footprint(writes=(b"a",)))
     world.restart(b"", (0, 1, 0))
     assert world.history.is_blind(0, (0, 0, 0))
     assert not world.history.is_blind(0, (0, 1, 0))
 
 
-def test_a_mark_of_a_frontier_behind_what_was_folded_says_that_this_is_unknown(monkeypatch):
+def test_a_mark_behind_the_folded_instances_is_blind_to_them(monkeypatch):
     monkeypatch.setattr(history, "RECENT_MAX", 0)
-    world = Executed()
+    world = HistoryModel()
     world.execute(1, Footprint(writes=(b"a",)))
     world.tick()
     world.restart(world.history.mark((0, 0, 0), world.numbers), (0, 0, 0))

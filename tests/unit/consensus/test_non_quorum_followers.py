@@ -4,9 +4,9 @@ import pytest
 
 from replica.consensus import multipaxos, raft
 
-from .epaxos_cluster import Gathering, write
+from .epaxos_cluster import EPaxosCluster, write
 from .story import Story
-from .wpaxos_cluster import Estate
+from .wpaxos_cluster import ObjectCluster
 
 
 @pytest.fixture(params=[multipaxos.PROTOCOL, raft.PROTOCOL], ids=lambda spec: spec.name)
@@ -39,8 +39,8 @@ def test_a_follower_or_a_transferring_leader_reports_none(story):
 @pytest.mark.parametrize(
     ("make", "ask"),
     [
-        (Estate, lambda replica, key: replica.put(key, b"")),
-        (Gathering, lambda replica, key: replica.propose_commands(write(b"%d" % replica.id + key, key))),
+        (ObjectCluster, lambda replica, key: replica.put(key, b"")),
+        (EPaxosCluster, lambda replica, key: replica.propose_commands(write(b"%d" % replica.id + key, key))),
     ],
     ids=["wpaxos", "epaxos"],
 )

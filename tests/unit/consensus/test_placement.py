@@ -1,4 +1,4 @@
-"""Keys that live in the log of a region and move: VPaxos, WanKeeper, and what they share."""
+"""Tests of key migration between regional logs: key locations, options, VPaxos and WanKeeper."""
 
 from __future__ import annotations
 
@@ -28,22 +28,22 @@ from replica.consensus.quorums import find_disjoint
 from replica.consensus.vpaxos import PROTOCOL as VPAXOS
 from replica.consensus.wankeeper import PROTOCOL as WANKEEPER
 
-from .wpaxos_cluster import Estate
+from .wpaxos_cluster import ObjectCluster
 
 LOGS = 4
 KEYS = (b"a", b"b", b"c")
 
 
-# ------------------------------------------------------------------------------------------------------------- places
+# ------------------------------------------------------------------------------------------------------------ locations
 
 
 class History:
-    """Logs in which keys move about and are written, as somebody wrote them who had heard of everything."""
+    """Random logs of writes and key moves, generated with full knowledge of all logs."""
 
     def __init__(self, seed: int) -> None:
         self.draw = random.Random(seed)
         self.logs: list[list[tuple[Command, ...]]] = [[] for _ in range(LOGS)]
-        self.author = places()
+        self.author = new_locations()
         self.executed: dict[tuple[int, int], tuple[Command, ...]] = {}
         for number in range(1, 300):
             key = self.draw.choice(KEYS)
@@ -51,7 +51,7 @@ class History:
             if step is not None and self.draw.random() < 0.4:
                 self.write(*step)
                 if self.draw.random() < 0.2:
-                    self.write(*step)  # somebody else has said it as well
+                    self.write(*step)  # another replica proposes the same entry
             elif self.draw.random() < 0.2:
                 moves = self.author.of(key).moves
                 self.write(MASTER, MoveOrder(key, moves + 1, self.draw.randrange(LOGS)))
@@ -66,7 +66,7 @@ class History:
         self.executed.update(((where, at), kept) for where, at, kept, _ in self.author.due())
 
     def read(self, reader: KeyLocations) -> dict[bytes, list[bytes]]:
-        """Go through the logs, now in one and now in another; what was executed on each key, in order."""
+        """Read the logs in a random interleaving, and return the commands executed on each key, in order."""
         heard = list(reader.delivered)
         orders: dict[bytes, list[bytes]] = defaultdict(list)
         while any(heard[log] < len(self.logs[log]) for log in range(LOGS)):
@@ -84,34 +84,34 @@ class History:
         return orders
 
 
-def places(mark: bytes = b"", delivered: Iterable[int] = (0,) * LOGS, **others: Any) -> KeyLocations:
+def new_locations(mark: bytes = b"", delivered: Iterable[int] = (0,) * LOGS, **others: Any) -> KeyLocations:
     return KeyLocations(lambda key: MASTER, mark, list(delivered), **others)
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whoever_reads_the_logs_in_whatever_order_executes_the_same_in_one_order_for_each_key(seed):
+def test_every_interleaving_of_the_logs_executes_each_key_in_the_same_order(seed):
     history = History(seed)
-    first = history.read(places())
+    first = history.read(new_locations())
     assert sum(map(len, first.values())) > 50
-    assert all(history.read(places()) == first for _ in range(5))
+    assert all(history.read(new_locations()) == first for _ in range(5))
 
 
 @pytest.mark.parametrize("bug", ["an arrival does not wait for the departure", "a key is taken away at once"])
-def test_a_planted_mistake_shows_in_some_order(bug):
+def test_a_planted_bug_shows_in_some_interleaving(bug):
     def read_all() -> None:
         for seed in range(20):
             history = History(seed)
-            first = history.read(places(bugs=frozenset({bug})))
-            assert history.read(places()) == first
+            first = history.read(new_locations(bugs=frozenset({bug})))
+            assert history.read(new_locations()) == first
 
     with pytest.raises(AssertionError, match="at "):
         read_all()
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_mark_says_where_the_keys_lived_at_any_point_since_the_last_snapshot(seed):
+def test_a_mark_has_the_locations_at_any_point_since_the_last_snapshot(seed):
     history = History(seed)
-    reader = places()
+    reader = new_locations()
     marks = {}
     for log, position in history.executed:
         reader.decided(log, position, history.logs[log][position - 1])
@@ -122,13 +122,13 @@ def test_a_mark_says_where_the_keys_lived_at_any_point_since_the_last_snapshot(s
     reader.forget(min(chosen, key=sum))
     for at in chosen:
         assert reader.mark(at) == marks[at]
-        later = places(marks[at], at)
+        later = new_locations(marks[at], at)
         history.read(later)
         assert {key: later.of(key) for key in KEYS} == {key: history.author.of(key) for key in KEYS}
 
 
-def test_in_the_next_epoch_keys_live_in_the_log_that_their_region_has_there():
-    before = places()
+def test_keys_follow_their_regions_log_into_the_next_epoch():
+    before = new_locations()
     for log, position, entry in (
         (MASTER, 1, MoveOrder(b"a", 1, 1)),
         (MASTER, 2, MoveOrder(b"b", 1, 2)),
@@ -140,10 +140,10 @@ def test_in_the_next_epoch_keys_live_in_the_log_that_their_region_has_there():
         before.decided(log, position, (to_command(entry),))
     assert len(list(before.due())) == 6
     assert set(before.moving) == {b"b", b"c"}
-    after = places(before.bequeath([MASTER, 2, 1, None]))
+    after = new_locations(before.bequeath([MASTER, 2, 1, None]))
     assert after.of(b"a").log == 2
     assert after.of(b"b").log == 1, "it has left for there, and nothing is under way between two epochs"
-    assert after.of(b"c").log == MASTER, "it has not left a region that is gone, and begins anew"
+    assert after.of(b"c").log == MASTER, "a key of a removed region returns to its initial log"
     assert not after.moving
     after.check()
 
@@ -158,7 +158,7 @@ def configuration(zones: str, **options: Any) -> Configuration:
 
 @pytest.mark.parametrize("zones", ["   ", "abc", "aaabbbccc", "aaab", "aabbbcccc", "aaaaa"])
 @pytest.mark.parametrize("f_z", [-1, 0])
-def test_quorums_of_every_log_meet(zones, f_z):
+def test_the_quorums_of_every_log_intersect(zones, f_z):
     for quorums in quorums_by_log(configuration(zones), PlacementOptions(f_z=f_z)):
         assert find_disjoint(quorums) is None
         assert quorums.phase1(quorums.members)
@@ -189,7 +189,7 @@ def test_a_region_decides_alone_only_where_its_loss_may_stop_its_keys():
         ("ab ", {}, "replica 3 has neither"),
     ],
 )
-def test_options_that_can_not_work_are_refused_by_name(zones, options, reason):
+def test_invalid_options_are_rejected_by_name(zones, options, reason):
     with pytest.raises(ConfigurationError, match=reason):
         validate_configuration(VPAXOS, configuration(zones, **options))
 
@@ -208,7 +208,7 @@ def test_a_silent_peer_is_waited_for_only_where_it_could_have_decided_something_
     assert floors(2) == [3, 10], "they may be ahead in a log of their own, and need this one"
 
 
-def test_a_snapshot_is_sought_in_turn_at_the_peers_that_have_the_slot_and_all_that_the_own_one_covers():
+def test_snapshot_requests_rotate_over_the_peers_that_cover_the_slot_and_the_local_snapshot():
     retention = Retention(1, (2, 3, 4, 5, 6), 2, 0.0, lambda replicas: len(replicas) >= 4)
     retention.covered = [5, 10]
     for peer, standing in {2: (9, 10), 3: (20, 9), 4: (7, 30), 5: (8, 11)}.items():
@@ -217,174 +217,174 @@ def test_a_snapshot_is_sought_in_turn_at_the_peers_that_have_the_slot_and_all_th
     assert retention.source(2, 0, 10) is None
 
 
-# ------------------------------------------------------------------------------------------------------------ stories
+# ------------------------------------------------------------------------------------------------------------ scenarios
 
 
-def settled(spec: ProtocolSpec, zones: str = "abc", **options: Any) -> Estate:
-    """A cluster in which every log is led from home."""
-    estate = Estate(len(zones), spec=spec, zones=zones, options={"steal_rest_s": 0.0, **options})
-    estate.wait(8.0)
-    for log, homes in enumerate(estate[1].inner._homes._homes):
-        assert leader(estate, log) == homes[0]
-    return estate
+def stable_cluster(spec: ProtocolSpec, zones: str = "abc", **options: Any) -> ObjectCluster:
+    """Return a cluster in which every log has its preferred leader."""
+    cluster = ObjectCluster(len(zones), spec=spec, zones=zones, options={"steal_rest_s": 0.0, **options})
+    cluster.wait(8.0)
+    for log, homes in enumerate(cluster[1].inner._homes._homes):
+        assert leader(cluster, log) == homes[0]
+    return cluster
 
 
-def leader(estate: Estate, log: int) -> int | None:
-    found: int | None = estate[1].inner._parts[log].protocol.status().leader
+def leader(cluster: ObjectCluster, log: int) -> int | None:
+    found: int | None = cluster[1].inner._parts[log].protocol.status().leader
     return found
 
 
-def home(estate: Estate, key: bytes) -> set[int]:
-    """The logs in which the replicas that are up take the key to live; 0 is the master's."""
-    return {holder.inner._locations.of(key).log for holder in estate.holders if holder.up}
+def home(cluster: ObjectCluster, key: bytes) -> set[int]:
+    """Return the logs in which the live replicas locate the key; 0 is the master's."""
+    return {holder.inner._locations.of(key).log for holder in cluster.holders if holder.up}
 
 
-def use(estate: Estate, replica: int, key: bytes, times: int = 1) -> None:
-    """Write the key through a replica, and see each write acknowledged."""
+def use(cluster: ObjectCluster, replica: int, key: bytes, times: int = 1) -> None:
+    """Write the key through a replica, and assert that each write is acknowledged."""
     for _ in range(times):
-        written = estate[replica].put(key, b"%d" % estate.sequence)
-        estate.wait(0.5)
-        assert written in estate[replica].results
+        written = cluster[replica].put(key, b"%d" % cluster.sequence)
+        cluster.wait(0.5)
+        assert written in cluster[replica].results
 
 
 @pytest.mark.parametrize("spec", [VPAXOS, WANKEEPER], ids=lambda spec: spec.name)
-def test_a_key_moves_to_the_region_that_uses_it_with_all_that_was_written(spec):
-    estate = settled(spec)
+def test_a_key_moves_with_its_data_to_the_region_that_uses_it(spec):
+    cluster = stable_cluster(spec)
     for replica in (2, 3, 1):
-        use(estate, replica, b"k", 4)
+        use(cluster, replica, b"k", 4)
         if spec is WANKEEPER:
-            use(estate, replica, b"k", 3)  # the token has to come back first
-        assert home(estate, b"k") == {replica}
-    assert len({holder.value(b"k") for holder in estate.holders}) == 1
-    assert estate[1].revision(b"k") == estate.sequence
+            use(cluster, replica, b"k", 3)  # the token has to come back first
+        assert home(cluster, b"k") == {replica}
+    assert len({holder.value(b"k") for holder in cluster.holders}) == 1
+    assert cluster[1].revision(b"k") == cluster.sequence
 
 
-def test_the_master_of_wankeeper_serves_what_two_regions_use_in_turn():
-    estate = settled(WANKEEPER)
-    use(estate, 2, b"k", 3)
-    assert home(estate, b"k") == {2}
+def test_the_wankeeper_master_serves_a_key_that_two_regions_use_alternately():
+    cluster = stable_cluster(WANKEEPER)
+    use(cluster, 2, b"k", 3)
+    assert home(cluster, b"k") == {2}
     for _ in range(5):
-        use(estate, 3, b"k")
-        use(estate, 2, b"k")
-    assert home(estate, b"k") == {MASTER}
+        use(cluster, 3, b"k")
+        use(cluster, 2, b"k")
+    assert home(cluster, b"k") == {MASTER}
 
 
 def test_keys_of_vpaxos_may_all_begin_in_the_region_of_the_master():
     keys = [b"%d" % number for number in range(20)]
     for begin_at_master, logs in ((False, {1, 2, 3}), (True, {2})):
-        estate = settled(VPAXOS, master="b", begin_at_master=begin_at_master)
-        assert {log for key in keys for log in home(estate, key)} == logs
+        cluster = stable_cluster(VPAXOS, master="b", begin_at_master=begin_at_master)
+        assert {log for key in keys for log in home(cluster, key)} == logs
 
 
 def test_a_local_master_of_wankeeper_serves_without_the_other_regions():
-    estate = settled(WANKEEPER, master="b", f_z=0, local_master=True)
-    estate.isolate(2)
-    use(estate, 2, b"k", 2)
-    assert home(estate, b"k") == {MASTER}
+    cluster = stable_cluster(WANKEEPER, master="b", f_z=0, local_master=True)
+    cluster.isolate(2)
+    use(cluster, 2, b"k", 2)
+    assert home(cluster, b"k") == {MASTER}
 
 
-def test_a_master_that_is_not_named_stays_in_the_region_of_the_first_member_when_that_is_down():
-    estate = settled(WANKEEPER, "abaa", f_z=0, local_master=True)
-    estate[1].crash()
-    estate.wait(10.0)
-    assert estate[3].inner._parts[MASTER].protocol.status().leader == 3
+def test_the_default_master_stays_in_the_first_members_region_when_that_member_is_down():
+    cluster = stable_cluster(WANKEEPER, "abaa", f_z=0, local_master=True)
+    cluster[1].crash()
+    cluster.wait(10.0)
+    assert cluster[3].inner._parts[MASTER].protocol.status().leader == 3
 
 
-def test_what_is_under_way_when_a_key_leaves_is_executed_once():
-    estate = settled(VPAXOS)
-    use(estate, 1, b"k", 4)
+def test_commands_in_flight_when_a_key_departs_are_executed_once():
+    cluster = stable_cluster(VPAXOS)
+    use(cluster, 1, b"k", 4)
     for replica in (2, 3, 2, 2, 2, 2, 1, 2, 2, 2, 3, 3, 3, 3):
-        estate[replica].put(b"k", b"x")
-    estate.wait(2.0)
-    assert estate[1].revision(b"k") == estate.sequence
-    assert estate.counters("moves") > 1
+        cluster[replica].put(b"k", b"x")
+    cluster.wait(2.0)
+    assert cluster[1].revision(b"k") == cluster.sequence
+    assert cluster.counters("moves") > 1
 
 
-def test_keys_are_served_where_they_live_while_the_master_is_away():
+def test_keys_are_served_where_they_live_while_the_master_is_down():
     # Regions decide alone, and the master's log needs six of nine.
-    estate = settled(VPAXOS, "aaabbbccc", f_z=0)
-    use(estate, 1, b"k", 4)
-    assert home(estate, b"k") == {1}
+    cluster = stable_cluster(VPAXOS, "aaabbbccc", f_z=0)
+    use(cluster, 1, b"k", 4)
+    assert home(cluster, b"k") == {1}
     for replica in range(4, 10):
-        estate[replica].crash()
-    estate.wait(2.0)
-    assert leader(estate, MASTER) is None
-    use(estate, 2, b"k", 4)
+        cluster[replica].crash()
+    cluster.wait(2.0)
+    assert leader(cluster, MASTER) is None
+    use(cluster, 2, b"k", 4)
 
 
 def test_the_loss_of_a_region_stops_no_other_where_regions_decide_alone():
-    estate = settled(VPAXOS, "aaabbbccc", f_z=0)
-    use(estate, 1, b"k", 4)
-    use(estate, 4, b"k", 4)
-    assert home(estate, b"k") == {2}
+    cluster = stable_cluster(VPAXOS, "aaabbbccc", f_z=0)
+    use(cluster, 1, b"k", 4)
+    use(cluster, 4, b"k", 4)
+    assert home(cluster, b"k") == {2}
     for replica in (1, 2, 3, 4):
-        estate[replica].crash()
-    estate.wait(2.0)
-    use(estate, 5, b"k", 2)
-    assert estate[6].revision(b"k") == estate.sequence
+        cluster[replica].crash()
+    cluster.wait(2.0)
+    use(cluster, 5, b"k", 2)
+    assert cluster[6].revision(b"k") == cluster.sequence
 
 
-def test_what_a_lost_region_has_decided_is_had_from_whoever_knows_it():
-    estate = settled(VPAXOS, "aaabbbccc", f_z=0)
-    estate.cut = {(sender, 6) for sender in (1, 2, 3)}
-    use(estate, 1, b"k", 4)
+def test_a_lost_regions_decisions_are_fetched_from_a_replica_that_has_them():
+    cluster = stable_cluster(VPAXOS, "aaabbbccc", f_z=0)
+    cluster.cut = {(sender, 6) for sender in (1, 2, 3)}
+    use(cluster, 1, b"k", 4)
     for replica in (1, 2, 3):
-        estate[replica].crash()
-    estate.wait(2.0)
-    assert estate[6].revision(b"k") == estate.sequence
+        cluster[replica].crash()
+    cluster.wait(2.0)
+    assert cluster[6].revision(b"k") == cluster.sequence
 
 
-def test_a_key_that_only_a_lost_region_and_one_replica_know_holds_up_no_other():
-    estate = settled(VPAXOS, "aaabbbccc", f_z=0)
-    use(estate, 1, b"k", 4)
-    use(estate, 4, b"other", 4)
-    assert home(estate, b"other") == {2}
-    estate.cut = {(sender, to) for sender in (1, 2, 3) for to in (5, 6)}
-    estate.lose = lambda sender, to, message: isinstance(message, LogMessage) and isinstance(message.message, CatchUp)
+def test_a_key_that_only_a_lost_region_and_one_replica_know_blocks_no_other():
+    cluster = stable_cluster(VPAXOS, "aaabbbccc", f_z=0)
+    use(cluster, 1, b"k", 4)
+    use(cluster, 4, b"other", 4)
+    assert home(cluster, b"other") == {2}
+    cluster.cut = {(sender, to) for sender in (1, 2, 3) for to in (5, 6)}
+    cluster.lose = lambda sender, to, message: isinstance(message, LogMessage) and isinstance(message.message, CatchUp)
     for _ in range(4):
-        estate[4].put(b"k", b"moves")
-        estate.wait(0.5)
-    assert estate[4].inner._locations.of(b"k").left, "it is on its way"
+        cluster[4].put(b"k", b"moves")
+        cluster.wait(0.5)
+    assert cluster[4].inner._locations.of(b"k").left, "it is on its way"
     for replica in (1, 2, 3, 4):
-        estate[replica].crash()
-    estate.wait(2.0)
-    use(estate, 5, b"other")
+        cluster[replica].crash()
+    cluster.wait(2.0)
+    use(cluster, 5, b"other")
 
 
 def test_a_replica_that_shuts_down_leaves_its_log_to_its_region():
-    estate = settled(VPAXOS, "aaabbbccc")
-    estate[4].yields()
-    estate.wait(0.1)
-    assert leader(estate, 2) == 5
+    cluster = stable_cluster(VPAXOS, "aaabbbccc")
+    cluster[4].yields()
+    cluster.wait(0.1)
+    assert leader(cluster, 2) == 5
 
 
 @pytest.mark.parametrize("spec", [VPAXOS, WANKEEPER], ids=lambda spec: spec.name)
-def test_others_take_over_the_keys_of_a_region_that_is_lost(spec):
-    estate = settled(spec)
-    use(estate, 1, b"k", 4)
-    assert home(estate, b"k") == {1}
-    estate[1].crash(state_survives=False)
-    estate.wait(3.0)
-    use(estate, 2, b"k", 8)
-    assert home(estate, b"k") == {2}
-    estate[1].start()
-    estate.wait(8.0)
-    assert estate[1].revision(b"k") == estate.sequence
+def test_other_regions_serve_the_keys_of_a_lost_region(spec):
+    cluster = stable_cluster(spec)
+    use(cluster, 1, b"k", 4)
+    assert home(cluster, b"k") == {1}
+    cluster[1].crash(state_survives=False)
+    cluster.wait(3.0)
+    use(cluster, 2, b"k", 8)
+    assert home(cluster, b"k") == {2}
+    cluster[1].start()
+    cluster.wait(8.0)
+    assert cluster[1].revision(b"k") == cluster.sequence
 
 
 @pytest.mark.parametrize("state_survives", [True, False])
-def test_who_restarts_knows_where_the_keys_live(state_survives):
-    estate = settled(VPAXOS)
+def test_a_restarted_replica_knows_the_locations_of_the_keys(state_survives):
+    cluster = stable_cluster(VPAXOS)
     for key in (b"k", b"l", b"m"):
-        use(estate, 2, key, 4)
-    estate[3].take_snapshot()
-    use(estate, 1, b"k", 4)
-    estate[3].crash(state_survives=state_survives)
-    use(estate, 1, b"l", 4)
-    estate[3].start()
-    estate.wait(2.0)
-    assert [home(estate, key) for key in (b"k", b"l", b"m")] == [{1}, {1}, {2}]
-    assert estate[3].machine.digest() == estate[1].machine.digest()
+        use(cluster, 2, key, 4)
+    cluster[3].take_snapshot()
+    use(cluster, 1, b"k", 4)
+    cluster[3].crash(state_survives=state_survives)
+    use(cluster, 1, b"l", 4)
+    cluster[3].start()
+    cluster.wait(2.0)
+    assert [home(cluster, key) for key in (b"k", b"l", b"m")] == [{1}, {1}, {2}]
+    assert cluster[3].machine.digest() == cluster[1].machine.digest()
 
 
 def test_a_planted_bug_has_a_name():

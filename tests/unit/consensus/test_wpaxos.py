@@ -1,4 +1,4 @@
-"""WPaxos as stories: quorums by zones, owners, forwarding, stealing, lost zones, restarts, catch-up."""
+"""Scripted tests of WPaxos: grid quorums, ownership, forwarding, stealing, zone failures, restarts and catch-up."""
 
 from __future__ import annotations
 
@@ -57,30 +57,30 @@ from replica.consensus.wpaxos.policies import POLICIES, Consecutive, Majority, M
 from replica.consensus.wpaxos.state import ITEMS_MAX
 from replica.kv.operations import Add, Added, Get, Written
 
-from .wpaxos_cluster import Estate
+from .wpaxos_cluster import ObjectCluster
 
-Tale = Callable[[ProtocolSpec], None]
+Scenario = Callable[[ProtocolSpec], None]
 
 told: set[str] = set()
 
 SUSPICION_S = WPaxosOptions().suspicion_timeout_s
 
 
-def trap(bug: str) -> Callable[[Tale], Callable[[bool], None]]:
-    """The story holds, and does not hold once ``bug`` is planted."""
+def catches(bug: str) -> Callable[[Scenario], Callable[[bool], None]]:
+    """Run a scenario twice: it must pass, and must fail once ``bug`` is planted."""
 
-    def decorate(tale: Tale) -> Callable[[bool], None]:
+    def decorate(scenario: Scenario) -> Callable[[bool], None]:
         told.add(bug)
 
         def test(planted_bug: bool) -> None:
             if not planted_bug:
-                tale(PROTOCOL)
+                scenario(PROTOCOL)
                 return
             with pytest.raises(AssertionError):
-                tale(planted(bug))
+                scenario(planted(bug))
 
-        test.__name__ = tale.__name__
-        test.__doc__ = tale.__doc__
+        test.__name__ = scenario.__name__
+        test.__doc__ = scenario.__doc__
         parametrized: Callable[[bool], None] = pytest.mark.parametrize(
             "planted_bug", [False, True], ids=["sound", "planted"]
         )(test)
@@ -139,7 +139,7 @@ def test_quorums_follow_from_the_zones(zones, options, sizes):
         ("abc", {"window_slots": 0}, "window_slots"),
     ],
 )
-def test_what_can_not_work_is_refused_and_named(zones, options, complaint):
+def test_an_invalid_configuration_is_rejected_naming_the_problem(zones, options, complaint):
     with pytest.raises(ConfigurationError, match=complaint):
         validate_configuration(PROTOCOL, cluster(*zones, **options))
 
@@ -149,7 +149,7 @@ def test_what_can_not_work_is_refused_and_named(zones, options, complaint):
     [
         ((3, 3, 3), (2, 1), (2, 2)),  # the members of a shared zone need not be the same
         ((3, 3, 3), (1, 2), (2, 2)),  # nor need the zones
-        ((5, 3, 3), (2, 2), (2, 2)),  # a larger zone has room for both
+        ((5, 3, 3), (2, 2), (2, 2)),  # a larger zone fits two disjoint sets
     ],
 )
 def test_a_set_builder_whose_quorums_can_miss_each_other_is_refused(sizes, q1, q2):
@@ -159,13 +159,13 @@ def test_a_set_builder_whose_quorums_can_miss_each_other_is_refused(sizes, q1, q
         Grid(zones, q1_zones=q1[0], q1_members=q1[1], q2_zones=q2[0], q2_members=q2[1])
 
 
-def test_quorums_from_elsewhere_are_looked_at_pair_by_pair():
-    story = Estate(5, spec=planted("quorums that do not intersect"))
+def test_custom_quorums_are_checked_pairwise():
+    story = ObjectCluster(5, spec=planted("quorums that do not intersect"))
     with pytest.raises(ConfigurationError, match="misses"):
         checked(story[1].inner._state.quorums)
 
 
-def test_a_region_stands_for_a_zone_and_members_without_either_are_zones_of_their_own():
+def test_the_zone_defaults_to_the_region_and_then_to_one_per_member():
     regions = tuple(Member(number, region=region) for number, region in enumerate("vvvcccooo", 1))
     assert grid(Configuration(1, regions, "wpaxos", {})).phase2({1, 2, 4, 5})
     assert not grid(Configuration(1, regions, "wpaxos", {})).phase2({1, 2, 3, 4, 7})
@@ -181,7 +181,7 @@ def moves(policy, accesses: str) -> str:
     return "".join(policy.accessed(zone) or "-" for zone in accesses)
 
 
-def test_three_accesses_in_a_row_move_an_object_and_taking_turns_does_not():
+def test_three_consecutive_accesses_move_an_object_and_alternating_ones_do_not():
     assert moves(Consecutive("a", 3), "bbabbabbb") == "--------b"
     assert moves(Consecutive("a", 3), "bcbcbcbcbc") == "----------"
     assert moves(Consecutive("a", 1), "ab") == "-b"
@@ -192,7 +192,7 @@ def test_a_majority_is_counted_over_whole_windows():
     assert moves(Majority("a", 4), "aabb") == "----"
 
 
-def test_a_moving_average_wants_a_clear_lead():
+def test_a_moving_average_requires_a_clear_lead():
     assert "b" not in moves(MovingAverage("a", 8), "ab" * 50)
     assert "b" in moves(MovingAverage("a", 8), "b" * 10)
     assert moves(MovingAverage("a", 8), "b" * 3).count("b") == 0
@@ -201,8 +201,8 @@ def test_a_moving_average_wants_a_clear_lead():
 # ---------------------------------------------------------------------------------------------------- owners, forwards
 
 
-def test_whoever_is_asked_first_owns_the_key_and_then_decides_in_one_round():
-    story = Estate(3)
+def test_the_first_replica_asked_owns_the_key_and_then_decides_in_one_round():
+    story = ObjectCluster(3)
     story[2].put(b"x", b"1")
     story.deliver_all()
     assert story[2].owns(b"x")
@@ -216,15 +216,15 @@ def test_whoever_is_asked_first_owns_the_key_and_then_decides_in_one_round():
 
 
 def test_keys_have_owners_of_their_own():
-    story = Estate(3)
+    story = ObjectCluster(3)
     for holder, key in zip(story.holders, (b"a", b"b", b"c"), strict=True):
         holder.put(key, b"1")
     story.deliver_all()
     assert [story[1].owner_of(key) for key in (b"a", b"b", b"c")] == [1, 2, 3]
 
 
-def test_a_command_elsewhere_is_forwarded_and_answered_where_it_was_asked():
-    story = Estate(3)
+def test_a_command_at_a_non_owner_is_forwarded_and_answered_locally():
+    story = ObjectCluster(3)
     story[1].put(b"x", b"1")
     story.deliver_all()
     forwards = story.tap(Forward)
@@ -235,8 +235,8 @@ def test_a_command_elsewhere_is_forwarded_and_answered_where_it_was_asked():
     assert story[1].owns(b"x")
 
 
-def test_a_forward_that_is_lost_is_repeated():
-    story = Estate(3)
+def test_a_lost_forward_is_retransmitted():
+    story = ObjectCluster(3)
     story[1].put(b"x", b"1")
     story.deliver_all()
     story.lose = lambda sender, to, message: isinstance(message, Forward)
@@ -248,8 +248,8 @@ def test_a_forward_that_is_lost_is_repeated():
     assert story[3].results[done] == Written(2)
 
 
-def test_a_command_that_is_decided_twice_takes_effect_once():
-    story = Estate(3)
+def test_a_command_that_is_decided_twice_is_applied_once():
+    story = ObjectCluster(3)
     story[1].put(b"x", b"0")
     story.deliver_all()
     story[1].ask(Add(b"n", 5), 7, 1)
@@ -260,8 +260,8 @@ def test_a_command_that_is_decided_twice_takes_effect_once():
     assert story.value(b"n") == b"5"
 
 
-def test_a_write_outside_any_session_is_given_to_an_owner_once_and_a_read_until_it_is_answered():
-    story = Estate(3)
+def test_a_write_without_a_session_is_forwarded_once_and_a_read_until_it_is_answered():
+    story = ObjectCluster(3)
     story[1].ask(Add(b"n", 1), 7, 1)
     story.deliver_all()
     forwarded: list[int] = []
@@ -280,8 +280,8 @@ def test_a_write_outside_any_session_is_given_to_an_owner_once_and_a_read_until_
     assert story.value(b"n") == b"2"
 
 
-def test_two_who_claim_at_once_agree_on_one_owner():
-    story = Estate(3)
+def test_two_concurrent_claimants_agree_on_one_owner():
+    story = ObjectCluster(3)
     one, other = story[1].put(b"x", b"1"), story[2].put(b"x", b"2")
     story.wait(1.0)
     assert one in story[1].results
@@ -290,28 +290,28 @@ def test_two_who_claim_at_once_agree_on_one_owner():
     assert sum(holder.owns(b"x") for holder in story.holders) == 1
 
 
-class Unwalked(dict):
-    """Objects that may be looked up, and not gone through: there may be a million."""
+class LookupOnlyDict(dict):
+    """A table of objects that allows lookups but not iteration: there may be a million."""
 
     def __iter__(self):
-        raise AssertionError("somebody goes through all objects")
+        raise AssertionError("the table of all objects is iterated")
 
     keys = values = items = __iter__
 
 
 def test_the_status_counts_positions_without_going_through_all_objects():
-    story = Estate(3)
+    story = ObjectCluster(3)
     for key in (b"a", b"b", b"c", b"a"):
         story[1].put(key, b"1")
         story.deliver_all()
     logs = story[1].inner._logs
-    logs.by_name = Unwalked(logs.by_name)
+    logs.by_name = LookupOnlyDict(logs.by_name)
     status = story[1].inner.status()
     assert (status.decided, status.delivered) == (4, 4)
 
 
-def test_what_touches_several_keys_is_refused_and_never_takes_effect():
-    story = Estate(3)
+def test_a_command_on_several_keys_is_rejected_without_effect():
+    story = ObjectCluster(3)
     for touched in (Footprint(writes=(b"a", b"b")), Footprint(ranges=((b"a", b"b"),)), Footprint(), None):
         story[1].step(Proposed((Command(b"", 1, 1, 1, touched),)))
         refused = story[1].rejections.pop()
@@ -324,8 +324,8 @@ def test_what_touches_several_keys_is_refused_and_never_takes_effect():
     ]
 
 
-def test_more_than_the_queue_holds_is_refused_before_it_is_proposed():
-    story = Estate(3, options={"queue_max": 2})
+def test_commands_beyond_the_queue_limit_are_rejected():
+    story = ObjectCluster(3, options={"queue_max": 2})
     for peer in (2, 3):
         story.isolate(peer)
     for number in range(4):
@@ -336,15 +336,15 @@ def test_more_than_the_queue_holds_is_refused_before_it_is_proposed():
 # ----------------------------------------------------------------------------------------------------------- stealing
 
 
-def use(story: Estate, replica: int, key: bytes, times: int) -> None:
-    """Clients of a replica write a key, again and again."""
+def use(story: ObjectCluster, replica: int, key: bytes, times: int) -> None:
+    """Write a key repeatedly through one replica."""
     for number in range(times):
         story[replica].put(key, b"%d by %d" % (number, replica))
         story.deliver_all()
 
 
 def test_an_object_moves_to_where_it_is_used_with_its_value_and_its_sessions():
-    story = Estate(3)
+    story = ObjectCluster(3)
     story[1].ask(Add(b"x", 40), 77, 1)
     story.deliver_all()
     story.wait(0.6)
@@ -357,15 +357,15 @@ def test_an_object_moves_to_where_it_is_used_with_its_value_and_its_sessions():
     assert story[3].owns(b"x")
     assert not story[1].owns(b"x")
     assert story.value(b"x") == b"43"
-    # The first client, which has not heard of its success, asks again at the new owner.
+    # The first client missed its reply, and retries at the new owner.
     story[3].ask(Add(b"x", 40), 77, 1)
     story.deliver_all()
     assert story[3].results[77, 1] == Added(1, 40)
     assert story.value(b"x") == b"43"
 
 
-def test_an_object_that_has_just_moved_rests():
-    story = Estate(3, options={"policy": "immediate", "steal_rest_s": 5.0})
+def test_an_object_that_has_just_moved_has_a_cooldown():
+    story = ObjectCluster(3, options={"policy": "immediate", "steal_rest_s": 5.0})
     use(story, 1, b"x", 1)
     use(story, 2, b"x", 5)
     assert story[1].owns(b"x")
@@ -376,8 +376,8 @@ def test_an_object_that_has_just_moved_rests():
     assert story[2].owns(b"x")
 
 
-def test_zones_that_take_turns_do_not_duel():
-    story = Estate(3)
+def test_alternating_zones_do_not_duel():
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.wait(1.0)
     claims = story.counters("claims")
@@ -390,7 +390,7 @@ def test_zones_that_take_turns_do_not_duel():
 
 @pytest.mark.parametrize("policy", sorted(POLICIES))
 def test_by_every_policy_an_object_ends_up_where_it_is_used(policy):
-    story = Estate(9, zones="aaabbbccc", options={"policy": policy})
+    story = ObjectCluster(9, zones="aaabbbccc", options={"policy": policy})
     use(story, 1, b"x", 3)
     story.wait(0.6)
     for _ in range(20):
@@ -400,7 +400,7 @@ def test_by_every_policy_an_object_ends_up_where_it_is_used(policy):
 
 
 def test_accesses_within_a_zone_move_nothing():
-    story = Estate(9, zones="aaabbbccc", options={"policy": "immediate"})
+    story = ObjectCluster(9, zones="aaabbbccc", options={"policy": "immediate"})
     use(story, 1, b"x", 1)
     story.wait(1.0)
     offers = story.tap(Offer)
@@ -409,15 +409,15 @@ def test_accesses_within_a_zone_move_nothing():
     assert not offers
 
 
-@trap("steal drops the decided prefix")
+@catches("steal drops the decided prefix")
 def test_a_new_owner_that_missed_what_was_decided_learns_it_before_it_proposes(spec):
-    story = Estate(3, spec=spec)
+    story = ObjectCluster(3, spec=spec)
     use(story, 1, b"x", 1)
     story.isolate(3)
     use(story, 1, b"x", 3)
     assert story[1].value(b"x") == b"2 by 1"
     story.heal()
-    # What it missed is not on any wire any more, and it is asked before it has caught up.
+    # The messages that it missed are gone, and it gets a command before it has caught up.
     story.lose = lambda sender, to, message: isinstance(message, Accept | Decided) and to == 3 and sender == 1
     done = story[3].put(b"x", b"new")
     story[3].inner._detector.start()
@@ -429,14 +429,14 @@ def test_a_new_owner_that_missed_what_was_decided_learns_it_before_it_proposes(s
     assert story.value(b"x") == b"new"
 
 
-@trap("steal leaves the sessions behind")
-def test_a_retry_at_a_new_owner_that_was_handed_the_object_takes_effect_once(spec):
-    story = Estate(3, spec=spec)
+@catches("steal leaves the sessions behind")
+def test_a_retry_at_a_new_owner_that_fetched_the_object_is_applied_once(spec):
+    story = ObjectCluster(3, spec=spec)
     story.isolate(3)
     story[1].ask(Add(b"x", 40), 77, 1)
     story.deliver_all()
     story.heal()
-    # It missed the command, is handed the object as it stands, and only then owns it.
+    # It missed the command, fetches the object's image, and only then owns it.
     claims = story.tap(Prepare)
     story[3].inner._stealer.claim(story[3].held(b"x"))
     story[3].step()
@@ -450,11 +450,11 @@ def test_a_retry_at_a_new_owner_that_was_handed_the_object_takes_effect_once(spe
     assert story.value(b"x") == b"40"
 
 
-@trap("quorums that do not intersect")
+@catches("quorums that do not intersect")
 def test_a_value_that_one_quorum_decided_is_found_by_the_next_owner(spec):
-    story = Estate(5, spec=spec)
+    story = ObjectCluster(5, spec=spec)
     use(story, 1, b"x", 1)
-    # The owner and replica 2 decide alone, and nobody else hears of it.
+    # The owner and replica 2 decide alone, and no other replica learns of it.
     story.lose = lambda sender, to, message: isinstance(message, Accept | Decided) and to not in {1, 2}
     done = story[1].put(b"x", b"decided by two")
     story.deliver_all()
@@ -473,8 +473,8 @@ def test_a_value_that_one_quorum_decided_is_found_by_the_next_owner(spec):
     assert story[4].revision(b"x") == 3
 
 
-def test_a_value_that_may_have_been_decided_is_taken_up_by_the_next_owner():
-    story = Estate(3)
+def test_a_value_that_may_have_been_decided_is_proposed_again_by_the_next_owner():
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to == 3
     story[1].put(b"x", b"half way")
@@ -492,8 +492,8 @@ def test_a_value_that_may_have_been_decided_is_taken_up_by_the_next_owner():
     assert story[2].value(b"x") == b"after it"
 
 
-def test_a_copy_that_comes_when_a_member_serves_already_changes_no_promise():
-    story = Estate(3)
+def test_a_late_handover_copy_changes_no_promise_of_a_serving_member():
+    story = ObjectCluster(3)
     story.isolate(1)
     use(story, 2, b"x", 1)
     story.isolate(3)
@@ -502,14 +502,14 @@ def test_a_copy_that_comes_when_a_member_serves_already_changes_no_promise():
     story.heal()
     story.lose = lambda sender, to, message: not isinstance(message, ListAccepted | AcceptedList)
     story[1].put(b"x", b"claimed at a lower ballot")
-    story[1].inner._object_handover.copy(2, frozen=False)  # as it asked before it had joined
+    story[1].inner._object_handover.copy(2, frozen=False)  # as if requested before it joined
     story[2].step(Received(1, ListAccepted(False, ("", 0))))
     story.deliver_all()
     assert story[1].owner_of(b"x") == 1
 
 
-def test_a_claimant_fetches_at_once_what_a_comparison_has_found_lacking_already():
-    story = Estate(3)
+def test_a_claimant_immediately_fetches_an_object_already_known_to_lag():
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: to == 3 and isinstance(message, Accept | Decided)
     use(story, 1, b"x", 1)
@@ -522,7 +522,7 @@ def test_a_claimant_fetches_at_once_what_a_comparison_has_found_lacking_already(
 
 
 def test_a_client_that_waits_behind_a_gap_is_answered_without_waiting_for_a_comparison():
-    story = Estate(3)
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: to == 3 and isinstance(message, Accept)
     use(story, 1, b"x", 1)
@@ -532,8 +532,8 @@ def test_a_client_that_waits_behind_a_gap_is_answered_without_waiting_for_a_comp
     assert story[3].results[asked] == Written(3)
 
 
-def test_a_gap_is_filled_with_nothing():
-    story = Estate(3)
+def test_a_gap_is_filled_with_a_noop():
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: (
         isinstance(message, Accept) and (to == 3 or message.proposals[0].position == 2)
@@ -553,9 +553,9 @@ def test_a_gap_is_filled_with_nothing():
 
 
 def test_a_decision_does_not_apply_to_what_was_accepted_at_another_ballot():
-    story = Estate(3)
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
-    # Replica 3 alone hears of a value that is never decided.
+    # Only replica 3 receives a value, which is never decided.
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to == 2
     story.cut = {(3, 1)}
     story[1].put(b"x", b"never")
@@ -569,17 +569,17 @@ def test_a_decision_does_not_apply_to_what_was_accepted_at_another_ballot():
     use(story, 2, b"x", 2)
     story.wait(2.0)
     story.heal()
-    # It is told of the decisions, and of none of the values.
+    # It receives the decisions, but none of the values.
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to == 3
     story[2].put(b"x", b"end")
     story.wait(2.0)
     assert story.value(b"x") == b"end"
 
 
-def test_an_owner_that_is_handed_what_it_did_not_decide_owns_the_object_no_longer():
-    story = Estate(9, zones="aaabbbccc")
+def test_an_owner_that_installs_an_image_beyond_its_decisions_gives_up_the_object():
+    story = ObjectCluster(9, zones="aaabbbccc")
     use(story, 1, b"x", 1)
-    # Replica 3 alone hears of a value, and its zone is cut off. The two other zones decide another one.
+    # Only replica 3 receives a value, and its zone is partitioned. The two other zones decide another value.
     story.lose = lambda sender, to, message: isinstance(message, Accept) and to != 3
     story[1].put(b"x", b"late")
     story.deliver_all()
@@ -592,7 +592,7 @@ def test_an_owner_that_is_handed_what_it_did_not_decide_owns_the_object_no_longe
     story[6].put(b"x", b"other")
     story.wait(1.0)
     assert story[6].value(b"x") == b"other"
-    # Of all that the owner learns no more than how the object stands; and replica 3 not even that.
+    # The owner receives only the object's image, and replica 3 nothing.
     story.lose = lambda sender, to, message: (
         (to == 3 and isinstance(message, FetchReply))
         or (crosses(sender, to) and not isinstance(message, Heartbeat | Compare | Changes | Fetch | FetchReply))
@@ -610,8 +610,8 @@ def test_an_owner_that_is_handed_what_it_did_not_decide_owns_the_object_no_longe
 # ---------------------------------------------------------------------------------------------------------- lost zones
 
 
-def test_a_lost_zone_holds_up_its_own_objects_for_a_suspicion_timeout_and_the_others_not_at_all():
-    story = Estate(9, zones="aaabbbccc")
+def test_a_lost_zone_blocks_its_own_objects_for_a_suspicion_timeout_and_no_others():
+    story = ObjectCluster(9, zones="aaabbbccc")
     use(story, 1, b"lost", 1)
     use(story, 4, b"kept", 1)
     for replica in (1, 2, 3):
@@ -632,7 +632,7 @@ def test_a_lost_zone_holds_up_its_own_objects_for_a_suspicion_timeout_and_the_ot
 
 
 def test_with_more_than_f_z_zones_lost_nothing_is_stolen():
-    story = Estate(5)
+    story = ObjectCluster(5)
     use(story, 1, b"x", 1)
     story[1].crash()
     story[2].crash()
@@ -641,7 +641,7 @@ def test_with_more_than_f_z_zones_lost_nothing_is_stolen():
     story.wait(3.0, only=(3, 4, 5))
     assert story[3].value(b"x") == b"0 by 1"
     assert not [claim for claim in claims if claim[0] == 3]
-    # It was sent to the owner, of which nobody knows what it has seen.
+    # It was sent to the owner, which may or may not have received it.
     assert [(each.reason, each.definite) for each in story[3].rejections] == [(Reason.LOST, False)]
     story[3].put(b"x", b"waits")
     story[2].start()
@@ -649,8 +649,8 @@ def test_with_more_than_f_z_zones_lost_nothing_is_stolen():
     assert story[3].value(b"x") == b"waits"
 
 
-def test_an_owner_that_is_deaf_is_suspected_too():
-    story = Estate(3)
+def test_an_owner_that_cannot_receive_is_suspected_too():
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.cut = {(2, 1), (3, 1)}
     done = story[2].put(b"x", b"by another")
@@ -659,7 +659,7 @@ def test_an_owner_that_is_deaf_is_suspected_too():
 
 
 def test_what_an_owner_left_undecided_is_finished_by_others():
-    story = Estate(3)
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: isinstance(message, Accepted | Decided)
     story[1].put(b"x", b"left lying")
@@ -671,19 +671,19 @@ def test_what_an_owner_left_undecided_is_finished_by_others():
     assert story.counters("rescues")
 
 
-# ------------------------------------------------------------------------------------------------------ links cut
+# --------------------------------------------------------------------------------------------------------- broken links
 
 
-def star(hub: int) -> Estate:
-    """Three zones of three; the links between all but the hub are cut, as is noticed later."""
-    story = Estate(9, zones="aaabbbccc")
+def star(hub: int) -> ObjectCluster:
+    """Return three zones of three in which only the hub's links work. The replicas have not noticed yet."""
+    story = ObjectCluster(9, zones="aaabbbccc")
     use(story, 9, b"owned by 9", 1)
     use(story, hub, b"owned by the hub", 1)
     story.cut = {(one, other) for one in range(1, 10) for other in range(1, 10) if hub not in {one, other}}
     return story
 
 
-def test_a_claim_that_can_not_succeed_any_more_goes_to_a_replica_that_reaches_enough():
+def test_a_claim_that_cannot_succeed_is_offered_to_a_replica_that_reaches_a_quorum():
     story = star(hub=5)
     claims = story.tap(Prepare)
     done = story[1].put(b"x", b"1")
@@ -698,9 +698,9 @@ def test_a_claim_that_can_not_succeed_any_more_goes_to_a_replica_that_reaches_en
     assert story[2].results[later] == Written(2)
 
 
-def test_a_claim_that_was_given_up_does_not_stand_in_the_way_of_others():
+def test_an_abandoned_claim_does_not_block_others():
     story = star(hub=5)
-    # Two have claimed it and do not hear of one another; those who ask are clients of neither.
+    # Two replicas that cannot reach each other have claimed it, and the clients use neither.
     story[1].put(b"x", b"1")
     story[9].put(b"x", b"9")
     story.wait(3 * SUSPICION_S)
@@ -711,7 +711,7 @@ def test_a_claim_that_was_given_up_does_not_stand_in_the_way_of_others():
     assert not any(holder.inner._stealer.campaigns for holder in story.holders)
 
 
-def test_what_is_asked_for_where_its_owner_is_out_of_reach_is_relayed():
+def test_a_command_whose_owner_is_unreachable_is_relayed():
     story = star(hub=5)
     story.wait(2 * SUSPICION_S)
     relays = story.tap(Relay)
@@ -734,8 +734,8 @@ def test_an_owner_that_reaches_too_few_offers_its_objects_to_one_that_reaches_en
     assert story[5].owns(b"owned by 9")
 
 
-def test_a_replica_that_is_cut_off_refuses_what_it_has_given_to_nobody_and_mints_no_ballot_twice():
-    story = Estate(3)
+def test_an_isolated_replica_rejects_unsent_commands_and_reuses_no_ballot():
+    story = ObjectCluster(3)
     use(story, 1, b"old", 1)
     assert story[3].driver.status().accepting
     story.isolate(3)
@@ -762,12 +762,12 @@ def test_a_replica_that_is_cut_off_refuses_what_it_has_given_to_nobody_and_mints
     done = story[3].put(b"new", b"4")
     story.wait(0.1)
     assert story[3].results[done] == Written(1)
-    # The first ballot was heard by nobody, and is not used again.
+    # No peer received the first ballot, and it is not reused.
     assert {claim.ballot.round for sender, _, message in claims if sender == 3 for claim in message.claims} == {2}
 
 
 def test_an_owner_that_is_cut_off_does_not_keep_its_clients_waiting():
-    story = Estate(3)
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.isolate(1)
     story[1].put(b"x", b"2")
@@ -778,8 +778,8 @@ def test_an_owner_that_is_cut_off_does_not_keep_its_clients_waiting():
     assert done in story[2].results
 
 
-def test_a_claim_that_is_only_repeated_is_no_news():
-    story = Estate(3)
+def test_a_retransmitted_claim_does_not_count_as_progress():
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: isinstance(message, Promised) and to == 1
     story[1].crash()
@@ -790,11 +790,11 @@ def test_a_claim_that_is_only_repeated_is_no_news():
     assert done in story[2].results
 
 
-# ------------------------------------------------------------------------------------------------- durable before told
+# ----------------------------------------------------------------------------------------------------------- durability
 
 
-def test_nothing_is_told_before_it_is_durable():
-    story = Estate(3)
+def test_no_promise_or_vote_is_sent_before_it_is_durable():
+    story = ObjectCluster(3)
     for holder in story.holders:
         holder.syncs = False
     told = story.tap(Prepare)
@@ -816,14 +816,14 @@ def test_nothing_is_told_before_it_is_durable():
     story.deliver_all()
     assert accepted
     assert story[1].value(b"x") is None
-    # The own vote is the second that is needed, and waits for the own disk.
+    # The owner's vote is the second one needed, and waits for its disk.
     story[1].sync()
     assert story[1].value(b"x") == b"1"
 
 
-@trap("vote before its sync")
-def test_a_vote_that_was_not_durable_has_not_been_given(spec):
-    story = Estate(3, spec=spec)
+@catches("vote before its sync")
+def test_a_vote_that_was_not_durable_does_not_count(spec):
+    story = ObjectCluster(3, spec=spec)
     use(story, 1, b"x", 1)
     story[1].syncs = story[2].syncs = False
     story.lose = lambda sender, to, message: to == 3
@@ -841,13 +841,13 @@ def test_a_vote_that_was_not_durable_has_not_been_given(spec):
     assert story[3].revision(b"x") == 2 + answered
 
 
-@trap("promise lost on restart")
+@catches("promise lost on restart")
 def test_a_member_that_restarted_does_not_vote_for_an_owner_that_it_helped_to_replace(spec):
-    story = Estate(3, spec=spec)
+    story = ObjectCluster(3, spec=spec)
     use(story, 1, b"x", 1)
     story.isolate(1)
     story.wait(SUSPICION_S + 0.1)
-    # Replica 3 takes over with the promise of replica 2, and proposes where nobody hears it yet.
+    # Replica 3 steals the object with replica 2's promise, and its proposal reaches no peer yet.
     story.lose = lambda sender, to, message: isinstance(message, Accept) and sender == 3
     story[3].put(b"x", b"by 3")
     story.deliver_all()
@@ -856,7 +856,7 @@ def test_a_member_that_restarted_does_not_vote_for_an_owner_that_it_helped_to_re
     story[2].start()
     story.heal()
     story.cut = {(1, 3), (3, 1)}
-    story[1].inner._detector.start()  # or it would take itself to be cut off still
+    story[1].inner._detector.start()  # otherwise it would still consider itself isolated
     done = story[1].put(b"x", b"by 1")
     story.deliver_all()
     decided = done in story[1].results
@@ -867,8 +867,8 @@ def test_a_member_that_restarted_does_not_vote_for_an_owner_that_it_helped_to_re
     assert story.value(b"x") is not None
 
 
-def test_an_owner_that_restarts_claims_anew_and_no_ballot_is_minted_twice():
-    story = Estate(3)
+def test_a_restarted_owner_claims_again_with_a_new_ballot():
+    story = ObjectCluster(3)
     claims = story.tap(Prepare)
     for number in range(4):
         done = story[1].put(b"x", b"%d" % number)
@@ -884,7 +884,7 @@ def test_an_owner_that_restarts_claims_anew_and_no_ballot_is_minted_twice():
 
 
 def test_all_lose_power_and_nothing_that_was_acknowledged_is_lost():
-    story = Estate(3)
+    story = ObjectCluster(3)
     for key in (b"a", b"b", b"c"):
         use(story, 2, key, 5)
     story[3].take_snapshot()
@@ -898,7 +898,7 @@ def test_all_lose_power_and_nothing_that_was_acknowledged_is_lost():
 
 
 def test_a_replica_whose_disk_is_not_admitted_learns_and_neither_votes_nor_claims():
-    story = Estate(3, voting=False)
+    story = ObjectCluster(3, voting=False)
     story[1].put(b"x", b"1")
     assert story[1].rejections[0].reason == Reason.NOT_LEADER
     assert story[1].rejections[0].definite
@@ -910,7 +910,7 @@ def test_a_replica_whose_disk_is_not_admitted_learns_and_neither_votes_nor_claim
 @pytest.mark.parametrize("remembered", [0, 30, compaction.RECENT_MAX])
 def test_what_a_snapshot_covers_is_discarded(monkeypatch, remembered):
     monkeypatch.setattr(compaction, "RECENT_MAX", remembered)
-    story = Estate(3)
+    story = ObjectCluster(3)
     use(story, 1, b"x", 20)
     use(story, 1, b"y", 2)
     assert len(story[2].disk.view["votes"]) == 22
@@ -925,7 +925,7 @@ def test_what_a_snapshot_covers_is_discarded(monkeypatch, remembered):
 @pytest.mark.parametrize("remembered", [0, compaction.RECENT_MAX])
 def test_votes_that_were_given_together_stay_until_all_are_covered(monkeypatch, remembered):
     monkeypatch.setattr(compaction, "RECENT_MAX", remembered)
-    story = Estate(3)
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     use(story, 1, b"y", 1)
     ballot = story[2].held(b"x").promised
@@ -941,7 +941,7 @@ def test_votes_that_were_given_together_stay_until_all_are_covered(monkeypatch, 
 
 
 def test_a_vote_that_one_snapshot_did_not_cover_goes_with_the_next():
-    story = Estate(3)
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     ballot = story[2].held(b"x").promised
     story.isolate(2)
@@ -955,9 +955,9 @@ def test_a_vote_that_one_snapshot_did_not_cover_goes_with_the_next():
     assert not story[2].disk.view["votes"]
 
 
-def test_an_object_that_is_never_quiet_does_not_keep_the_marks_of_others_from_the_disk(monkeypatch):
+def test_a_busy_object_does_not_keep_the_marks_of_others_from_being_written(monkeypatch):
     monkeypatch.setattr("replica.consensus.wpaxos.log.MARKS_MAX", 1)
-    story = Estate(3)
+    story = ObjectCluster(3)
     for key in (b"hot", b"quiet"):
         use(story, 1, key, 1)
     for _ in range(30):
@@ -966,8 +966,8 @@ def test_an_object_that_is_never_quiet_does_not_keep_the_marks_of_others_from_th
     assert msgspec.msgpack.decode(story[2].disk.view["objects"][object_key("quiet")], type=ObjectRecord).decided == 1
 
 
-def test_a_peer_is_told_of_each_changed_object_once_however_the_changes_were_numbered_anew():
-    story = Estate(3)
+def test_each_changed_object_is_reported_once_after_the_feed_is_compacted():
+    story = ObjectCluster(3)
     for key in (b"x", b"y"):
         use(story, 1, key, 1)
     changes = story.tap(Changes)
@@ -978,9 +978,9 @@ def test_a_peer_is_told_of_each_changed_object_once_however_the_changes_were_num
         assert [each.name for each in changes.pop()[2].reached] == ["y", "x"]
 
 
-def test_much_is_discarded_over_several_turns_that_do_not_wait_for_a_heartbeat(monkeypatch):
+def test_a_large_compaction_takes_several_steps_that_do_not_wait_for_a_heartbeat(monkeypatch):
     monkeypatch.setattr(compaction, "STEP_ITEMS_MAX", 8)
-    story = Estate(3, options={"heartbeat_s": 0.4})
+    story = ObjectCluster(3, options={"heartbeat_s": 0.4})
     use(story, 1, b"x", 20)
     story[2].take_snapshot()
     left = set()
@@ -991,7 +991,7 @@ def test_much_is_discarded_over_several_turns_that_do_not_wait_for_a_heartbeat(m
 
 
 def test_votes_of_an_earlier_format_count_until_they_are_replaced_or_covered():
-    story = Estate(3)
+    story = ObjectCluster(3)
     use(story, 1, b"x", 3)
     for holder in story.holders:
         holder.crash(state_survives=False)
@@ -1016,8 +1016,8 @@ def test_votes_of_an_earlier_format_count_until_they_are_replaced_or_covered():
     assert not story[3].disk.view["log"]
 
 
-def test_a_replica_that_missed_everything_is_handed_every_object():
-    story = Estate(3)
+def test_a_replica_that_missed_everything_fetches_every_object():
+    story = ObjectCluster(3)
     story.isolate(3)
     for number in range(40):
         use(story, 1, b"k%d" % number, 3)
@@ -1035,8 +1035,8 @@ def test_a_replica_that_missed_everything_is_handed_every_object():
     assert not story[3].disk.view["images"]
 
 
-def test_a_decision_nobody_announced_again_is_found_by_comparing():
-    story = Estate(3)
+def test_a_missed_decision_is_found_by_comparing():
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: to == 3 and isinstance(message, Accept | Decided)
     use(story, 1, b"x", 1)
@@ -1047,7 +1047,7 @@ def test_a_decision_nobody_announced_again_is_found_by_comparing():
 
 
 def test_a_state_that_was_replaced_by_that_of_a_peer_delivers_the_rest_again():
-    story = Estate(3)
+    story = ObjectCluster(3)
     use(story, 1, b"x", 3)
     use(story, 2, b"y", 3)
     held = story[3]
@@ -1060,8 +1060,8 @@ def test_a_state_that_was_replaced_by_that_of_a_peer_delivers_the_rest_again():
     inner.check()
 
 
-def test_what_the_state_of_a_peer_has_finished_is_not_rescued_from_its_owner():
-    story = Estate(3)
+def test_an_object_that_a_peers_snapshot_completed_is_not_claimed_from_its_owner():
+    story = ObjectCluster(3)
     use(story, 1, b"x", 1)
     story.lose = lambda sender, to, message: to == 3 and isinstance(message, Decided)
     use(story, 1, b"x", 1)
@@ -1072,5 +1072,5 @@ def test_what_the_state_of_a_peer_has_finished_is_not_rescued_from_its_owner():
     assert story[1].owns(b"x")
 
 
-def test_every_planted_bug_has_a_story():
+def test_every_planted_bug_has_a_scenario():
     assert told == set(BUGS)

@@ -1,4 +1,4 @@
-"""WPaxos holds proposals that travel together as one bundle, and nobody can tell."""
+"""Tests that WPaxos's bundles, its fast path for the proposals of one message, do not change behaviour."""
 
 import random
 
@@ -10,13 +10,13 @@ from replica.consensus.wpaxos.messages import Accepted, Decided, ObjectBallot, P
 from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.operations import Add
 
-from .wpaxos_cluster import Estate
+from .wpaxos_cluster import ObjectCluster
 
 KEYS = [b"a", b"b", b"c", b"d", b"e"]
 
 
 def additions(story, replica, keys):
-    """A run that adds one to each key."""
+    """Submit a batch that adds one to each key."""
     commands = []
     for key in keys:
         story.sequence += 1
@@ -26,8 +26,8 @@ def additions(story, replica, keys):
 
 
 def owning(replicas=3, **arguments):
-    """Replica 1 owns all keys, and has written each once."""
-    story = Estate(replicas, **arguments)
+    """Return a cluster in which replica 1 owns all keys and has written each once."""
+    story = ObjectCluster(replicas, **arguments)
     story[1].step(additions(story, 1, KEYS))
     story.deliver_all()
     story.wait(0.1)
@@ -35,13 +35,13 @@ def owning(replicas=3, **arguments):
 
 
 def revisions(story, keys=KEYS):
-    """How often each key was written, which has to be the same at all replicas that are up."""
+    """Return how often each key was written, asserting that all live replicas agree."""
     [found] = {tuple(holder.revision(key) for key in keys) for holder in story.holders if holder.up}
     return list(found)
 
 
-def carry_together(story, to, chosen=lambda: True):
-    """Hand a replica what is on its way to it, in one turn."""
+def deliver_together(story, to, chosen=lambda: True):
+    """Deliver a replica's queued messages in one step."""
     taken = [wire for wire in story.wires if wire[1] == to and chosen()]
     for wire in taken:
         story.wires.remove(wire)
@@ -49,10 +49,10 @@ def carry_together(story, to, chosen=lambda: True):
         story[to].step(*(Received(sender, story.codec.decode_message(data)) for sender, _, _, data in taken))
 
 
-def test_a_run_over_owned_keys_is_decided_without_an_entry_for_any_of_them():
+def test_a_batch_on_owned_keys_is_decided_without_log_entries():
     story = owning()
     story[1].step(additions(story, 1, [*KEYS, b"a"]))
-    carry_together(story, 2)
+    deliver_together(story, 2)
     assert not any(story[replica].held(key).entries for replica in (1, 2) for key in KEYS)
     assert (story[1].driver.status().queued, story[1].driver.status().in_flight) == (6, 5)
     story.deliver_all()
@@ -61,7 +61,7 @@ def test_a_run_over_owned_keys_is_decided_without_an_entry_for_any_of_them():
     assert (story[1].driver.status().queued, story[1].driver.status().in_flight) == (0, 0)
 
 
-def test_runs_that_overlap_stay_bundled():
+def test_overlapping_batches_stay_bundled():
     story = owning()
     for _ in range(4):
         story[1].step(additions(story, 1, KEYS))
@@ -70,7 +70,7 @@ def test_runs_that_overlap_stay_bundled():
     assert (story.counters("bundles"), story.counters("untied")) == (4, 0)
 
 
-def test_runs_are_bundled_again_while_untied_ones_are_under_way():
+def test_batches_are_bundled_again_while_unpacked_ones_are_in_flight():
     story = owning()
     for _ in range(BUNDLES_MAX + 2):
         story[1].step(additions(story, 1, KEYS))
@@ -79,14 +79,14 @@ def test_runs_are_bundled_again_while_untied_ones_are_under_way():
     assert story.counters("bundles") == 1
 
 
-def test_a_voter_delivers_in_the_turn_behind_its_vote():
+def test_an_acceptor_delivers_in_the_step_after_its_vote():
     story = owning()
     story[1].step(additions(story, 1, KEYS))
-    carry_together(story, 2)
-    carry_together(story, 1)
+    deliver_together(story, 2)
+    deliver_together(story, 1)
     story[1].step(additions(story, 1, KEYS))
     story[2].syncs = False
-    carry_together(story, 2)
+    deliver_together(story, 2)
     assert story[2].revision(b"a") == 1
     story[2].step()
     assert story[2].revision(b"a") == 2
@@ -129,16 +129,16 @@ def test_votes_for_a_part_of_a_bundle_count():
     story = owning()
     story[1].step(additions(story, 1, KEYS))
     story.wires = [wire for wire in story.wires if wire[1] == 2]
-    carry_together(story, 2)
+    deliver_together(story, 2)
     votes = story.codec.decode_message(story.wires.pop()[3]).votes
     story[1].step(Received(2, Accepted(votes[:2])))
     assert [story[1].revision(key) for key in KEYS] == [2, 2, 1, 1, 1]
 
 
-def test_what_a_voter_holds_in_a_bundle_is_told_to_whoever_claims_an_object():
+def test_bundled_values_are_reported_to_a_claimant():
     story = owning()
     story[1].step(additions(story, 1, KEYS))
-    carry_together(story, 2)
+    deliver_together(story, 2)
     story.wires.clear()
     promised = story.tap(Promised)
     story[2].step(Received(3, Prepare((ObjectBallot("a", story[2].held(b"a").promised.successor(3)),))))
@@ -164,7 +164,7 @@ def test_commands_on_one_key_share_no_position_beyond_batch_max():
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_runs_take_effect_once_however_their_messages_are_lost_repeated_and_gathered(seed):
+def test_batches_are_applied_once_despite_lost_duplicated_and_batched_messages(seed):
     dice = random.Random(seed)
     story = owning(dice.choice([3, 5]), options={"steal_rest_s": 0.0, "steal_after": 2}, seed=seed)
     asked = []
@@ -189,7 +189,7 @@ def test_runs_take_effect_once_however_their_messages_are_lost_repeated_and_gath
             holder.syncs = dice.random() < 0.8
             holder.sync()
         else:
-            carry_together(story, holder.id, lambda: dice.random() < 0.95)
+            deliver_together(story, holder.id, lambda: dice.random() < 0.95)
     for holder in story.holders:
         holder.syncs = True
         holder.sync()

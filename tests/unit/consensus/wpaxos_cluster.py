@@ -1,8 +1,8 @@
-"""Hand-driven clusters for WPaxos: `story`, with an owner for every key and the node's own state behind each replica.
+"""A scripted cluster for WPaxos and other per-key protocols, with the real state machine behind each replica.
 
-`Estate` is a `Story` whose replicas apply what is delivered to an `ObjectMachine`, so that values, versions and
-sessions are what clients would see. Whatever is delivered is compared across all replicas and incarnations: one value
-at each position of each object, and positions in order.
+`ObjectCluster` is a `Story` whose replicas apply deliveries to an `ObjectMachine`, so values, versions and sessions are
+what clients would see. Deliveries are compared across all replicas and incarnations: one value at each position of each
+object, and positions in order.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ from replica.kv.operations import Add, AnyResult, Delete, Get, Put
 from .story import Replica, Story
 
 
-class Holder(Replica):
+class ObjectReplica(Replica):
     """One replica; its state is an `ObjectMachine`."""
 
-    story: Estate
+    story: ObjectCluster
 
     def __init__(self, story: Story, replica: int, manifest: SnapshotManifest, voting: bool) -> None:
         super().__init__(story, replica, manifest, voting)
         self.machine = ObjectMachine(MemoryStore())
         self.saved = MemoryStore()
-        """What the durable snapshot holds."""
+        """The contents of the durable snapshot."""
         self.objects = self
         self.applied: Any = {}
         self.results: dict[tuple[int, int], AnyResult] = {}
-        """What clients of this replica were answered, by session and sequence."""
+        """The results for this replica's clients, by session and sequence."""
 
     def export(self, name: str) -> tuple[int, bytes]:
         return self.machine.export(name)
@@ -57,7 +57,7 @@ class Holder(Replica):
             self.machine.install(install.object, install.position, install.image)
         for delivery in turn.deliveries:
             name, position = delivery.object, delivery.position
-            self.story.judge_delivery(self, name, position, delivery.commands)
+            self.story.check_delivery(self, name, position, delivery.commands)
             for outcome in self.machine.apply(name, position, delivery.commands):
                 for offset, result in enumerate(outcome.results()):
                     self.results.setdefault((outcome.session, outcome.sequence + offset), result)
@@ -76,7 +76,7 @@ class Holder(Replica):
         self._switch(self.driver.manifest_at(self.machine.applied, f"at-{self.machine.progress}"), False)
 
     def ask(self, operation: Put | Get | Add | Delete, session: int, sequence: int) -> None:
-        """A client of this replica asks for an operation."""
+        """Submit a client operation."""
         touched = Footprint(reads=(operation.key,), read_only=True)
         if not isinstance(operation, Get):
             touched = Footprint(writes=(operation.key,))
@@ -84,36 +84,36 @@ class Holder(Replica):
         self.step(Proposed((Command(payload, session, sequence, 1, touched),)))
 
     def put(self, key: bytes, value: bytes) -> tuple[int, int]:
-        """Ask for a write; returns what its result will be found under."""
+        """Submit a write, and return its key in `results`."""
         self.story.sequence += 1
         self.ask(Put(key, value), self.id, self.story.sequence)
         return self.id, self.story.sequence
 
     def value(self, key: bytes) -> bytes | None:
-        """What the state holds."""
+        """Return a key's value in this replica's state."""
         record = self.machine.find(key)
         return None if record is None or record.item is None else record.item.value
 
     def revision(self, key: bytes) -> int:
-        """How often the key was written."""
+        """Return how often the key was written."""
         record = self.machine.find(key)
         return 0 if record is None else record.revision
 
     def owner_of(self, key: bytes) -> int | None:
-        """Who owns a key, as far as this replica knows."""
+        """Return a key's owner as far as this replica knows."""
         owner: int | None = self.inner.owner_of(object_of(key))
         return owner
 
     def owns(self, key: bytes) -> bool:
-        """Does it own the key, phase 1 behind it?"""
+        """Return True if this replica has completed phase 1 for the key."""
         return object_of(key) in self.inner._replication.ownerships
 
     def held(self, key: bytes) -> Any:
-        """What the protocol object holds of a key."""
+        """Return the protocol's log of a key."""
         return self.inner._logs[object_of(key)]
 
 
-class Estate(Story):
+class ObjectCluster(Story):
     """Replicas 1 to n of WPaxos."""
 
     def __init__(
@@ -128,31 +128,33 @@ class Estate(Story):
     ) -> None:
         self.values: dict[tuple[str, int], tuple[Command, ...]] = {}
         self.sequence = 0
-        super().__init__(n, spec=spec, options=options, zones=zones, voting=voting, seed=seed, replica_type=Holder)
+        super().__init__(
+            n, spec=spec, options=options, zones=zones, voting=voting, seed=seed, replica_type=ObjectReplica
+        )
 
-    def __getitem__(self, replica: int) -> Holder:
+    def __getitem__(self, replica: int) -> ObjectReplica:
         holder = self.replicas[replica]
-        assert isinstance(holder, Holder)
+        assert isinstance(holder, ObjectReplica)
         return holder
 
     @property
-    def holders(self) -> list[Holder]:
+    def holders(self) -> list[ObjectReplica]:
         """All replicas."""
         return [self[replica] for replica in sorted(self.replicas)]
 
     def counters(self, name: str) -> int:
-        """A counter of the protocol, summed over the replicas that are up."""
+        """Return a protocol counter, summed over the live replicas."""
         return sum(holder.driver.status().counters.get(name, 0) for holder in self.holders if holder.up)
 
-    def judge_delivery(self, holder: Holder, name: str, position: int, commands: tuple[Command, ...]) -> None:
-        """Agreement, and no gaps."""
+    def check_delivery(self, holder: ObjectReplica, name: str, position: int, commands: tuple[Command, ...]) -> None:
+        """Assert agreement, and that there are no gaps."""
         known = self.values.setdefault((name, position), commands)
         assert known == commands, f"replica {holder.id} delivers {commands} at {name}:{position}, not {known}"
         reached = holder.machine.applied.get(name, 0)
         assert position <= reached + 1, f"replica {holder.id} delivers {name}:{position} behind {reached}"
 
     def value(self, key: bytes) -> bytes | None:
-        """What all replicas that are up hold, which has to be the same."""
+        """Return a key's value, asserting that all live replicas agree."""
         held = {holder.value(key) for holder in self.holders if holder.up}
         assert len(held) == 1, f"{key!r} differs: {held}"
         return held.pop()

@@ -1,14 +1,14 @@
-"""A protocol in a package of its own: every key has a log, led by one replica for ever.
+"""An example protocol plug-in in its own package: each key has a log with a fixed leader.
 
-The owner of a key is a function of its bytes. It gives each command on the key the next position, makes that durable,
-and sends it to the others; what a majority has on disk is decided. A command that arrives elsewhere is forwarded.
-Nobody takes over from an owner: while it is down, its keys stand still, and the other keys go on. There is nothing to
-elect. What a snapshot covers is discarded; whoever lacks it is sent the key as it stands at its owner, value and
-sessions, makes that durable and has it installed.
+A key's owner is a hash of the key. The owner assigns each command the next position, makes it durable and sends it to
+the other replicas; it is decided once a majority has it on disk. Other replicas forward commands to the owner. There
+are no elections: while an owner is down its keys are unavailable, and the others are unaffected. Entries that a
+snapshot covers are discarded. A replica that lacks them fetches the key's image (value and sessions) from the owner,
+makes it durable and installs it.
 
-It is here to show what a protocol that is ordered by object looks like, and that one needs no edit in Synod: its entry
-point is in ``pyproject.toml``. `PartitionedOptions.bug_reuses_positions` lets a position leave before it is durable,
-for a suite that must notice.
+It shows what a protocol that orders by object looks like, and that one needs no change to Synod: its entry point is in
+``pyproject.toml``. `PartitionedOptions.bug_reuses_positions` sends a position before it is durable, which the test
+suite must detect.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ TICK = "tick"
 LOG = "log"
 IMAGES = "images"
 LAST = b"\xff" * 32
-"""Behind every key of a table."""
+"""Sorts after every key of a table."""
 
 Slot = tuple[str, int]
 
@@ -77,7 +77,7 @@ class Appended(Message, frozen=True, tag=2):
 
 
 class Decided(Message, frozen=True, tag=4):
-    """How far the sender's objects are decided. Said again and again: whoever restarts has forgotten it."""
+    """The decided position of each of the sender's objects. Sent repeatedly, since a restart forgets it."""
 
     frontier: dict[str, int]
 
@@ -87,7 +87,7 @@ class Forward(Message, frozen=True, tag=3):
 
 
 class Lacking(Message, frozen=True, tag=5):
-    """What the sender can't go on with is not in its log: where it stands, by object."""
+    """The sender's positions in objects whose next entry it lacks."""
 
     frontier: dict[str, int]
 
@@ -100,7 +100,7 @@ class Handed(Message, frozen=True, tag=6):
 
 class PartitionedOptions(msgspec.Struct, frozen=True, kw_only=True):
     election_timeout_s: float = 0.5
-    """There are no elections; it is what the pace of repetition is derived from."""
+    """There are no elections; the retransmission interval is derived from it."""
     resend_max: int = 256
     bug_reuses_positions: bool = False
 
@@ -110,7 +110,7 @@ def key_of(slot: Slot) -> bytes:
 
 
 def owner_of(name: str, replicas: tuple[int, ...]) -> int:
-    """The replica that leads an object."""
+    """Return the replica that leads an object."""
     return replicas[crc32(name.encode()) % len(replicas)]
 
 
@@ -132,12 +132,11 @@ class Partitioned(Protocol):
         assert context.objects is not None
         self.objects = context.objects
         self.images: dict[int, list[tuple[str, Image]]] = {}
-        """Images on their way to the disk, by ticket."""
+        """Images that are not yet durable, by ticket."""
         self.lacking: dict[str, int] = {}
-        """Objects that could not go on at the last tick, and where they stood."""
+        """The objects that were stuck at the last tick, and their positions."""
         self.forwarded: dict[tuple[int, int], tuple[int, Command]] = {}
-        """Commands that were sent to the owner of their key, until they are delivered here. Should the owner give them
-        more than one position, they are executed once all the same."""
+        """Forwarded commands, until they are delivered here. A duplicate position still executes only once."""
 
     def start(self, now: float) -> Effects:
         effects = Effects()
@@ -152,11 +151,11 @@ class Partitioned(Protocol):
             assert isinstance(record, Image)
             self.install(key.decode("latin-1"), record, effects)
         effects.timers[TICK] = now + self.options.election_timeout_s / 5
-        self.settle(effects)
+        self.advance(effects)
         return effects
 
     def install(self, name: str, image: Image, effects: Effects) -> None:
-        """Have a durable image take the place of what is older."""
+        """Install a durable image if it is ahead of the state."""
         if image.position > self.delivered.get(name, 0):
             effects.installs.append(Install(name, image.position, image.image))
             self.delivered[name] = image.position
@@ -205,11 +204,11 @@ class Partitioned(Protocol):
                         self.keep(name, Image(position, image), effects)
                 case TimerFired():
                     effects.timers[TICK] = now + self.options.election_timeout_s / 5
-                    self.send_again(effects)
-                    self.ask_for_what_is_gone(effects)
+                    self.retransmit(effects)
+                    self.request_images(effects)
                 case _:
                     pass
-        self.settle(effects)
+        self.advance(effects)
         return effects
 
     def propose(self, commands: tuple[Command, ...], effects: Effects) -> None:
@@ -234,7 +233,7 @@ class Partitioned(Protocol):
         if entries:
             ticket = self.write(tuple(entries), effects)
             if self.peers:
-                # A position must not leave before it is durable, or a crash would let it be used twice.
+                # A position must be durable before it is sent, or it could be reused after a crash.
                 after = 0 if self.options.bug_reuses_positions else ticket
                 effects.sends.append(Send(self.peers, Append(tuple(entries)), after))
 
@@ -253,15 +252,15 @@ class Partitioned(Protocol):
             effects.persists.append(Persist(self.next_ticket, tuple(discards)))
             self.next_ticket += 1
 
-    def ask_for_what_is_gone(self, effects: Effects) -> None:
-        """Ask the owners of objects that cannot go on: what comes next has been discarded."""
+    def request_images(self, effects: Effects) -> None:
+        """Request images of the objects that are stuck because their next entry was discarded."""
         asked: dict[int, dict[str, int]] = {}
         stuck: dict[str, int] = {}
         for name, decided in self.decided.items():
             delivered = self.delivered.get(name, 0)
             if delivered < decided and (name, delivered + 1) not in self.log and not self.owns(name):
                 stuck[name] = delivered
-                # It may be on its way: an object that stood there at the last tick, too, is asked for.
+                # The entry may be in flight, so ask only if the object was also stuck at the last tick.
                 if self.lacking.get(name) == delivered:
                     asked.setdefault(owner_of(name, self.replicas), {})[name] = delivered
         self.lacking = stuck
@@ -285,20 +284,20 @@ class Partitioned(Protocol):
         effects.persists.append(Persist(ticket, tuple(writes)))
         return ticket
 
-    def send_again(self, effects: Effects) -> None:
+    def retransmit(self, effects: Effects) -> None:
         for peer in self.peers:
             missing = [slot for slot, votes in self.votes.items() if self.me in votes and peer not in votes]
             if missing:
                 entries = tuple(self.log[slot] for slot in missing[: self.options.resend_max])
                 effects.sends.append(Send((peer,), Append(entries)))
-            effects.sends.append(Send((peer,), self.news()))
+            effects.sends.append(Send((peer,), self.decided_message()))
         for owner, command in list(self.forwarded.values())[: self.options.resend_max]:
             effects.sends.append(Send((owner,), Forward((command,))))
 
-    def news(self) -> Decided:
+    def decided_message(self) -> Decided:
         return Decided({name: self.decided[name] for name in sorted(self.decided) if self.owns(name)})
 
-    def settle(self, effects: Effects) -> None:
+    def advance(self, effects: Effects) -> None:
         changed = False
         for name in list(self.last):
             decided = self.decided.get(name, 0)
@@ -308,7 +307,7 @@ class Partitioned(Protocol):
             if decided:
                 self.decided[name] = decided
         if changed and self.peers:
-            effects.sends.append(Send(self.peers, self.news()))
+            effects.sends.append(Send(self.peers, self.decided_message()))
         for name, decided in self.decided.items():
             position = self.delivered.get(name, 0) + 1
             while position <= decided and (name, position) in self.log:
@@ -334,7 +333,7 @@ class Partitioned(Protocol):
 
 
 def validate(configuration: Configuration, options: PartitionedOptions) -> None:
-    """Every configuration works."""
+    """Accept every configuration."""
 
 
 PROTOCOL = ProtocolSpec(
