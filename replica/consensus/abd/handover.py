@@ -5,18 +5,20 @@ The register with the higher stamp wins, as always. Stamps are compared first, s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from heapq import nsmallest
 from itertools import islice
 from typing import Final
-from typing import Protocol as TypingProtocol
+
+import msgspec
 
 from replica.consensus.handover import HandoverState, StateHandover
 from replica.consensus.interface import Configuration, Frontier, Message, Record, ReplicaId
 from replica.consensus.quorums import Quorums
 from replica.consensus.step import StepState
 
-from .messages import TABLE, Fetch, FetchReply, ListStamps, Register, Stamp, StampList
+from .messages import TABLE, Fetch, FetchReply, ListStamps, Register, Stamp, StampList, StoreItem
+from .registers import RegisterStore
 
 LISTED_KEYS_MAX: Final = 2048
 """Keys in one `StampList`."""
@@ -28,32 +30,16 @@ _LAST: Final = b"\xff" * 251
 """Sorts after every register's key (`replica.consensus.interface.bounded_key`)."""
 
 
-class RegisterHolder(TypingProtocol):
-    """The protocol that stores the registers."""
-
-    def end(self) -> bool:
-        """Stop accepting operations because the epoch ends. Return True once none is in flight."""
-
-    def stamp_of(self, key: bytes) -> Stamp:
-        """Return the stamp stored under a key."""
-
-    def take(self, key: bytes, stamp: Stamp, record: bytes) -> None:
-        """Store a record unless a later one is stored."""
-
-
-class _CopyProgress:
+class _CopyProgress(msgspec.Struct, eq=False):
     """Progress of copying one member's registers."""
 
-    __slots__ = ("after", "complete", "ends", "last", "missing")
-
-    def __init__(self) -> None:
-        self.after = b""
-        """Every register up to this key has been copied."""
-        self.last = b""
-        self.ends = False
-        self.missing: dict[bytes, None] = {}
-        """Keys up to ``last`` that are still to be fetched."""
-        self.complete = False
+    after: bytes = b""
+    """Every register up to this key has been copied."""
+    last: bytes = b""
+    ends: bool = False
+    missing: dict[bytes, None] = {}
+    """Keys up to ``last`` that are still to be fetched."""
+    complete: bool = False
 
 
 class RegisterHandover(HandoverState):
@@ -64,16 +50,16 @@ class RegisterHandover(HandoverState):
     def __init__(
         self,
         state: StepState,
-        holder: RegisterHolder,
+        storage: RegisterStore,
         configuration: Configuration,
         quorums_of: Callable[[Configuration], Quorums],
         *,
-        chunk_bytes_max: int,
+        drain: Callable[[], bool],
         repeat_s: float,
     ) -> None:
         self._state = state
-        self._holder = holder
-        self._chunk_bytes_max = chunk_bytes_max
+        self._storage = storage
+        self._drain = drain
         self._copies: dict[tuple[ReplicaId, bool], _CopyProgress] = {}
         self.asked: dict[tuple[ReplicaId, bool], ListStamps] = {}
         """Requests to answer once the step's writes are collected."""
@@ -83,7 +69,7 @@ class RegisterHandover(HandoverState):
 
     def freeze(self) -> bool:
         """Drain the operations in flight."""
-        return self._holder.end()
+        return self._drain()
 
     def frontier(self) -> Frontier:
         """Return an empty frontier: registers have no log positions."""
@@ -125,7 +111,7 @@ class RegisterHandover(HandoverState):
                 self._compare(sender, copy, message)
 
     def _compare(self, sender: ReplicaId, copy: _CopyProgress, message: StampList) -> None:
-        stamp_of = self._holder.stamp_of
+        stamp_of = self._storage.stamp_of
         copy.last, copy.ends = message.last, message.ends
         copy.missing = {key: None for key, stamp in message.stamps if stamp > stamp_of(key)}
         self._advance(sender, copy, message.frozen)
@@ -135,7 +121,7 @@ class RegisterHandover(HandoverState):
         for key, stamp, record in message.registers:
             if key in copy.missing:
                 del copy.missing[key]
-                self._holder.take(key, stamp, record)
+                self._storage.hold(StoreItem(0, key, stamp, record))
                 progressed = True
         if progressed:
             self._advance(sender, copy, message.frozen)
@@ -154,15 +140,15 @@ class RegisterHandover(HandoverState):
             register = self._state.stable.get(TABLE, key)
             if isinstance(register, Register):
                 size += len(key) + len(register.record)
-                if found and size > self._chunk_bytes_max:
+                if found and size > self._storage.chunk_bytes_max:
                     break
                 found.append((key, register.stamp, register.record))
         self._state.send(to, FetchReply(message.frozen, tuple(found)))
 
-    def track_writes(self, keys: Iterable[bytes]) -> None:
-        """Track keys that are written while peers pre-copy."""
+    def track_writes(self) -> None:
+        """Track this step's writes for the peers that pre-copy. Call before `RegisterStore.write`."""
         for replica, written in list(self.written.items()):
-            written.update(keys)
+            written.update(self._storage.fresh)
             if len(written) > WRITTEN_MAX:
                 del self.written[replica]
 
@@ -173,7 +159,7 @@ class RegisterHandover(HandoverState):
         for (sender, frozen), request in asked.items():
             if request.since and sender in self.written:
                 keys = nsmallest(LISTED_KEYS_MAX, (key for key in self.written[sender] if key > request.after))
-                stamps = tuple((key, self._holder.stamp_of(key)) for key in keys)
+                stamps = tuple((key, self._storage.stamp_of(key)) for key in keys)
             else:
                 found = state.scan(TABLE, request.after + b"\x00" if request.after else b"", _LAST)
                 stamps = tuple((key, _stamp(record)) for key, record in islice(found, LISTED_KEYS_MAX))

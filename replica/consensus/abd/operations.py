@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from enum import Enum
 from typing import Final
 
@@ -12,7 +12,8 @@ from replica.consensus.interface import Command, Reason, Reject, ReplicaId, boun
 from replica.consensus.options import COMMAND_OVERHEAD_BYTES
 from replica.consensus.step import StepState
 
-from .messages import NEVER, Stamp
+from .messages import NEVER, QueryItem, Stamp, StoreItem
+from .registers import RETRANSMIT_BYTES_MAX
 
 DRAIN_INTERVALS: Final = 3
 """When the epoch ends, a write in its store phase has this many times ``repeat_s`` to finish."""
@@ -43,6 +44,15 @@ class Operation(msgspec.Struct):
     """The record with the highest stamp found; in the store phase, the record being stored."""
     results: bytes = b""
     stored: set[ReplicaId] = set()
+
+    def query_item(self) -> QueryItem:
+        """Return its request in the query phase."""
+        return QueryItem(self.request, self.key, self.needs_record)
+
+    def store_item(self) -> StoreItem:
+        """Return its request in the store phase."""
+        assert self.record is not None
+        return StoreItem(self.request, self.key, self.stamp, self.record)
 
 
 class OperationTable:
@@ -85,6 +95,16 @@ class OperationTable:
         """Return an unused request id."""
         self._next_request += 1
         return self._next_request
+
+    def overdue(self, repeat_s: float, count_max: int) -> Iterator[Operation]:
+        """Yield a bounded number of operations to retransmit, and restart their timeouts."""
+        now, size = self._state.now, 0
+        for count, operation in enumerate([each for each in self.in_flight.values() if each.asked + repeat_s <= now]):
+            if count == count_max or size > RETRANSMIT_BYTES_MAX:
+                return
+            size += len(operation.record or b"") if operation.phase is Phase.STORE else 0
+            operation.asked = now
+            yield operation
 
     def forget(self, operation: Operation) -> None:
         """Remove a finished operation."""

@@ -6,7 +6,7 @@ import msgspec
 
 from replica.consensus.interface import Configuration, ConfigurationError, Options
 from replica.consensus.membership import refit
-from replica.consensus.option_checks import options_of, require_chunk_size
+from replica.consensus.option_checks import options_of, require_chunk_size, require_positive
 from replica.consensus.options import COMMAND_BYTES_MAX
 from replica.consensus.quorums import Flexible, Majority, Quorums
 
@@ -65,9 +65,7 @@ def validate(configuration: Configuration, options: AbdOptions) -> None:
     """Raises `ConfigurationError` naming the option."""
     if not options.repeat_s > 0:
         raise ConfigurationError(f"protocol.options.repeat_s: {options.repeat_s} is not a positive number of seconds")
-    for name in ("repeat_max", "queue_max", "queue_bytes_max"):
-        if getattr(options, name) < 1:
-            raise ConfigurationError(f"protocol.options.{name}: {getattr(options, name)} is not at least 1")
+    require_positive(options, "repeat_max", "queue_max", "queue_bytes_max")
     if options.handover not in {0, 1}:
         raise ConfigurationError(f"protocol.options.handover: {options.handover} is neither 0 nor 1; leave it out")
     require_chunk_size(options.chunk_bytes_max, COMMAND_BYTES_MAX)

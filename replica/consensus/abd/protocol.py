@@ -55,7 +55,7 @@ from .messages import (
 )
 from .operations import Operation, OperationTable, Phase
 from .options import AbdOptions, parse_quorums, quorums_of, refit_options, validate
-from .registers import RETRANSMIT_BYTES_MAX, RegisterStore
+from .registers import RegisterStore
 
 REPEAT: Final = "repeat"
 """The retransmission timer."""
@@ -83,18 +83,15 @@ class Abd(Protocol):
         if context.registers is None:
             raise ValueError("ABD needs context.registers to interpret records, but the driver provided none")
         self._state = state = StepState(context)
-        self._me = context.replica
         self._registers = context.registers
         self._options = options
         self._quorums = quorums or quorums_of(context.configuration, options)
-        self._peers = tuple(each for each in context.configuration.replicas if each != self._me)
         self._sizes = (self._quorums.phase1_size, self._quorums.phase2_size)
-        self._queried: Collection[ReplicaId] = self._peers
+        self._queried: Collection[ReplicaId] = self._state.others
         """The replicas whose replies completed the last query."""
         self._holders: Collection[ReplicaId] = ()
         """The replicas whose replies completed the last store."""
-        self._asked_at = dict.fromkeys(self._peers, -inf)
-        self._now = 0.0
+        self._asked_at = dict.fromkeys(self._state.others, -inf)
         self._operations = OperationTable(state, options.queue_max, options.queue_bytes_max)
         self._counters_in_use: dict[bytes, tuple[int, int]] = {}
         """For each key being written from here: the highest counter used, and the number of writes in flight.
@@ -109,10 +106,10 @@ class Abd(Protocol):
         self._counters: Counter[str] = Counter()
         self._copier = RegisterHandover(
             state,
-            self,
+            self._storage,
             context.configuration,
             lambda configuration: quorums or parse_quorums(configuration),
-            chunk_bytes_max=options.chunk_bytes_max,
+            drain=self.end,
             repeat_s=options.repeat_s,
         )
         self._handover = self._copier.handover
@@ -124,30 +121,28 @@ class Abd(Protocol):
 
     def start(self, now: float) -> Effects:
         """Start with no operations in flight. Records are read on demand."""
-        self._now = now
         self._state.begin(now)
         self._handover.start()
         return self._finish(self._state.effects)
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
         """Handle events and return their effects, batched."""
-        self._now = now
         self._state.begin(now)
         effects, in_flight = self._state.effects, self._operations.in_flight
         for event in events:
             match event:
-                case Received(sender, Query(wanted)):
+                case Received(sender, Query(queries)):
                     self._asked_at[sender] = now
                     if self._voting:
-                        self._storage.on_query(sender, wanted)
+                        self._storage.on_query(sender, queries)
                 case Received(sender, QueryReply(found)):
                     for each in found:
                         if each.request in in_flight:
                             self._on_result(sender, each)
-                case Received(sender, Store(kept)):
+                case Received(sender, Store(stores)):
                     self._asked_at[sender] = now
                     if self._voting:
-                        self._storage.on_store(sender, kept)
+                        self._storage.on_store(sender, stores)
                 case Received(sender, StoreAck(requests)):
                     for request in filter(in_flight.__contains__, requests):
                         self._on_stored(sender, request)
@@ -192,7 +187,7 @@ class Abd(Protocol):
         """The peers outside the last quorums, except those with clients, which wait for replies."""
         if self._handover.active:
             return ()
-        since, queried, holders = self._now - QUIET_S, self._queried, self._holders
+        since, queried, holders = self._state.now - QUIET_S, self._queried, self._holders
         return [peer for peer, at in self._asked_at.items() if at < since and not (peer in queried or peer in holders)]
 
     def can_wait(self, message: Message) -> bool:
@@ -205,10 +200,7 @@ class Abd(Protocol):
         assert not self._queries
         assert not self._stores
         self._operations.check()
-        writing: dict[bytes, int] = {}
-        for operation in self._operations.in_flight.values():
-            if not operation.reads:
-                writing[operation.key] = writing.get(operation.key, 0) + 1
+        writing = Counter(each.key for each in self._operations.in_flight.values() if not each.reads)
         assert writing == {key: count for key, (_, count) in self._counters_in_use.items()}
 
     # ------------------------------------------------------------------------------------------------------ operations
@@ -224,9 +216,9 @@ class Abd(Protocol):
         if not operation.reads:
             used, count = self._counters_in_use.get(operation.key, (0, 0))
             self._counters_in_use[operation.key] = (used, count + 1)
-        wanted = QueryItem(operation.request, operation.key, operation.needs_record)
-        self._queries.append(wanted)
-        ticket, own = self._storage.find(wanted)
+        query = operation.query_item()
+        self._queries.append(query)
+        ticket, own = self._storage.find(query)
         self._storage.count_own(ticket, own, operation.request)
 
     def _on_result(self, sender: ReplicaId, found: QueryResult) -> None:
@@ -268,15 +260,14 @@ class Abd(Protocol):
         used, count = self._counters_in_use[key]
         counter = max(highest.counter, used) + 1
         self._counters_in_use[key] = (counter, count)
-        return Stamp(counter, self._me, self._state.incarnation)
+        return Stamp(counter, self._state.replica, self._state.incarnation)
 
     def _store(self, operation: Operation) -> None:
-        assert operation.record is not None
         operation.phase = _STORE
-        operation.asked = self._now
-        kept = StoreItem(operation.request, operation.key, operation.stamp, operation.record)
-        self._stores.append(kept)
-        self._storage.count_own(self._storage.hold(kept), None, operation.request)
+        operation.asked = self._state.now
+        item = operation.store_item()
+        self._stores.append(item)
+        self._storage.count_own(self._storage.hold(item), None, operation.request)
 
     def _on_stored(self, sender: ReplicaId, request: int) -> None:
         operation = self._operations.in_flight.get(request)
@@ -306,30 +297,17 @@ class Abd(Protocol):
 
     def _retransmit(self) -> None:
         """Retransmit overdue requests to the replicas that have not replied."""
-        wanted: dict[ReplicaId, list[QueryItem]] = {}
-        kept: dict[ReplicaId, list[StoreItem]] = {}
-        repeated = size = 0
-        for operation in self._operations.in_flight.values():
-            if operation.asked + self._options.repeat_s > self._now:
-                continue
-            if repeated == self._options.repeat_max or size > RETRANSMIT_BYTES_MAX:
-                break
-            repeated += 1
+        queries: dict[ReplicaId, list[QueryItem]] = {}
+        stores: dict[ReplicaId, list[StoreItem]] = {}
+        for operation in self._operations.overdue(self._options.repeat_s, self._options.repeat_max):
             self._counters["repeats"] += 1
-            size += len(operation.record or b"") if operation.phase is _STORE else 0
-            operation.asked = self._now
-            for peer in self._peers:
+            for peer in self._state.others:
                 if operation.phase is _QUERY and peer not in operation.found:
-                    wanted.setdefault(peer, []).append(
-                        QueryItem(operation.request, operation.key, operation.needs_record)
-                    )
+                    queries.setdefault(peer, []).append(operation.query_item())
                 elif operation.phase is _STORE and peer not in operation.stored:
-                    assert operation.record is not None
-                    kept.setdefault(peer, []).append(
-                        StoreItem(operation.request, operation.key, operation.stamp, operation.record)
-                    )
-        for peer in self._peers:
-            self._storage.send_requests((peer,), wanted.get(peer, []), kept.get(peer, []))
+                    stores.setdefault(peer, []).append(operation.store_item())
+        for peer in self._state.others:
+            self._storage.send_requests((peer,), queries.get(peer, []), stores.get(peer, []))
 
     # --------------------------------------------------------------------------------------------------------- handover
 
@@ -345,21 +323,20 @@ class Abd(Protocol):
         """Emit the step's writes and messages."""
         state, storage = self._state, self._storage
         if storage.fresh:
-            if self._copier.written:
-                self._copier.track_writes(storage.fresh)
+            self._copier.track_writes()
             storage.write()
         if self._copier.asked:
             self._copier.answer_requests()
         if self._handover.active:
             self._handover.settle()
         self._voting = state.voting and self._handover.serves
-        if self._peers:
-            storage.send_requests(self._peers, self._queries, self._stores)
+        if self._state.others:
+            storage.send_requests(self._state.others, self._queries, self._stores)
         self._queries, self._stores = [], []
         storage.send_replies()
-        if self._operations.in_flight and not self._armed and self._peers:
+        if self._operations.in_flight and not self._armed and self._state.others:
             self._armed = True
-            effects.timers[REPEAT] = self._now + self._options.repeat_s
+            effects.timers[REPEAT] = self._state.now + self._options.repeat_s
         return state.finish()
 
 

@@ -53,7 +53,7 @@ class RegisterStore:
     ) -> None:
         """``heard`` and ``stored`` receive this replica's own replies to queries and stores."""
         self._state = state
-        self._chunk_bytes_max = chunk_bytes_max
+        self.chunk_bytes_max = chunk_bytes_max
         self._on_result = heard
         self._stored = stored
         self.fresh: dict[bytes, Register] = {}
@@ -156,7 +156,7 @@ class RegisterStore:
 
     def send_replies(self) -> None:
         """Send the queued replies."""
-        sends, chunk = self._state.effects.sends, self._chunk_bytes_max
+        sends, chunk = self._state.effects.sends, self.chunk_bytes_max
         for (peer, after), (found, requests) in self._outgoing.items():
             for some_found in split_by_size(found, _result_bytes, chunk):
                 sends.append(Send((peer,), QueryReply(some_found), after))
@@ -172,7 +172,7 @@ class RegisterStore:
         after: Ticket = NO_TICKET,
     ) -> None:
         """Send queries at once, and stores once ``after`` is durable."""
-        sends, chunk = self._state.effects.sends, self._chunk_bytes_max
+        sends, chunk = self._state.effects.sends, self.chunk_bytes_max
         for some_wanted in split_by_size(wanted, _query_bytes, chunk):
             sends.append(Send(peers, Query(some_wanted)))
         for some_kept in split_by_size(kept, _store_bytes, chunk):

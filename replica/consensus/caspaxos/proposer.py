@@ -217,8 +217,6 @@ class Proposer:
         else:
             self._seen.pop(round_.key, None)
 
-    # ----------------------------------------------------------------------------------------------------------- rivals
-
     def rival_prepares(self, asked: PrepareItem) -> None:
         """Record another replica's prepare. Call before the local acceptor handles it."""
         if asked.ballot == NEVER or asked.ballot <= self._promised(asked.key):

@@ -150,8 +150,6 @@ class CasPaxos(Protocol):
         """Return the items in messages of bounded size."""
         return map(_message, split_by_size(items, _item_bytes, self._options.chunk_bytes_max))
 
-    # --------------------------------------------------------------------------------------------------------- queries
-
     def status(self) -> Status:
         """Return this replica's status. All replicas have the same role."""
         return Status(

@@ -540,8 +540,6 @@ class Chain(Protocol):
                 sender, CommitReply(message.number, message.round, self._log.last if message.round < 0 else own)
             )
 
-    # --------------------------------------------------------------------------------------------------------- queries
-
     def status(self) -> Status:
         """Return this replica's status."""
         index, log = self._index, self._log

@@ -19,7 +19,7 @@ from replica.consensus.abd.messages import (
     StoreItem,
 )
 from replica.consensus.abd.operations import Operation, OperationTable, Phase
-from replica.consensus.abd.registers import RETRANSMIT_BYTES_MAX, RegisterStore
+from replica.consensus.abd.registers import RegisterStore
 from replica.consensus.handover import TIMER as HANDOVER_TIMER
 from replica.consensus.handover import StateHandover
 from replica.consensus.interface import (
@@ -80,10 +80,10 @@ class Dynamo(Protocol):
         )
         self._copier = RegisterHandover(
             state,
-            self,
+            self._storage,
             context.configuration,
             lambda each: HandoverQuorums(each, self._ring.is_gone, lambda: self._handover.overdue),
-            chunk_bytes_max=options.chunk_bytes_max,
+            drain=lambda: self._operations.end(options.repeat_s, self._operations.forget),
             repeat_s=options.repeat_s,
         )
         self._handover: StateHandover = self._copier.handover
@@ -135,20 +135,18 @@ class Dynamo(Protocol):
         return self._finish()
 
     def _on_message(self, sender: ReplicaId, message: Message) -> None:
-        if type(message) not in DATA_MESSAGES:
-            self._copier.on_message(sender, message)
-        elif self._voting:
-            self._on_data_message(sender, message)
-
-    def _on_data_message(self, sender: ReplicaId, message: Message) -> None:
         match message:
-            case Query(wanted):
-                self._storage.on_query(sender, wanted)
+            case _ if type(message) not in DATA_MESSAGES:
+                self._copier.on_message(sender, message)
+            case _ if not self._voting:
+                pass
+            case Query(queries):
+                self._storage.on_query(sender, queries)
             case QueryReply(found):
                 for each in found:
                     self._on_result(sender, each)
-            case Store(kept):
-                self._storage.on_store(sender, kept)
+            case Store(stores):
+                self._storage.on_store(sender, stores)
             case StoreAck(requests):
                 for request in requests:
                     self._on_stored(sender, request)
@@ -159,12 +157,11 @@ class Dynamo(Protocol):
         """Emit the step's writes and messages."""
         state, storage, copier = self._state, self._storage, self._copier
         if storage.fresh and copier.written:
-            copier.track_writes(storage.fresh)
+            copier.track_writes()
         storage.write()
         self._anti_entropy.advance()
         for peers, (asked, sent) in self._asked.items():
-            # Replicate a record only once it is on disk here, so that a restarted home knows every stamp that it
-            # issued.
+            # Replicate only durable records, so that a restarted home knows every stamp that it issued.
             storage.send_requests(peers, asked, sent, state.written)
         self._asked = {}
         if copier.asked:
@@ -181,17 +178,17 @@ class Dynamo(Protocol):
         if not self._voting:
             return
         self._retransmit()
-        for peer, kept in self._hints.due():
-            self._ask((peer,), kept)
+        for peer, item in self._hints.due():
+            self._ask((peer,), item)
         self._anti_entropy.tick()
 
     def _ask(self, peers: tuple[ReplicaId, ...], item: QueryItem | StoreItem) -> None:
         if peers:
-            wanted, kept = self._asked.setdefault(peers, ([], []))
+            queries, stores = self._asked.setdefault(peers, ([], []))
             if isinstance(item, QueryItem):
-                wanted.append(item)
+                queries.append(item)
             else:
-                kept.append(item)
+                stores.append(item)
 
     # ------------------------------------------------------------------------------------------------------ operations
 
@@ -207,10 +204,10 @@ class Dynamo(Protocol):
         if at_home and not operation.needs_record:
             self._write(operation)
             return
-        wanted = QueryItem(operation.request, operation.key, operation.needs_record)
-        self._ask(self._ring.nearest(operation.key, self._options.r - at_home), wanted)
+        query = operation.query_item()
+        self._ask(self._ring.nearest(operation.key, self._options.r - at_home), query)
         if at_home:
-            ticket, own = self._storage.find(wanted)
+            ticket, own = self._storage.find(query)
             self._storage.count_own(ticket, own, operation.request)
 
     def _on_result(self, sender: ReplicaId, found: QueryResult) -> None:
@@ -238,14 +235,14 @@ class Dynamo(Protocol):
         """Read repair: send the winning record to the replicas that returned an older one."""
         if operation.record is None:
             return
-        kept = StoreItem(0, operation.key, operation.stamp, operation.record)
+        item = StoreItem(0, operation.key, operation.stamp, operation.record)
         for replica, stamp in operation.found.items():
             if stamp < operation.stamp:
                 self._counters["read_repairs"] += 1
                 if replica == self._state.replica:
-                    self._storage.hold(kept)
+                    self._storage.hold(item)
                 else:
-                    self._ask((replica,), kept)
+                    self._ask((replica,), item)
 
     def _write(self, operation: Operation) -> None:
         record, operation.results = self._registers.transition(operation.record, operation.command)
@@ -255,11 +252,11 @@ class Dynamo(Protocol):
         self._counters["writes"] += 1
         operation.stamp, operation.record = self._mint(operation), record
         operation.phase, operation.asked = Phase.STORE, self._state.now
-        kept = StoreItem(operation.request, operation.key, operation.stamp, record)
+        item = operation.store_item()
         own, homes = self._state.replica, self._ring.of(operation.key)
-        self._ask(tuple(each for each in homes if each != own), kept)
+        self._ask(tuple(each for each in homes if each != own), item)
         if own in homes:
-            self._storage.count_own(self._storage.hold(kept), None, operation.request)
+            self._storage.count_own(self._storage.hold(item), None, operation.request)
 
     def _mint(self, operation: Operation) -> Stamp:
         """Return a unique stamp above every stamp that this replica knows for the key."""
@@ -288,42 +285,17 @@ class Dynamo(Protocol):
     def _retransmit(self) -> None:
         """Retransmit overdue requests to all replicas. Non-homes store a record for its homes (sloppy quorum)."""
         state = self._state
-        repeated = size = 0
-        for operation in list(self._operations.in_flight.values()):
-            if operation.asked + self._options.repeat_s > state.now:
-                continue
-            if repeated == RETRANSMIT_MAX or size > RETRANSMIT_BYTES_MAX:
-                break
-            repeated += 1
+        for operation in self._operations.overdue(self._options.repeat_s, RETRANSMIT_MAX):
             self._counters["repeats"] += 1
-            operation.asked = state.now
             if operation.phase is Phase.QUERY:
                 missing = tuple(each for each in state.others if each not in operation.found)
-                self._ask(missing, QueryItem(operation.request, operation.key, operation.needs_record))
+                self._ask(missing, operation.query_item())
                 continue
-            assert operation.record is not None
-            size += len(operation.record)
-            kept = StoreItem(operation.request, operation.key, operation.stamp, operation.record)
-            self._ask(tuple(each for each in state.others if each not in operation.stored), kept)
+            item = operation.store_item()
+            self._ask(tuple(each for each in state.others if each not in operation.stored), item)
             if state.replica not in operation.stored and not self._ring.is_home(operation.key):
                 self._counters["kept_for_others"] += 1
-                self._storage.count_own(self._storage.hold(kept), None, operation.request)
-
-    # --------------------------------------------------------------------------------------------------------- handover
-
-    def end(self) -> bool:
-        """Stop accepting operations because the epoch ends. Return True once none is in flight."""
-        return self._operations.end(self._options.repeat_s, self._operations.forget)
-
-    def stamp_of(self, key: bytes) -> Stamp:
-        """Return the stamp stored under a key."""
-        return self._storage.stamp_of(key)
-
-    def take(self, key: bytes, stamp: Stamp, record: bytes) -> None:
-        """Store a record copied from a member of the previous epoch, unless a later one is stored."""
-        self._storage.hold(StoreItem(0, key, stamp, record))
-
-    # --------------------------------------------------------------------------------------------------------- queries
+                self._storage.count_own(self._storage.hold(item), None, operation.request)
 
     def status(self) -> Status:
         """Return this replica's status. All replicas have the same role."""

@@ -282,8 +282,6 @@ class History:
             self._weight -= trace.weight
             self.blind[trace.rank] = max(self.blind[trace.rank], trace.number)
 
-    # -------------------------------------------------------------------------------------------------------- snapshots
-
     def mark(
         self, frontier: Sequence[int], executed: Dependencies, pending: Iterable[Trace] = (), closing: int = 0
     ) -> bytes:

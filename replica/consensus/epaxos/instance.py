@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import Command, ReplicaId, Ticket
 
@@ -9,58 +11,41 @@ from .interference import AccessSet
 from .messages import Dependencies, InstanceId, Phase
 
 
+@dataclass(slots=True, eq=False)
 class Instance:
     """A replica's state of one instance. ``id`` is (space, number)."""
 
-    __slots__ = (
-        "id",
-        "space",
-        "number",
-        "rank",
-        "ballot",
-        "voted",
-        "phase",
-        "noop",
-        "value",
-        "commands",
-        "access",
-        "initial",
-        "dependencies",
-        "ticket",
-        "due",
-        "tries",
-        "beyond",
-        "own",
-    )
+    space: ReplicaId
+    number: int
+    rank: int
+    ballot: Ballot
+    """The highest ballot promised."""
+    dependencies: Dependencies
+    id: InstanceId = field(init=False)
+    voted: Ballot = field(init=False)
+    """The ballot of the last vote, which later promises do not change."""
+    beyond: Ballot = field(init=False)
+    """The highest ballot that any replica is known to have promised."""
+    phase: Phase = Phase.UNKNOWN
+    noop: bool = False
+    """True if the vote or decision is for a no-op."""
+    value: bytes | None = None
+    """The leader's proposed value, whatever was voted for since. The only alternative to it is a no-op."""
+    commands: tuple[Command, ...] = ()
+    access: AccessSet | None = None
+    initial: Dependencies | None = None
+    """The dependencies that the leader proposed."""
+    ticket: Ticket = 0
+    """The ticket under which the decision is durable."""
+    due: float = 0.0
+    """When to recover it if it is still undecided."""
+    tries: int = 0
+    own: bool = False
+    """True if this incarnation proposed it, so that clients may still be waiting."""
 
-    def __init__(self, space: ReplicaId, number: int, rank: int, ballot: Ballot, dependencies: Dependencies) -> None:
-        self.id: InstanceId = (space, number)
-        self.space = space
-        self.number = number
-        self.rank = rank
-        self.ballot = ballot
-        """The highest ballot promised."""
-        self.voted = ballot
-        """The ballot of the last vote, which later promises do not change."""
-        self.phase = Phase.UNKNOWN
-        self.noop = False
-        """True if the vote or decision is for a no-op."""
-        self.value: bytes | None = None
-        """The leader's proposed value, whatever was voted for since. The only alternative to it is a no-op."""
-        self.commands: tuple[Command, ...] = ()
-        self.access: AccessSet | None = None
-        self.initial: Dependencies | None = None
-        """The dependencies that the leader proposed."""
-        self.dependencies = dependencies
-        self.ticket: Ticket = 0
-        """The ticket under which the decision is durable."""
-        self.due = 0.0
-        """When to recover it if it is still undecided."""
-        self.tries = 0
-        self.beyond = ballot
-        """The highest ballot that any replica is known to have promised."""
-        self.own = False
-        """True if this incarnation proposed it, so that clients may still be waiting."""
+    def __post_init__(self) -> None:
+        self.id = (self.space, self.number)
+        self.voted = self.beyond = self.ballot
 
     @property
     def decided(self) -> bool:
@@ -75,22 +60,20 @@ class Instance:
         )
 
 
+@dataclass(slots=True, eq=False)
 class Space:
     """The instances that one member leads."""
 
-    __slots__ = ("replica", "rank", "executed", "above", "decided", "known", "highest", "live")
-
-    def __init__(self, replica: ReplicaId, rank: int) -> None:
-        self.replica = replica
-        self.rank = rank
-        self.executed = 0
-        self.above: set[int] = set()
-        """Numbers executed beyond ``executed``."""
-        self.decided = 0
-        self.known = 0
-        self.highest = 0
-        self.live: dict[int, Instance] = {}
-        """The known, unexecuted instances."""
+    replica: ReplicaId
+    rank: int
+    executed: int = 0
+    above: set[int] = field(default_factory=set)
+    """Numbers executed beyond ``executed``."""
+    decided: int = 0
+    known: int = 0
+    highest: int = 0
+    live: dict[int, Instance] = field(default_factory=dict)
+    """The known, unexecuted instances."""
 
     def has_executed(self, number: int) -> bool:
         """Return True if the instance has been executed here."""

@@ -212,27 +212,8 @@ class Instances:
 
     def _advance(self, space: Space) -> None:
         """Move the marks ``known`` and ``decided`` as far as they go."""
-        live, above = space.live, space.above
-        number = max(space.known, space.executed)
-        while True:
-            instance = live.get(number + 1)
-            if instance is not None:
-                if instance.value is None and not instance.decided:
-                    break
-            elif number + 1 not in above:
-                break
-            number += 1
-        space.known = number
-        number = max(space.decided, space.executed)
-        while True:
-            instance = live.get(number + 1)
-            if instance is not None:
-                if not instance.decided:
-                    break
-            elif number + 1 not in above:
-                break
-            number += 1
-        space.decided = number
+        space.known = _prefix(space, space.known, lambda instance: instance.value is not None or instance.decided)
+        space.decided = _prefix(space, space.decided, lambda instance: instance.decided)
 
     def execute(self, instance: Instance) -> None:
         """Record that an instance was delivered to the state machine."""
@@ -438,6 +419,14 @@ class Instances:
                     or instance.phase is Phase.ACCEPTED
                     or (instance.voted == state.first_ballot)
                 )
+
+
+def _prefix(space: Space, start: int, counts: Callable[[Instance], bool]) -> int:
+    """Return the end of the consecutive numbers after ``start`` whose instances are executed or satisfy ``counts``."""
+    number = max(start, space.executed)
+    while counts(instance) if (instance := space.live.get(number + 1)) is not None else number + 1 in space.above:
+        number += 1
+    return number
 
 
 def _trace(instance: Instance) -> Trace:

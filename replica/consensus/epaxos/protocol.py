@@ -34,34 +34,18 @@ from replica.consensus.interface import (
 )
 from replica.consensus.planting import plant
 
+from . import messages
 from .acceptor import Acceptor
 from .catchup import CatchUp
 from .epoch_end import EpochEnd
 from .execution import DELIVER_TIMER, Execution
 from .instances import Instances
-from .messages import (
-    Accept,
-    Accepted,
-    Commit,
-    Fetch,
-    FetchReply,
-    Nack,
-    PartialValidateReply,
-    PreAccept,
-    PreAccepted,
-    Progress,
-    Recover,
-    RecoverReply,
-    Validate,
-    ValidateReply,
-    Waiting,
-)
 from .options import EPaxosOptions, quorums_of
 from .recovery import Recovery
 from .rounds import Rounds
 from .state import TICK_TIMER, EPaxosState
 
-_PASSIVE_MESSAGES: Final = (PreAccepted, Accepted, Commit, Progress)
+_PASSIVE_MESSAGES: Final = (messages.PreAccepted, messages.Accepted, messages.Commit, messages.Progress)
 """The messages that expect no reply."""
 
 
@@ -81,21 +65,21 @@ class EPaxos(Protocol):
         self._epoch_end = EpochEnd(state, context, instances, self._rounds, self._recovery)
         plant(self, bugs, __package__)
         self._handlers: dict[type[Message], Callable[[ReplicaId, Any], None]] = {
-            PreAccept: self._acceptor.on_preaccept,
-            PreAccepted: self._rounds.on_preaccepted,
-            Accept: self._acceptor.on_accept,
-            Accepted: self._rounds.on_accepted,
-            Commit: self._acceptor.on_commit,
-            Recover: self._acceptor.on_recover,
-            RecoverReply: self._recovery.on_recover_reply,
-            Validate: self._acceptor.on_validate,
-            ValidateReply: self._recovery.on_validate_reply,
-            PartialValidateReply: self._recovery.on_validate_reply,
-            Waiting: lambda _, message: self._recovery.on_waiting(message),
-            Nack: self._on_nack,
-            Progress: self._on_progress,
-            Fetch: self._catchup.on_fetch,
-            FetchReply: self._catchup.on_fetch_reply,
+            messages.PreAccept: self._acceptor.on_preaccept,
+            messages.PreAccepted: self._rounds.on_preaccepted,
+            messages.Accept: self._acceptor.on_accept,
+            messages.Accepted: self._rounds.on_accepted,
+            messages.Commit: self._acceptor.on_commit,
+            messages.Recover: self._acceptor.on_recover,
+            messages.RecoverReply: self._recovery.on_recover_reply,
+            messages.Validate: self._acceptor.on_validate,
+            messages.ValidateReply: self._recovery.on_validate_reply,
+            messages.PartialValidateReply: self._recovery.on_validate_reply,
+            messages.Waiting: lambda _, message: self._recovery.on_waiting(message),
+            messages.Nack: self._on_nack,
+            messages.Progress: self._on_progress,
+            messages.Fetch: self._catchup.on_fetch,
+            messages.FetchReply: self._catchup.on_fetch_reply,
             **dict.fromkeys(HANDOVER_MESSAGES, self._epoch_end.on_message),
         }
 
@@ -158,11 +142,11 @@ class EPaxos(Protocol):
         else:
             state.effects.rejections.extend(Reject(command, Reason.NOT_LEADER, True) for command in event.commands)
 
-    def _on_progress(self, sender: ReplicaId, message: Progress) -> None:
+    def _on_progress(self, sender: ReplicaId, message: messages.Progress) -> None:
         self._catchup.on_progress(sender, message)
         self._epoch_end.on_progress(sender, message)
 
-    def _on_nack(self, _: ReplicaId, message: Nack) -> None:
+    def _on_nack(self, _: ReplicaId, message: messages.Nack) -> None:
         self._rounds.on_nack(message)
         self._recovery.on_nack(message)
 
@@ -229,7 +213,7 @@ class EPaxos(Protocol):
         """
         if self._epoch_end.active or self._recovery.attempts or self._rounds.in_flight:
             return False
-        return isinstance(message, PreAccepted | Commit)
+        return isinstance(message, messages.PreAccepted | messages.Commit)
 
     def snapshot_mark(self, frontier: Frontier) -> bytes:
         """Return the keys of the executed instances (see `history`)."""

@@ -45,6 +45,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
+import msgspec
+
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import ReplicaId
 
@@ -81,38 +83,23 @@ class RecoveryStage(Enum):
     WAITING = "waiting"
 
 
-class Attempt:
+class Attempt(msgspec.Struct, eq=False):
     """One recovery at one ballot."""
 
-    __slots__ = (
-        "instance",
-        "ballot",
-        "stage",
-        "answers",
-        "quorum",
-        "votes",
-        "validated",
-        "against",
-        "blind",
-        "until",
-        "sent_at",
-    )
-
-    def __init__(self, instance: Instance, ballot: Ballot, now: float, until: float) -> None:
-        self.instance = instance
-        self.ballot = ballot
-        self.stage = RecoveryStage.PREPARING
-        self.answers: dict[ReplicaId, RecoverReply] = {}
-        self.quorum: frozenset[ReplicaId] = frozenset()
-        self.votes = 0
-        """The number of pre-accepts with the initial dependencies in the quorum."""
-        self.validated: set[ReplicaId] = set()
-        self.against: dict[InstanceId, bool] = {}
-        """The conflicting instances, and whether each is decided."""
-        self.blind = False
-        """True if an executed and forgotten instance may conflict too."""
-        self.until = until
-        self.sent_at = now
+    instance: Instance
+    ballot: Ballot
+    sent_at: float
+    until: float
+    stage: RecoveryStage = RecoveryStage.PREPARING
+    answers: dict[ReplicaId, RecoverReply] = {}
+    quorum: frozenset[ReplicaId] = frozenset()
+    votes: int = 0
+    """The number of pre-accepts with the initial dependencies in the quorum."""
+    validated: set[ReplicaId] = set()
+    against: dict[InstanceId, bool] = {}
+    """The conflicting instances, and whether each is decided."""
+    blind: bool = False
+    """True if an executed and forgotten instance may conflict too."""
 
 
 def _unchanged(attempt: Attempt) -> list[RecoverReply]:
@@ -301,8 +288,6 @@ class Recovery:
         if state.replica in to:
             state.post(state.replica, message)
 
-    # ------------------------------------------------------------------------------------------------------- validating
-
     def on_validate_reply(self, sender: ReplicaId, message: ValidateReply | PartialValidateReply) -> None:
         """Collect the conflicts that a member of the quorum reports."""
         attempt = self.attempts.get((message.space, message.number))
@@ -402,8 +387,6 @@ class Recovery:
         if not noop:
             self._instances.learn(instance, value)
         self._rounds.accept(instance, attempt.ballot, noop, dependencies, holders=holders)
-
-    # ------------------------------------------------------------------------------------------------------- invariants
 
     def check(self) -> None:
         """Assert the invariants of recoveries."""

@@ -21,6 +21,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
+import msgspec
+
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import Command, Reason, Reject, ReplicaId, Ticket
 from replica.consensus.leader.batching import CommandQueue
@@ -47,22 +49,19 @@ class Stage(Enum):
     ACCEPTING = "accepting"
 
 
-class Round:
+class Round(msgspec.Struct, eq=False):
     """The round in progress for one instance."""
 
-    __slots__ = ("instance", "ballot", "stage", "answers", "holders", "preempted", "sent_at")
-
-    def __init__(self, instance: Instance, ballot: Ballot, stage: Stage, holders: set[ReplicaId], now: float) -> None:
-        self.instance = instance
-        self.ballot = ballot
-        self.stage = stage
-        self.answers: dict[ReplicaId, Dependencies] = {}
-        """The dependencies that each replica returned in this stage."""
-        self.holders = holders
-        """The replicas known to have the value."""
-        self.preempted = False
-        """True once another replica has preempted this round."""
-        self.sent_at = now
+    instance: Instance
+    ballot: Ballot
+    stage: Stage
+    holders: set[ReplicaId]
+    """The replicas known to have the value."""
+    sent_at: float
+    answers: dict[ReplicaId, Dependencies] = {}
+    """The dependencies that each replica returned in this stage."""
+    preempted: bool = False
+    """True once another replica has preempted this round."""
 
 
 class Rounds:
@@ -249,8 +248,6 @@ class Rounds:
         round_ = self.rounds.get(instance.id)
         return round_ is not None and not round_.preempted
 
-    # -------------------------------------------------------------------------------------------------------- decisions
-
     def decide(self, instance: Instance, noop: bool, dependencies: Dependencies) -> None:
         """Record a decision that this replica reached, and broadcast it."""
         round_ = self.rounds.get(instance.id)
@@ -340,8 +337,6 @@ class Rounds:
                     self._state.effects.rejections.extend(
                         Reject(command, Reason.LOST, False) for command in round_.instance.commands
                     )
-
-    # ------------------------------------------------------------------------------------------------------ invariants
 
     def check(self) -> None:
         """Assert the invariants of rounds."""

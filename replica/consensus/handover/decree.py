@@ -11,6 +11,8 @@ from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, TypeAlias
 
+import msgspec
+
 from replica.consensus.ballots import Ballot, no_ballot
 from replica.consensus.interface import Message, Put, ReplicaId, Ticket
 from replica.consensus.step import StepState
@@ -34,21 +36,18 @@ RETRY_INTERVALS: Final = 2.0
 """A proposal is retried after this many intervals, up to twice as many."""
 
 
-class _Attempt:
+class _Attempt(msgspec.Struct, eq=False):
     """A proposal of this replica at one ballot."""
 
-    __slots__ = ("ballot", "due", "own", "promises", "ticket", "value", "votes")
-
-    def __init__(self, ballot: Ballot, own: DecreePromise, ticket: Ticket, due: float) -> None:
-        self.ballot = ballot
-        self.own = own
-        self.ticket = ticket
-        """The ticket of this replica's own promise, and then of its vote."""
-        self.due = due
-        self.promises: dict[ReplicaId, DecreePromise] = {}
-        self.value = b""
-        """The value being voted on; empty during phase 1."""
-        self.votes: set[ReplicaId] = set()
+    ballot: Ballot
+    own: DecreePromise
+    ticket: Ticket
+    """The ticket of this replica's own promise, and then of its vote."""
+    due: float
+    promises: dict[ReplicaId, DecreePromise] = {}
+    value: bytes = b""
+    """The value being voted on; empty during phase 1."""
+    votes: set[ReplicaId] = set()
 
 
 class Decree:

@@ -279,8 +279,6 @@ class StateHandover:
             known == staying or self._quorums.phase2(known) or self._quorums_of(self._choice.successor).phase2(known)
         )
 
-    # ------------------------------------------------------------------------------------------------------------ timer
-
     def _schedule(self) -> None:
         """Update `active`, and set the timer if there is work to do."""
         state = self._state

@@ -140,8 +140,6 @@ class Bundles:
             self.unpack()
         return False
 
-    # --------------------------------------------------------------------------------------------------------- acceptor
-
     def vote(self, owner: ReplicaId, message: Accept) -> bool:
         """Vote for all proposals, if each has the promised ballot and follows all entries of its object."""
         state, by_name = self._state, self._logs.by_name

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
 from replica.consensus.handover import HandoverState, StateHandover
 from replica.consensus.interface import Configuration, Frontier, ReplicaId
 from replica.consensus.quorums import Quorums
@@ -21,18 +23,15 @@ from .state import ITEMS_MAX, WPaxosState
 from .stealing import ObjectStealer
 
 
-class _CopyProgress:
+class _CopyProgress(msgspec.Struct, eq=False):
     """Progress of copying one member's state."""
 
-    __slots__ = ("after", "ends", "incarnation", "sequence")
-
-    def __init__(self) -> None:
-        self.after = ("", 0)
-        """The accepted values up to this object and position have been copied."""
-        self.ends = False
-        self.incarnation = 0
-        self.sequence = 0
-        """The change of the member's ``incarnation`` that catch-up must reach."""
+    after: tuple[str, int] = ("", 0)
+    """The accepted values up to this object and position have been copied."""
+    ends: bool = False
+    incarnation: int = 0
+    sequence: int = 0
+    """The change of the member's ``incarnation`` that catch-up must reach."""
 
 
 class ObjectHandover(HandoverState):

@@ -79,38 +79,29 @@ class Entry(msgspec.Struct, eq=False, gc=False):
     sent_at: float = 0.0
 
 
-class ObjectLog:
+class ObjectLog(msgspec.Struct, eq=False):
     """The log of one object. Mutable, and owned by `Logs`."""
 
-    __slots__ = (
-        "name",
-        "key",
-        "promised",
-        "delivered",
-        "decided",
-        "entries",
-        "image",
-        "weight",
-        "progress_at",
-    )
+    name: str
+    promised: Ballot
+    """The highest promised ballot. Its replica is the only one that may own the object."""
+    key: bytes = b""
+    weight: int = 0
+    delivered: int = 0
+    decided: int = 0
+    """Every position up to here is decided, and delivered or held."""
+    entries: dict[int, Entry] = {}
+    """The accepted entries beyond ``delivered``."""
+    image: int = 0
+    """The position of the image on disk; 0 for none."""
+    progress_at: float = 0.0
+    """When the object last had a new claim, value or decision. Retransmissions do not count, or an owner without a
+    quorum would appear to be making progress.
+    """
 
-    def __init__(self, name: str, promised: Ballot) -> None:
-        self.name = name
-        self.key = object_key(name)
-        self.promised = promised
-        """The highest promised ballot. Its replica is the only one that may own the object."""
-        self.delivered = 0
-        self.decided = 0
-        """Every position up to here is decided, and delivered or held."""
-        self.entries: dict[int, Entry] = {}
-        """The accepted entries beyond ``delivered``."""
-        self.image = 0
-        """The position of the image on disk; 0 for none."""
+    def __post_init__(self) -> None:
+        self.key = object_key(self.name)
         self.weight = int.from_bytes(self.key[:8], "big")
-        self.progress_at = 0.0
-        """When the object last had a new claim, value or decision. Retransmissions do not count, or an owner without a
-        quorum would appear to be making progress.
-        """
 
     @property
     def highest(self) -> int:
@@ -150,8 +141,7 @@ class Logs:
         """Return an object's log, creating it if necessary."""
         log = self.by_name.get(name)
         if log is None:
-            log = self.by_name[name] = ObjectLog(name, self._state.unowned)
-            log.progress_at = self._state.now
+            log = self.by_name[name] = ObjectLog(name, self._state.unowned, progress_at=self._state.now)
         return log
 
     # -------------------------------------------------------------------------------------------------------- restart

@@ -35,6 +35,7 @@ from replica.consensus.interface import (
 from replica.consensus.planting import plant
 from replica.consensus.quorums import Quorums
 
+from . import messages
 from .acceptor import Acceptor
 from .bundles import Bundles
 from .catchup import CatchUp
@@ -42,34 +43,28 @@ from .compaction import DISCARD_TIMER, LogCompactor
 from .failure_detector import FailureDetector
 from .handover import ObjectHandover
 from .log import DELIVER_TIMER, Logs, ObjectLog
-from .messages import (
-    Accept,
-    Accepted,
-    AcceptedList,
-    Changes,
-    Compare,
-    Decided,
-    Fetch,
-    FetchReply,
-    Forward,
-    Heartbeat,
-    ListAccepted,
-    Nack,
-    Offer,
-    Prepare,
-    Promised,
-    Redirect,
-    Relay,
-)
 from .options import WPaxosOptions, parse_quorums, quorums_of, zones_of
 from .replication import Replication
 from .state import TICK_TIMER, WPaxosState
 from .stealing import ObjectStealer
 
-_PASSIVE_MESSAGES: Final = (Accepted, Promised, Heartbeat, Compare, Changes)
+_PASSIVE_MESSAGES: Final = (
+    messages.Accepted,
+    messages.Promised,
+    messages.Heartbeat,
+    messages.Compare,
+    messages.Changes,
+)
 """The messages that a replica sends even when it has no clients."""
 
-_BUNDLE_SAFE_MESSAGES: Final = (Accept, Accepted, Decided, Heartbeat, Compare, Changes)
+_BUNDLE_SAFE_MESSAGES: Final = (
+    messages.Accept,
+    messages.Accepted,
+    messages.Decided,
+    messages.Heartbeat,
+    messages.Compare,
+    messages.Changes,
+)
 """Messages whose handlers deal with bundles themselves, or only read delivered positions."""
 
 
@@ -100,7 +95,12 @@ class WPaxos(Protocol):
         self._stealer = ObjectStealer(state, logs, self._detector, self._replication, self._catchup)
         self._acceptor = Acceptor(state, logs, self._replication, self._stealer)
         self._bundles = Bundles(
-            state, logs, self._detector, self._replication, self._stealer, on_delivered=self._bundle_delivered
+            state,
+            logs,
+            self._detector,
+            self._replication,
+            self._stealer,
+            on_delivered=lambda deliveries: self._delivered(deliveries, bundled=True),
         )
         self._object_handover = ObjectHandover(
             state,
@@ -116,23 +116,23 @@ class WPaxos(Protocol):
         logs.on_delivered = self._delivered
         logs.before_install = self._replaced
         self._handlers: dict[type[Message], Callable[[ReplicaId, Any], None]] = {
-            Prepare: self._acceptor.on_prepare,
-            Promised: self._stealer.on_promised,
-            Accept: self._on_accept,
-            Accepted: self._on_accepted,
-            Nack: self._acceptor.on_higher_ballots,
-            Redirect: self._acceptor.on_higher_ballots,
-            Decided: self._on_decided,
-            Forward: self._stealer.on_forward,
-            Relay: self._stealer.on_relay,
-            Offer: self._stealer.on_offer,
-            Heartbeat: self._on_heartbeat,
-            Compare: self._catchup.on_compare,
-            Changes: self._catchup.on_changes,
-            Fetch: self._catchup.on_fetch,
-            FetchReply: self._catchup.on_fetch_reply,
-            ListAccepted: self._object_handover.on_list_accepted,
-            AcceptedList: self._object_handover.on_accepted_list,
+            messages.Prepare: self._acceptor.on_prepare,
+            messages.Promised: self._stealer.on_promised,
+            messages.Accept: self._on_accept,
+            messages.Accepted: self._on_accepted,
+            messages.Nack: self._acceptor.on_higher_ballots,
+            messages.Redirect: self._acceptor.on_higher_ballots,
+            messages.Decided: self._on_decided,
+            messages.Forward: self._stealer.on_forward,
+            messages.Relay: self._stealer.on_relay,
+            messages.Offer: self._stealer.on_offer,
+            messages.Heartbeat: self._on_heartbeat,
+            messages.Compare: self._catchup.on_compare,
+            messages.Changes: self._catchup.on_changes,
+            messages.Fetch: self._catchup.on_fetch,
+            messages.FetchReply: self._catchup.on_fetch_reply,
+            messages.ListAccepted: self._object_handover.on_list_accepted,
+            messages.AcceptedList: self._object_handover.on_accepted_list,
             **dict.fromkeys(HANDOVER_MESSAGES, self._handover.on_message),
         }
 
@@ -190,26 +190,21 @@ class WPaxos(Protocol):
 
     # --------------------------------------------------------------------------------------------------------- events
 
-    def _on_accept(self, sender: ReplicaId, message: Accept) -> None:
+    def _on_accept(self, sender: ReplicaId, message: messages.Accept) -> None:
         if not self._bundles.vote(sender, message):
             self._bundles.unpack()
             self._acceptor.on_accept(sender, message)
 
-    def _on_accepted(self, sender: ReplicaId, message: Accepted) -> None:
+    def _on_accepted(self, sender: ReplicaId, message: messages.Accepted) -> None:
         if not self._bundles.count(sender, message) and not self._replication.idle:
             self._replication.on_accepted(sender, message)
 
-    def _on_decided(self, sender: ReplicaId, message: Decided) -> None:
+    def _on_decided(self, sender: ReplicaId, message: messages.Decided) -> None:
         if not self._bundles.decide(message):
             self._acceptor.on_decided(sender, message)
 
-    def _delivered(self, deliveries: list[Deliver]) -> None:
-        self._replication.delivered(deliveries)
-        self._stealer.delivered(deliveries)
-        self._catchup.changed([deliver.object for deliver in deliveries])
-
-    def _bundle_delivered(self, deliveries: list[Deliver]) -> None:
-        if not self._replication.idle:
+    def _delivered(self, deliveries: list[Deliver], *, bundled: bool = False) -> None:
+        if not (bundled and self._replication.idle):
             self._replication.delivered(deliveries)
         self._stealer.delivered(deliveries)
         self._catchup.changed([deliver.object for deliver in deliveries])
@@ -225,7 +220,7 @@ class WPaxos(Protocol):
         self._replication.replaced(log, position)
         self._stealer.reroute(log.name)  # the image has no results for the commands that it covers
 
-    def _on_heartbeat(self, sender: ReplicaId, message: Heartbeat) -> None:
+    def _on_heartbeat(self, sender: ReplicaId, message: messages.Heartbeat) -> None:
         self._detector.on_heartbeat(sender, message)
         self._catchup.on_heartbeat(sender, message)
 
@@ -312,7 +307,7 @@ class WPaxos(Protocol):
         """Return True for surplus votes and for decisions, while no command or claim is pending here."""
         if self._stealer.pending or self._bundles.own or self._stealer.campaigns or self._handover.active:
             return False
-        return isinstance(message, Accepted | Decided) and self._replication.idle
+        return isinstance(message, messages.Accepted | messages.Decided) and self._replication.idle
 
     def owner_of(self, name: str) -> ReplicaId | None:
         """Return an object's owner as far as this replica knows, or None if it is unclaimed."""

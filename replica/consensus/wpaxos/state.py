@@ -16,20 +16,7 @@ from replica.consensus.interface import NO_TICKET, Context, Effects, Message, Re
 from replica.consensus.quorums import Quorums
 from replica.consensus.step import StepState
 
-from .messages import (
-    Accept,
-    Accepted,
-    Decided,
-    Fetch,
-    FetchReply,
-    Forward,
-    Nack,
-    Offer,
-    Prepare,
-    Promised,
-    Redirect,
-    Relay,
-)
+from .messages import Accepted, Nack, Offer, Prepare, Promised, Redirect
 from .options import WPaxosOptions
 
 TICK_TIMER: Final = "tick"
@@ -40,12 +27,10 @@ ITEMS_MAX: Final = 1024
 GATED: Final = (Prepare, Promised, Accepted, Nack, Redirect, Offer)
 """Messages that report state that must be durable before they are sent."""
 
-LAST: Final[dict[type[Message], int]] = {Promised: 1, Prepare: 2}
+LAST: Final[dict[object, int]] = {Promised: 1, Prepare: 2}
 """The sort order of the messages that are sent after all others."""
 
-Kind: TypeAlias = type[
-    Prepare | Promised | Accept | Accepted | Nack | Decided | Forward | Redirect | Offer | Fetch | FetchReply | Relay
-]
+Kind: TypeAlias = Callable[[Any], Message]
 
 
 class WPaxosState(StepState):
@@ -93,13 +78,12 @@ class WPaxosState(StepState):
         # A vote cast before a promise in the same step is sent before it.
         for (to, kind), (items, sizes) in sorted(outbox.items(), key=lambda group: LAST.get(group[0][1], 0)):
             after = self.vote_ticket if kind is Accepted else self.written if kind in GATED else NO_TICKET
-            build: Callable[[Any], Message] = kind
             start = total = 0
             if len(items) > ITEMS_MAX or sum(sizes) > self.options.chunk_bytes_max:
                 for end, size in enumerate(sizes):
                     if end > start and (total + size > self.options.chunk_bytes_max or end - start >= ITEMS_MAX):
-                        self.effects.sends.append(Send(to, build(tuple(items[start:end])), after))
+                        self.effects.sends.append(Send(to, kind(tuple(items[start:end])), after))
                         start, total = end, 0
                     total += size
-            self.effects.sends.append(Send(to, build(tuple(items[start:])), after))
+            self.effects.sends.append(Send(to, kind(tuple(items[start:])), after))
         return super().finish()

@@ -37,7 +37,7 @@ from .failure_detector import FailureDetector
 from .log import Logs, ObjectLog
 from .messages import AcceptedValue, Forward, ObjectBallot, Offer, Prepare, Promised, Redirect, Relay, Slot
 from .replication import CommandId, Replication, UnpackedBundle
-from .state import WPaxosState
+from .state import Kind, WPaxosState
 
 CAMPAIGNS_MAX: Final = 1024
 """Concurrent claims; further ones wait for a tick."""
@@ -61,33 +61,27 @@ If no owner can be reached or established, the limit is 1 for a command that was
 """
 
 
-class _PromiseState:
+class _PromiseState(msgspec.Struct, eq=False):
     """The parts of one member's promise that have arrived."""
 
-    __slots__ = ("delivered", "total", "held")
-
-    def __init__(self) -> None:
-        self.delivered = -1
-        self.total = 0
-        self.held: dict[int, AcceptedValue] = {}
+    delivered: int = -1
+    total: int = 0
+    held: dict[int, AcceptedValue] = {}
 
     @property
     def complete(self) -> bool:
         return self.delivered >= 0 and sum(each > self.delivered for each in self.held) == self.total
 
 
-class Campaign:
+class Campaign(msgspec.Struct, eq=False):
     """A claim in progress for one object."""
 
-    __slots__ = ("ballot", "ticket", "answers", "waiting", "sent_at")
-
-    def __init__(self, ballot: Ballot, ticket: Ticket, now: float) -> None:
-        self.ballot = ballot
-        self.ticket = ticket
-        self.answers: dict[ReplicaId, _PromiseState] = {}
-        self.waiting: dict[CommandId, tuple[ReplicaId, Command]] = {}
-        """Commands that peers forwarded during the claim."""
-        self.sent_at = now
+    ballot: Ballot
+    ticket: Ticket
+    sent_at: float
+    answers: dict[ReplicaId, _PromiseState] = {}
+    waiting: dict[CommandId, tuple[ReplicaId, Command]] = {}
+    """Commands that peers forwarded during the claim."""
 
 
 class _PendingCommand(msgspec.Struct, eq=False, gc=False):
@@ -222,7 +216,7 @@ class ObjectStealer:
         if name in self.campaigns:
             return
         owner = log.promised.replica
-        kind: type[Forward | Relay] = Forward
+        kind: Kind = Forward
         if lost or self._lost(owner):
             if self._detector.may_claim():
                 self.claim(log)
@@ -524,8 +518,6 @@ class ObjectStealer:
         else:
             able = not self._lost(log.promised.replica) or log.name in self.campaigns or detector.may_claim()
         return not able and detector.helper() is None
-
-    # -------------------------------------------------------------------------------------------------------- queries
 
     def check(self) -> None:
         """Assert the invariants of claims and waiting commands."""

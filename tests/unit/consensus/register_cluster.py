@@ -176,7 +176,7 @@ class Cluster:
         return delivered
 
     def deliver_all(self) -> None:
-        """Deliver until nothing moves."""
+        """Deliver messages until none is left."""
         while self.deliver():
             pass
 

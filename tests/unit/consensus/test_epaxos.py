@@ -298,7 +298,7 @@ def test_a_vote_that_a_crash_undoes_has_not_been_counted(spec):
     story.lose = lambda sender, to, message: False
     story[1].start()
     story.wait(10)
-    assert not done, "what was acknowledged stood on one disk"
+    assert not done, "an acknowledged write was on only one disk"
 
 
 @catches("instance minted twice")
@@ -917,7 +917,7 @@ def test_a_vote_holds_for_an_instance_that_was_executed_in_a_snapshot_and_is_not
             requests, peer.snapshot_requests = peer.snapshot_requests, []
             for request in requests:
                 installed |= story[request.peer].up and peer.install_from(story[request.peer])
-    assert installed, "replica 3 stands at a state in which the second instance is not executed"
+    assert installed, "replica 3 is in a state in which the second instance is not executed"
     story[1].start()
     story.wait(5)
     assert [story[member].image.writes[b"y"] for member in (1, 2, 3)] == [[b"voted"]] * 3
@@ -1194,11 +1194,11 @@ def test_records_that_a_peer_lacks_are_discarded_if_a_snapshot_helps_it_or_it_is
     for number in range(5):
         story[1].propose_commands(write(b"a%d" % number, b"x"))
     story.wait(1.5)
-    assert floor_of(story[1]) == [4, 0, 0], "it has told that it has nothing"
+    assert floor_of(story[1]) == [4, 0, 0], "it reported that it has nothing"
     story.isolate(3)
     story[2].propose_commands(write(b"b", b"x"), write(b"c", b"x"), write(b"d", b"x"))
     story.wait(5)
-    assert floor_of(story[2]) == [0, 0, 0], "it was heard of not long ago, and has got further perhaps"
+    assert floor_of(story[2]) == [0, 0, 0], "it reported recently, and may have advanced since"
     story.wait(6)
     assert floor_of(story[2]) == [4, 2, 0]
 

@@ -142,7 +142,7 @@ def test_keys_follow_their_regions_log_into_the_next_epoch():
     assert set(before.moving) == {b"b", b"c"}
     after = new_locations(before.bequeath([MASTER, 2, 1, None]))
     assert after.of(b"a").log == 2
-    assert after.of(b"b").log == 1, "it has left for there, and nothing is under way between two epochs"
+    assert after.of(b"b").log == 1, "it had departed for that log, and no move spans epochs"
     assert after.of(b"c").log == MASTER, "a key of a removed region returns to its initial log"
     assert not after.moving
     after.check()
@@ -344,7 +344,7 @@ def test_a_key_that_only_a_lost_region_and_one_replica_know_blocks_no_other():
     for _ in range(4):
         cluster[4].put(b"k", b"moves")
         cluster.wait(0.5)
-    assert cluster[4].inner._locations.of(b"k").left, "it is on its way"
+    assert cluster[4].inner._locations.of(b"k").left, "the key is moving"
     for replica in (1, 2, 3, 4):
         cluster[replica].crash()
     cluster.wait(2.0)

@@ -130,7 +130,7 @@ def test_quorums_follow_from_the_zones(zones, options, sizes):
         ("abc", {"f_z": 2}, "f_z: losing 2 zones needs 5 zones"),
         ("ab", {"f_z": 1}, "f_z: losing 1 zones needs 3 zones"),
         ("abc", {"f_z": -2}, "f_z"),
-        ("abc", {"zones": 3}, "zones: the members say"),
+        ("abc", {"zones": 3}, "zones: the members already have zones"),
         (("a", "b", ""), {}, "replica 3 has neither a zone nor a region"),
         (("", "", ""), {"zones": 4}, "zones: 4 zones cannot share 3 members"),
         (("", "", "", ""), {"zones": 3}, "the same number of members"),
