@@ -68,7 +68,6 @@ class RegisterHandover(HandoverState):
         self.handover = StateHandover(state, configuration, self, quorums_of, pause_s=repeat_s)
 
     def freeze(self) -> bool:
-        """Drain the operations in flight."""
         return self._drain()
 
     def frontier(self) -> Frontier:
@@ -76,7 +75,6 @@ class RegisterHandover(HandoverState):
         return {}
 
     def copied(self, source: ReplicaId, *, frozen: bool) -> bool:
-        """Return True if the copy from ``source`` is complete."""
         copy = self._copies.get((source, frozen))
         return copy is not None and copy.complete
 

@@ -20,8 +20,6 @@ DRAIN_INTERVALS: Final = 3
 
 
 class Phase(Enum):
-    """The phase of an operation."""
-
     QUERY = 1
     STORE = 2
 
@@ -63,7 +61,6 @@ class OperationTable:
         self._queue_max = queue_max
         self._queue_bytes_max = queue_bytes_max
         self._bytes = 0
-        """Total size of their commands."""
         self._next_request = state.incarnation << 32
         self._ending_by: float | None = None
         """The deadline for draining; None until the epoch ends."""
@@ -107,7 +104,6 @@ class OperationTable:
             yield operation
 
     def forget(self, operation: Operation) -> None:
-        """Remove a finished operation."""
         del self.in_flight[operation.request]
         self._bytes -= _weight(operation.command)
 

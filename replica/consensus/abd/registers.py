@@ -84,7 +84,6 @@ class RegisterStore:
         return NO_TICKET, register
 
     def stamp_of(self, key: bytes) -> Stamp:
-        """Return the stamp stored under a key."""
         held = self.held(key)[1]
         return NEVER if held is None else held.stamp
 
@@ -155,7 +154,6 @@ class RegisterStore:
         self.fresh = {}
 
     def send_replies(self) -> None:
-        """Send the queued replies."""
         sends, chunk = self._state.effects.sends, self.chunk_bytes_max
         for (peer, after), (found, requests) in self._outgoing.items():
             for some_found in split_by_size(found, _result_bytes, chunk):

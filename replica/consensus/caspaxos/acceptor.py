@@ -23,7 +23,6 @@ class Acceptor:
         self._fresh = {}
 
     def held(self, key: bytes) -> Register:
-        """Return the register of a key."""
         fresh = self._fresh.get(key)
         if fresh is not None:
             return fresh
@@ -32,7 +31,6 @@ class Acceptor:
         return stored or EMPTY
 
     def promised(self, key: bytes) -> Ballot:
-        """Return the highest ballot promised for a key."""
         return self.held(key).promised
 
     def _write(self, key: bytes, register: Register) -> None:

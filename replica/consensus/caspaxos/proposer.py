@@ -185,7 +185,6 @@ class Proposer:
         self.proposals.append(Proposal(round_.request, round_.key, round_.ballot, round_.record))
 
     def on_vote(self, sender: ReplicaId, vote: Vote) -> None:
-        """Handle a vote."""
         round_ = self._rounds.get(vote.request)
         if round_ is None or not round_.proposed or round_.backing_off:
             return

@@ -43,6 +43,9 @@ ITEM_BYTES = 96
 """Estimated size of a message item, without its key and record."""
 
 
+_MESSAGE_OF: dict[type, Any] = {PrepareItem: Prepare, Proposal: Accept, Promise: Promised, Vote: Accepted}
+
+
 class CasPaxos(Protocol):
     """One CASPaxos replica. The package docstring describes the protocol."""
 
@@ -65,7 +68,6 @@ class CasPaxos(Protocol):
         return self._state.finish()
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """Handle events and return their effects, batched."""
         state, proposer = self._state, self._proposer
         state.begin(now)
         self._acceptor.begin()
@@ -148,7 +150,8 @@ class CasPaxos(Protocol):
 
     def _pack(self, items: Sequence[Any]) -> Iterable[Message]:
         """Return the items in messages of bounded size."""
-        return map(_message, split_by_size(items, _item_bytes, self._options.chunk_bytes_max))
+        chunks = split_by_size(items, _item_bytes, self._options.chunk_bytes_max)
+        return (_MESSAGE_OF[type(chunk[0])](chunk) for chunk in chunks)
 
     def status(self) -> Status:
         """Return this replica's status. All replicas have the same role."""
@@ -164,21 +167,8 @@ class CasPaxos(Protocol):
         )
 
     def check(self) -> None:
-        """Assert the proposer's invariants."""
         self._proposer.check()
 
 
 def _item_bytes(item: object) -> int:
     return ITEM_BYTES + len(getattr(item, "key", b"")) + len(getattr(item, "record", b""))
-
-
-def _message(items: tuple[Any, ...]) -> Message:
-    match items[0]:
-        case PrepareItem():
-            return Prepare(items)
-        case Proposal():
-            return Accept(items)
-        case Promise():
-            return Promised(items)
-        case _:
-            return Accepted(items)

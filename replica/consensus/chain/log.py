@@ -22,8 +22,6 @@ DELIVER_SLOTS_MAX: Final = 1024
 
 
 class Log:
-    """One replica's log."""
-
     def __init__(self, state: StepState, tail_slots: int) -> None:
         self._state = state
         self._tail_slots = tail_slots
@@ -171,6 +169,5 @@ class Log:
             self._state.writes.append(Put(STATE_TABLE, MARKS_KEY, marks))
 
     def check(self) -> None:
-        """Assert the order of the marks."""
         assert self.floor <= self.delivered <= self.decided <= self.matched <= self.last
         assert sorted(self._held) == list(range(self.delivered + 1, self.last + 1))

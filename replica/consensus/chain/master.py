@@ -16,7 +16,6 @@ from replica.consensus.composition.embedding import EmbeddedProtocol
 from replica.consensus.interface import (
     Command,
     Context,
-    Deliver,
     Effects,
     Event,
     Message,
@@ -119,15 +118,12 @@ class Master:
 
     def _apply_effects(self, effects: Effects) -> None:
         for delivery in effects.deliveries:
-            self._apply_delivery(delivery)
+            for command in delivery.commands:
+                view = _views.decode(command.payload)
+                if view.number == self.view.number + 1:
+                    self._adopt(delivery.position, view)
         if effects.snapshot_wish is not None:
             self._state.send(effects.snapshot_wish.peer, ViewRequest())
-
-    def _apply_delivery(self, delivery: Deliver) -> None:
-        for command in delivery.commands:
-            view = _views.decode(command.payload)
-            if view.number == self.view.number + 1:
-                self._adopt(delivery.position, view)
 
     def _adopt(self, slot: int, view: View) -> None:
         state = self._state
@@ -136,7 +132,6 @@ class Master:
         self._recorded.append((state.written, slot))
 
     def check(self) -> None:
-        """Assert the log's invariants."""
         self._part.check()
 
 

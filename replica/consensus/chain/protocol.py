@@ -184,7 +184,6 @@ class Chain(Protocol):
         return state.finish()
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """Handle events and return their effects."""
         state = self._state
         state.begin(now)
         for event in events:
@@ -541,7 +540,6 @@ class Chain(Protocol):
             )
 
     def status(self) -> Status:
-        """Return this replica's status."""
         index, log = self._index, self._log
         last = len(self._members) - 1
         role = "spare" if index is None else "head" if index == 0 else "tail" if index == last else "middle"
@@ -559,7 +557,6 @@ class Chain(Protocol):
         )
 
     def check(self) -> None:
-        """Assert the invariants of this replica."""
         self._log.check()
         assert self._index is None or self._log.matched == self._log.last, "a member holds unmatched entries"
         self._master.check()

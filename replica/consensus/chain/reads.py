@@ -30,7 +30,6 @@ class Reads:
             self._arrived.append(token)
 
     def on_commit_reply(self, sender: ReplicaId, message: CommitReply) -> None:
-        """Count a member's reply."""
         if message.round == self._round and message.number == self._number:
             self._missing.discard(sender)
             self._index = max(self._index, message.decided)

@@ -33,8 +33,6 @@ class Hint(msgspec.Struct):
 
 
 class HintedHandoff:
-    """The hints of one replica."""
-
     def __init__(
         self,
         state: StepState,

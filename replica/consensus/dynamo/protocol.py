@@ -106,7 +106,6 @@ class Dynamo(Protocol):
         return self._finish()
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """Handle events and return their effects, batched."""
         state = self._state
         state.begin(now)
         for event in events:

@@ -20,7 +20,6 @@ class Ring:
         self._heard_at: dict[ReplicaId, float] = {}
 
     def of(self, key: bytes) -> tuple[ReplicaId, ...]:
-        """Return the homes of a key."""
         return self._rings[crc32(key) % len(self._rings)]
 
     def is_home(self, key: bytes) -> bool:
@@ -32,7 +31,6 @@ class Ring:
         self._begun_at = self._state.now
 
     def heard(self, replica: ReplicaId) -> None:
-        """Record that a message arrived from a peer."""
         self._heard_at[replica] = self._state.now
 
     def is_silent(self, replica: ReplicaId) -> bool:

@@ -20,17 +20,7 @@ from replica.consensus.interface import Discard, Frontier, ReplicaId, SnapshotWi
 from .execution import Execution
 from .instance import Space
 from .instances import Instances
-from .messages import (
-    VALUES_TABLE,
-    VOTES_TABLE,
-    Commit,
-    Dependencies,
-    Entry,
-    Fetch,
-    FetchReply,
-    Progress,
-    instance_key,
-)
+from .messages import VALUES_TABLE, VOTES_TABLE, Commit, Dependencies, Entry, Fetch, FetchReply, Progress, instance_key
 from .rounds import Rounds
 from .state import QUIET_TICKS, EPaxosState
 
@@ -215,7 +205,7 @@ class CatchUp:
         """
         instances = self._instances
         covered = map(min, instances.numbers(frontier), instances.executed)
-        numbers = [retention.floor(number) for retention, number in zip(instances.tails, covered, strict=True)]
+        numbers = [retention.floor(number) for retention, number in zip(instances.retention, covered, strict=True)]
         for limit in self._retention_limits():
             numbers = list(map(min, numbers, limit))
         self._discard(numbers)

@@ -35,15 +35,7 @@ import msgspec
 
 from replica.consensus.handover import TIMER, ConfigurationAgreement, Decree
 from replica.consensus.handover.messages import BOUND, MEMBERS, MESSAGES, DecreeDecided
-from replica.consensus.interface import (
-    Context,
-    Message,
-    Reason,
-    Reconfigure,
-    ReplicaId,
-    Sealed,
-    Send,
-)
+from replica.consensus.interface import Context, Message, Reason, Reconfigure, ReplicaId, Sealed, Send
 from replica.consensus.option_checks import options_of
 
 from .instances import Instances
@@ -72,7 +64,7 @@ class EpochEnd:
         """The final executed number in the space of each former member."""
         pause_s = state.options.retransmit_s
         self._pause_s = pause_s
-        self._choice = ConfigurationAgreement(
+        self._agreement = ConfigurationAgreement(
             state,
             context.configuration,
             lambda each: quorums_of(each, options_of(each, EPaxosOptions)),
@@ -91,7 +83,7 @@ class EpochEnd:
 
     def start(self) -> None:
         """Resume from stable storage. Raises `CorruptRecord`."""
-        self._choice.restore()
+        self._agreement.restore()
         self._bound.restore()
         self._apply_decrees()
         self._schedule()
@@ -99,11 +91,10 @@ class EpochEnd:
     @property
     def closing(self) -> bool:
         """True once the next configuration is decided."""
-        return self._choice.successor is not None
+        return self._agreement.successor is not None
 
     def on_reconfigure(self, event: Reconfigure) -> None:
-        """Handle a reconfiguration request."""
-        self._choice.on_reconfigure(event)
+        self._agreement.on_reconfigure(event)
         self._schedule()
 
     def on_message(self, sender: ReplicaId, message: Message) -> None:
@@ -111,25 +102,24 @@ class EpochEnd:
         if getattr(message, "subject", None) == BOUND:
             self._bound.hear(sender, message)
         else:
-            self._choice.hear(sender, message)
+            self._agreement.hear(sender, message)
             if isinstance(message, DecreeDecided):
                 self._aware.add(sender)
         self._apply_decrees()
         self._schedule()
 
     def on_progress(self, sender: ReplicaId, message: Progress) -> None:
-        """Record how far a peer has executed."""
         self._executed[sender] = message.executed
 
     def on_timer(self) -> None:
         """Retransmit, once per interval."""
         self._timer_at = None
-        self._choice.repeat()
+        self._agreement.repeat()
         self._bound.tell_all()
 
     def advance(self) -> None:
         """Advance both decrees at the end of a step. Call while `active`."""
-        self._choice.settle()
+        self._agreement.settle()
         self._bound.settle()
         self._apply_decrees()
         if self.closing:
@@ -195,18 +185,18 @@ class EpochEnd:
         """Seal the epoch if everything up to the bound is executed. Call after the step's deliveries."""
         executed = self._instances.executed
         if self._ends and executed == self._ends:
-            assert self._choice.successor is not None
-            staying = self._choice.staying
+            assert self._agreement.successor is not None
+            staying = self._agreement.staying
             if self._state.replica not in staying and self._ends not in map(self._executed.get, staying):
                 return
             self._state.post_some(sorted(self._aware - staying), Progress(executed, self._instances.proposed))
             frontier = {**self._past, **self._instances.frontier(executed)}
-            self._state.effects.sealed = Sealed(frontier, self._choice.successor)
+            self._state.effects.sealed = Sealed(frontier, self._agreement.successor)
 
     def _schedule(self) -> None:
         """Update `active`, and set the timer if there is work to do."""
         state = self._state
-        self.active = self.closing or self._choice.proposing
+        self.active = self.closing or self._agreement.proposing
         if self.active and self._timer_at is None:
             self._timer_at = state.now + self._pause_s
             state.timer(TIMER, self._timer_at)

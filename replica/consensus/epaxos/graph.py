@@ -52,10 +52,8 @@ class DependencyGraph:
                 if rows is None:
                     by_key[key] = {rank: [mark]}
                     continue
-                row = rows.get(rank)
-                if row is None:
-                    rows[rank] = [mark]
-                elif row[-1] < mark:
+                row = rows.setdefault(rank, [])
+                if not row or row[-1] < mark:
                     row.append(mark)
                 else:
                     insort(row, mark)

@@ -140,9 +140,7 @@ class _Generation:
         self.reach[rank] = max(self.reach[rank], number)
 
     def against(self, rank: int, access: AccessSet, dependencies: Dependencies) -> tuple[int, int] | None:
-        """Return an instance beyond ``dependencies``, outside the space of ``rank``, that interferes with
-        ``access``.
-        """
+        """Return an instance of another space, beyond ``dependencies``, that interferes with ``access``."""
         if not any(r != rank and top > dependencies[r] for r, top in enumerate(self.top)):
             return None
         n = len(dependencies)

@@ -49,7 +49,6 @@ class Instance:
 
     @property
     def decided(self) -> bool:
-        """True if the instance is committed."""
         return self.phase is Phase.COMMITTED
 
     def __repr__(self) -> str:
@@ -76,5 +75,4 @@ class Space:
     """The known, unexecuted instances."""
 
     def has_executed(self, number: int) -> bool:
-        """Return True if the instance has been executed here."""
         return number <= self.executed or number in self.above

@@ -48,8 +48,6 @@ RECOVERY_TIMEOUT_MAX_S: Final = 8.0
 
 
 class Instances:
-    """The instances of all spaces."""
-
     def __init__(self, state: EPaxosState) -> None:
         self._state = state
         self.spaces = tuple(Space(member, rank) for rank, member in enumerate(state.members))
@@ -60,7 +58,7 @@ class Instances:
         self.reached = list(state.no_dependencies)
         """By rank, the longest prefix ever executed. This replica's proposals follow it."""
         self.undecided: dict[InstanceId, Instance] = {}
-        self.tails = tuple(LogRetention(state.options) for _ in state.members)
+        self.retention = tuple(LogRetention(state.options) for _ in state.members)
         """By rank, the executed instances that are retained on disk."""
         self._sizes = list(state.no_dependencies)
         self.pending = DependencyGraph(self.spaces)
@@ -97,7 +95,6 @@ class Instances:
         return self.by_member[space].live.get(number)
 
     def has_executed(self, space: ReplicaId, number: int) -> bool:
-        """Return True if the instance has been executed here."""
         return self.by_member[space].has_executed(number)
 
     def obtain(self, space: ReplicaId, number: int) -> Instance:
@@ -230,7 +227,7 @@ class Instances:
                 space.above.discard(number)
             space.executed = number
             self.reached[space.rank] = max(self.reached[space.rank], number)
-            self.tails[space.rank].delivered(number, self._sizes[space.rank])
+            self.retention[space.rank].delivered(number, self._sizes[space.rank])
             self._sizes[space.rank] = 0
         else:
             space.above.add(instance.number)
@@ -287,7 +284,7 @@ class Instances:
                 self.undecided.pop(instance.id, None)
                 if instance.access is not None and not (instance.noop and instance.decided):
                     self.pending.remove(instance)
-            self.tails[space.rank].clear()
+            self.retention[space.rank].clear()
             again = space.above | set(range(number + 1, space.executed + 1))
             space.above = set()
             space.decided = space.known = 0
@@ -401,7 +398,6 @@ class Instances:
                 yield _trace(instance)
 
     def check(self) -> None:
-        """Assert the invariants of the marks."""
         state = self._state
         for space in self.spaces:
             assert self.floor[space.rank] <= space.executed, "records discarded that were not executed"

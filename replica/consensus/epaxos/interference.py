@@ -134,7 +134,6 @@ class ConflictIndex:
         return len(self._young) + len(self._old)
 
     def add(self, rank: int, number: int, access: AccessSet) -> None:
-        """Index an instance."""
         n, young = self._n, self._young
         for keys, place in ((access.writes, rank), (access.reads, n + rank)):
             for key in keys:

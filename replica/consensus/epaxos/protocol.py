@@ -98,7 +98,6 @@ class EPaxos(Protocol):
         return self._finish_step()
 
     def step(self, now: float, events: Sequence[Event]) -> Effects:
-        """Handle events and return their effects."""
         state = self._state
         state.begin(now)
         for event in events:
@@ -185,7 +184,6 @@ class EPaxos(Protocol):
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
-        """Return this replica's status."""
         state, instances = self._state, self._instances
         return Status(
             role="proposer" if state.voting else "learner",
@@ -224,7 +222,6 @@ class EPaxos(Protocol):
         )
 
     def check(self) -> None:
-        """Assert the invariants of this replica."""
         self._instances.check()
         self._execution.check()
         self._rounds.check()

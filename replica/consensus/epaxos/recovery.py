@@ -76,8 +76,6 @@ GAPS_MAX: Final = 64
 
 
 class RecoveryStage(Enum):
-    """The stage of a recovery."""
-
     PREPARING = "preparing"
     VALIDATING = "validating"
     WAITING = "waiting"
@@ -112,8 +110,6 @@ def _unchanged(attempt: Attempt) -> list[RecoverReply]:
 
 
 class Recovery:
-    """The recoveries of this replica."""
-
     def __init__(self, state: EPaxosState, instances: Instances, rounds: Rounds, execution: Execution) -> None:
         self._state = state
         self._instances = instances
@@ -389,7 +385,6 @@ class Recovery:
         self._rounds.accept(instance, attempt.ballot, noop, dependencies, holders=holders)
 
     def check(self) -> None:
-        """Assert the invariants of recoveries."""
         assert len(self.attempts) <= RECOVERIES_MAX
         for name, attempt in self.attempts.items():
             assert name == attempt.instance.id

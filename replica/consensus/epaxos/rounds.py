@@ -43,8 +43,6 @@ DEFERRED_BYTES_MAX: Final = 64 << 10
 
 
 class Stage(Enum):
-    """The phase of a round."""
-
     PREACCEPTING = "pre-accepting"
     ACCEPTING = "accepting"
 
@@ -65,8 +63,6 @@ class Round(msgspec.Struct, eq=False):
 
 
 class Rounds:
-    """The rounds of this replica."""
-
     def __init__(self, state: EPaxosState, instances: Instances, execution: Execution) -> None:
         self._state = state
         self._instances = instances
@@ -85,7 +81,6 @@ class Rounds:
     # ------------------------------------------------------------------------------------------------------- proposing
 
     def on_proposed(self, commands: tuple[Command, ...]) -> None:
-        """Enqueue clients' commands."""
         self.intake.offer(commands)
 
     def advance(self) -> None:
@@ -165,13 +160,7 @@ class Rounds:
     # ---------------------------------------------------------------------------------------------------------- voting
 
     def accept(
-        self,
-        instance: Instance,
-        ballot: Ballot,
-        noop: bool,
-        dependencies: Dependencies,
-        *,
-        holders: set[ReplicaId],
+        self, instance: Instance, ballot: Ballot, noop: bool, dependencies: Dependencies, *, holders: set[ReplicaId]
     ) -> None:
         """Start an Accept round at ``ballot``, which this replica owns and has promised, with its own vote first."""
         state = self._state
@@ -205,7 +194,6 @@ class Rounds:
             state.post_some(some, message)
 
     def on_accepted(self, sender: ReplicaId, message: Accepted) -> None:
-        """Count a vote."""
         round_ = self.rounds.get((message.space, message.number))
         if round_ is None or round_.stage is not Stage.ACCEPTING or round_.ballot != message.ballot:
             return
@@ -339,7 +327,6 @@ class Rounds:
                     )
 
     def check(self) -> None:
-        """Assert the invariants of rounds."""
         self.intake.check()
         state = self._state
         for name, round_ in self.rounds.items():

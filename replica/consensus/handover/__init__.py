@@ -54,10 +54,4 @@ from .agreement import TIMER, ConfigurationAgreement
 from .decree import Decree
 from .transfer import HandoverState, StateHandover
 
-__all__ = [
-    "TIMER",
-    "ConfigurationAgreement",
-    "Decree",
-    "HandoverState",
-    "StateHandover",
-]
+__all__ = ["TIMER", "ConfigurationAgreement", "Decree", "HandoverState", "StateHandover"]

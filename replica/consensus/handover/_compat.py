@@ -10,11 +10,6 @@ Estate = HandoverState
 Inheritance = StateHandover
 
 # Without these, importing a submodule under the old path would load a second copy with distinct message classes.
-for _old, _new in (
-    ("choice", "agreement"),
-    ("inheritance", "transfer"),
-    ("decree", "decree"),
-    ("messages", "messages"),
-    ("planted", "planted"),
-):
-    sys.modules[f"replica.consensus.succession.{_old}"] = import_module(f"{__package__}.{_new}")
+_MOVED = {"choice": "agreement", "inheritance": "transfer"}
+for _name in (*_MOVED, "decree", "messages", "planted"):
+    sys.modules[f"replica.consensus.succession.{_name}"] = import_module(f"{__package__}.{_MOVED.get(_name, _name)}")

@@ -75,16 +75,14 @@ class StateHandover:
         pause_s: float,
         bugs: frozenset[str] = frozenset(),
     ) -> None:
-        """``quorums_of`` raises `ConfigurationError` for an invalid configuration; ``pause_s`` is the retry
-        interval.
-        """
+        """``quorums_of`` raises `ConfigurationError` if invalid; ``pause_s`` is the retry interval."""
         self._state = turn
         self._configuration = configuration
         self._data = estate
         self._quorums_of = quorums_of
         self._quorums = quorums_of(configuration)
         self._pause_s = pause_s
-        self._choice = ConfigurationAgreement(turn, configuration, quorums_of, pause_s=pause_s)
+        self._agreement = ConfigurationAgreement(turn, configuration, quorums_of, pause_s=pause_s)
         self.complete = True
         """True if this replica holds every write acknowledged before this epoch. If not, it must not vote."""
         self.frozen = False
@@ -108,7 +106,7 @@ class StateHandover:
     def start(self) -> None:
         """Resume from stable storage. Raises `CorruptRecord`."""
         state, epoch = self._state, self._state.epoch
-        self._choice.restore()
+        self._agreement.restore()
         # The first epoch has no predecessor to copy from.
         self.complete = epoch == 1 or self._is_recorded_complete(epoch)
         if self.complete:
@@ -146,7 +144,7 @@ class StateHandover:
 
     def on_reconfigure(self, event: Reconfigure) -> None:
         """Handle a reconfiguration request."""
-        self._choice.on_reconfigure(event)
+        self._agreement.on_reconfigure(event)
         self._schedule()
 
     def on_message(self, sender: ReplicaId, message: Message) -> None:
@@ -155,7 +153,7 @@ class StateHandover:
         if isinstance(message, Complete):
             self._on_complete(sender, message)
         else:
-            self._choice.hear(sender, message)
+            self._agreement.hear(sender, message)
             self._close_if_decided()
         self._schedule()
 
@@ -163,7 +161,7 @@ class StateHandover:
         """Retransmit, once per interval."""
         self._timer_at = None
         self._intervals += 1
-        self._choice.repeat()
+        self._agreement.repeat()
         if not self.serves or self.closing or (self._state.epoch > 1 and self._intervals % GOSSIP_INTERVALS == 0):
             self._broadcast_complete()
         self._copy()
@@ -183,7 +181,7 @@ class StateHandover:
     # ---------------------------------------------------------------------------------------------------------- closing
 
     def _close_if_decided(self) -> None:
-        if not self.closing and self._choice.successor is not None:
+        if not self.closing and self._agreement.successor is not None:
             self.closing = True
             self._ready = None
             self._known = set()
@@ -194,7 +192,7 @@ class StateHandover:
     def settle(self) -> None:
         """Advance the handover at the end of a step. Call while `active`."""
         state = self._state
-        self._choice.settle()
+        self._agreement.settle()
         self._close_if_decided()
         if self.closing and not self.frozen and self._is_precopied():
             self.frozen = self._data.freeze()
@@ -213,9 +211,9 @@ class StateHandover:
             self.complete = self.complete or not self.closing
             self._broadcast_complete()
         if self.frozen and self._may_leave():
-            assert self._choice.successor is not None
+            assert self._agreement.successor is not None
             self._broadcast_complete()
-            state.effects.sealed = Sealed(self._data.frontier(), self._choice.successor)
+            state.effects.sealed = Sealed(self._data.frontier(), self._agreement.successor)
         self._schedule()
 
     def _sources(self) -> list[ReplicaId]:
@@ -241,10 +239,7 @@ class StateHandover:
             self._data.copy(source, frozen=frozen)
 
     def _is_precopied(self) -> bool:
-        """Return True if pre-copying is finished.
-
-        Any quorum suffices. Additional sources may be gone for good, and waiting for them would block the change.
-        """
+        """Return True once any quorum is pre-copied. Waiting for further sources could block for ever."""
         return (
             not self._data.rehearses
             or self._intervals >= PRECOPY_INTERVALS_MAX
@@ -272,18 +267,18 @@ class StateHandover:
 
     def _may_leave(self) -> bool:
         """Return True if enough of the remaining members are complete."""
-        assert self._choice.successor is not None
-        staying = self._choice.staying
+        assert self._agreement.successor is not None
+        staying = self._agreement.staying
         known = self._known & staying
         return bool(known) and (
-            known == staying or self._quorums.phase2(known) or self._quorums_of(self._choice.successor).phase2(known)
+            known == staying or self._quorums.phase2(known) or self._quorums_of(self._agreement.successor).phase2(known)
         )
 
     def _schedule(self) -> None:
         """Update `active`, and set the timer if there is work to do."""
         state = self._state
         waits = state.epoch > 1 and not self._known.issuperset(self._configuration.replicas)
-        self.active = self.closing or not self.complete or self._choice.proposing or waits
+        self.active = self.closing or not self.complete or self._agreement.proposing or waits
         if self.active and self._timer_at is None:
             self._timer_at = state.now + self._pause_s
             state.timer(TIMER, self._timer_at)

@@ -93,15 +93,15 @@ class KeyLocations:
 
     def __init__(
         self,
-        birthplace: Callable[[bytes], int],
+        initial_log: Callable[[bytes], int],
         mark: bytes,
         delivered: Sequence[int],
         bugs: frozenset[str] = frozenset(),
     ) -> None:
-        """``birthplace`` returns the log of a key that has never moved. ``mark`` is the result of `mark` at the
+        """``initial_log`` returns the log of a key that has never moved. ``mark`` is the result of `mark` at the
         frontier ``delivered``. ``bugs`` is for tests only.
         """
-        self._birthplace = birthplace
+        self._initial_log = initial_log
         self._known: dict[bytes, Location] = _locations.decode(mark) if mark else {}
         self._bytes = sum(map(len, self._known)) + LOCATION_BYTES * len(self._known)
         self._changes: deque[tuple[int, int, bytes, Location | None]] = deque()
@@ -116,8 +116,7 @@ class KeyLocations:
         plant(self, bugs, __package__)
 
     def of(self, key: bytes) -> Location:
-        """Return the location of a key."""
-        return self._known.get(key) or Location(0, self._birthplace(key))
+        return self._known.get(key) or Location(0, self._initial_log(key))
 
     @property
     def full(self) -> bool:
@@ -126,12 +125,12 @@ class KeyLocations:
 
     def next_step(self, key: bytes) -> tuple[int, Entry] | None:
         """Return the next entry of a key's move and the log to propose it in, if the key is moving."""
-        place = self.of(key)
-        if place.ordered != place.moves + 1:
+        location = self.of(key)
+        if location.ordered != location.moves + 1:
             return None  # it has arrived, or has moved again and this replica lags
-        if place.left:
-            return place.to, Arrival(key, place.ordered, place.log, place.left)
-        return place.log, Departure(key, place.ordered)
+        if location.left:
+            return location.to, Arrival(key, location.ordered, location.log, location.left)
+        return location.log, Departure(key, location.ordered)
 
     # ------------------------------------------------------------------------------------------------------- the logs
 
@@ -153,7 +152,7 @@ class KeyLocations:
                     for each in content:
                         if not isinstance(each, Command):
                             self._apply(log, position, each)
-                        elif self.lives(each, log):
+                        elif self.lives_in(each, log):
                             kept.append(each)
                         else:
                             strays += 1
@@ -164,32 +163,32 @@ class KeyLocations:
     def _may_deliver(self, content: list[Entry | Command]) -> bool:
         return all(self.delivered[each.log] >= each.position for each in content if isinstance(each, Arrival))
 
-    def lives(self, command: Command, log: int) -> bool:
+    def lives_in(self, command: Command, log: int) -> bool:
         """Return True if a command's key lives in ``log``, as far as that log has been processed."""
-        place = self.of(key_of(command) or b"")
-        return place.log == log and not place.left
+        location = self.of(key_of(command) or b"")
+        return location.log == log and not location.left
 
-    def _implicit_departure(self, place: Location, position: int) -> int:
+    def _implicit_departure(self, location: Location, position: int) -> int:
         """Return ``position`` for a key in the master's own log, which departs with its move order; otherwise 0."""
-        return position if place.log == MASTER else 0
+        return position if location.log == MASTER else 0
 
     def _apply(self, log: int, position: int, entry: Entry) -> None:
-        place = self.of(entry.key)
+        location = self.of(entry.key)
         match entry:
-            case MoveOrder(key, number, to) if number == place.ordered + 1:
-                place = replace(place, ordered=number, to=to)
-                if not place.left and place.moves + 1 == number:
-                    place = replace(place, left=self._implicit_departure(place, position))
-            case Departure(key, number) if place.log == log and not place.left and number == place.moves + 1:
-                place = replace(place, left=position)
-            case Arrival(key, number) if number > place.moves:
-                place = replace(place, moves=number, log=log, left=0)
+            case MoveOrder(key, number, to) if number == location.ordered + 1:
+                location = replace(location, ordered=number, to=to)
+                if not location.left and location.moves + 1 == number:
+                    location = replace(location, left=self._implicit_departure(location, position))
+            case Departure(key, number) if location.log == log and not location.left and number == location.moves + 1:
+                location = replace(location, left=position)
+            case Arrival(key, number) if number > location.moves:
+                location = replace(location, moves=number, log=log, left=0)
             case _:
                 return  # a duplicate or late entry
         before = self._known.get(key)
         if before is None:
             self._bytes += len(key) + LOCATION_BYTES
-        self._known[key] = place
+        self._known[key] = location
         self._changes.append((log, position, key, before))
         self.changed[key] = self.changed.get(key, False) or isinstance(entry, Arrival)
         if self.next_step(key) is None:
@@ -206,17 +205,17 @@ class KeyLocations:
             if position <= frontier[log]:
                 break
             known[key] = before
-        return _encoder.encode({key: place for key, place in known.items() if place is not None})
+        return _encoder.encode({key: location for key, location in known.items() if location is not None})
 
-    def bequeath(self, logs: Sequence[int | None]) -> bytes:
+    def next_epoch_mark(self, logs: Sequence[int | None]) -> bytes:
         """Return the first mark of the next epoch. ``logs`` maps each log to its new number, or to None if it is gone.
 
         No move spans epochs: a key that has departed counts as arrived, and any other stays. Keys of a removed log
         return to their initial log, like keys that have never moved.
         """
         known: dict[bytes, Location] = {}
-        for key, place in self._known.items():
-            log = logs[place.to if place.left else place.log]
+        for key, location in self._known.items():
+            log = logs[location.to if location.left else location.log]
             if log is not None:
                 known[key] = Location(1, log, 0, 1)
         return _encoder.encode(known)

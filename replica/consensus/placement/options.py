@@ -30,9 +30,7 @@ class PlacementOptions(MultiPaxosOptions, frozen=True, kw_only=True):
     region, and is unavailable while the region is down.
     """
     begin_at_master: bool = False
-    """For ``vpaxos``: keys start in the master's region, not in one chosen by hash. In ``wankeeper`` they always start
-    at the master.
-    """
+    """For ``vpaxos``: start keys in the master's region, not by hash. ``wankeeper`` always starts at the master."""
     policy: str = "consecutive"
     """The migration policy: ``immediate``, ``consecutive``, ``majority`` or ``average``."""
     steal_after: int = 3

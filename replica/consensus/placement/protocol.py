@@ -32,14 +32,7 @@ from replica.consensus.slots.window import slot_key, slot_of
 from replica.consensus.wpaxos.policies import Policy
 
 from .locations import MASTER, Arrival, KeyLocations, MoveOrder, to_command
-from .options import (
-    PlacementOptions,
-    homes_by_log,
-    master_log,
-    quorums_by_log,
-    regions_of,
-    survives_region_loss,
-)
+from .options import PlacementOptions, homes_by_log, master_log, quorums_by_log, regions_of, survives_region_loss
 
 NEXT_TIMER: Final = "next"
 """Triggers another step when an entry was proposed after the logs were stepped."""
@@ -81,11 +74,11 @@ class RegionalLogs(PartitionedLogs):
         self._steps: dict[bytes, tuple[float, float]] = {}
         """For each moving key, when to propose its next step again, and the current backoff."""
         self._fetched_at: dict[int, float] = {}
-        self._load_locations = partial(KeyLocations, self._birthplace, bugs=bugs)
+        self._load_locations = partial(KeyLocations, self._initial_log, bugs=bugs)
         plant(self, bugs, __package__)
 
     @abstractmethod
-    def _birthplace(self, key: bytes) -> int:
+    def _initial_log(self, key: bytes) -> int:
         """Return the log of a key that has never moved."""
 
     @abstractmethod
@@ -136,7 +129,7 @@ class RegionalLogs(PartitionedLogs):
             region: log
             for log, region in enumerate(["", *regions_of(successor, options_of(successor, PlacementOptions))])
         }
-        return self._locations.bequeath([logs.get(region) for region in self._regions])
+        return self._locations.next_epoch_mark([logs.get(region) for region in self._regions])
 
     def _on_rare(self, event: Event) -> None:
         super()._on_rare(event)
@@ -147,9 +140,9 @@ class RegionalLogs(PartitionedLogs):
 
     def _route(self, key: bytes, command: Command) -> None:
         self._waiting.setdefault(key, {})[command.session, command.sequence] = command
-        place = self._locations.of(key)
-        if not place.left:  # otherwise it is submitted when the key arrives
-            self._offer(place.log, (command,))
+        location = self._locations.of(key)
+        if not location.left:  # otherwise it is submitted when the key arrives
+            self._offer(location.log, (command,))
 
     def _propose(self, commands: tuple[Command, ...]) -> None:
         super()._propose(commands)
@@ -158,7 +151,7 @@ class RegionalLogs(PartitionedLogs):
     def _on_forward(self, sender: ReplicaId, log: int, commands: tuple[Command, ...]) -> None:
         """Drop known strays, so that they take no slot. Their replica resubmits them when the key arrives."""
         super()._on_forward(
-            sender, log, tuple(each for each in commands if not each.count or self._locations.lives(each, log))
+            sender, log, tuple(each for each in commands if not each.count or self._locations.lives_in(each, log))
         )
         self._accessed(sender, commands)
 
@@ -206,22 +199,22 @@ class RegionalLogs(PartitionedLogs):
             key = key_of(command) if command.count else None
             if key is None:
                 continue
-            place = locations.of(key)
-            if place.left or place.ordered > place.moves or not self._leads[place.log]:
+            location = locations.of(key)
+            if location.left or location.ordered > location.moves or not self._leads[location.log]:
                 continue
             tracker = self._trackers.get(key)
             if tracker is None:
                 if len(self._trackers) >= TRACKED_KEYS_MAX:
                     self._trackers.clear()
-                cooldown_s = self._options.steal_rest_s if place.moves else 0.0
-                tracker = self._trackers[key] = AccessTracker(self._policy(place.log), now + cooldown_s)
+                cooldown_s = self._options.steal_rest_s if location.moves else 0.0
+                tracker = self._trackers[key] = AccessTracker(self._policy(location.log), now + cooldown_s)
             wanted = tracker.policy.accessed(self._region_of[by])
-            if wanted is None or now < tracker.cooldown_until or (locations.full and not place.moves):
+            if wanted is None or now < tracker.cooldown_until or (locations.full and not location.moves):
                 continue
             to = self._regions.index(wanted)
             if self._parts[to].status().leader is not None:  # otherwise the key would wait there for a leader
                 tracker.cooldown_until = now + BACKOFF_FACTOR_MAX * self._options.retransmit_s
-                self._parts[MASTER].events.append(Proposed((to_command(MoveOrder(key, place.moves + 1, to)),)))
+                self._parts[MASTER].events.append(Proposed((to_command(MoveOrder(key, location.moves + 1, to)),)))
 
     def _advance_move(self, key: bytes) -> None:
         """Propose the next entry of a key's move, if this replica leads the log that it belongs in."""

@@ -30,7 +30,7 @@ __all__ = ["PROTOCOL", "PlacementOptions"]
 class VPaxos(RegionalLogs):
     """One VPaxos replica."""
 
-    def _birthplace(self, key: bytes) -> int:
+    def _initial_log(self, key: bytes) -> int:
         if self._options.begin_at_master:
             return self._master_log
         return 1 + crc32(key) % (len(self._regions) - 1)

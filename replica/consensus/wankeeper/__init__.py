@@ -40,7 +40,7 @@ class RecallPolicy:
 class WanKeeper(RegionalLogs):
     """One WanKeeper replica."""
 
-    def _birthplace(self, key: bytes) -> int:
+    def _initial_log(self, key: bytes) -> int:
         return MASTER
 
     def _policy(self, log: int) -> Policy:

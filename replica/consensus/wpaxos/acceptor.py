@@ -98,7 +98,6 @@ class Acceptor:
         state.post_many((sender,), Accepted, votes)
 
     def on_decided(self, sender: ReplicaId, message: Decided) -> None:
-        """Learn an owner's decisions."""
         self._logs.decide(message.places)
         self._stealer.announced(sender, message.places)
 

@@ -51,7 +51,6 @@ class _Lag:
         """The position that each peer reported. The peer that is furthest may fail."""
 
     def record(self, peer: ReplicaId, position: int) -> None:
-        """Record a peer's position."""
         self.reported[peer] = max(position, self.reported.get(peer, 0))
         if position > self.position:
             self.peer, self.position = peer, position
@@ -73,7 +72,6 @@ class CatchUp:
         """By object, the number of its last change among the first ``_numbered`` of the feed."""
         self._numbered = 0
         self._names: set[str] = set()
-        """The objects in the feed."""
         self._peers: dict[ReplicaId, Heartbeat] = {}
         self._cursors: dict[ReplicaId, tuple[int, int]] = {}
         """For each peer, its incarnation and the last change that it has reported."""
@@ -142,7 +140,6 @@ class CatchUp:
         )
 
     def on_heartbeat(self, sender: ReplicaId, message: Heartbeat) -> None:
-        """Record a peer's heartbeat."""
         before = self._peers.get(sender)
         self._peers[sender] = message
         if before is None or before.incarnation != message.incarnation:
@@ -244,7 +241,6 @@ class CatchUp:
         return self._objects.export(name)
 
     def on_fetch_reply(self, sender: ReplicaId, message: FetchReply) -> None:
-        """Persist the received images."""
         for item in message.objects:
             self._logs.keep_image(self._logs[item.name], item.position, item.image)
 

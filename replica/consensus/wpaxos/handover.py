@@ -65,7 +65,6 @@ class ObjectHandover(HandoverState):
         return True
 
     def frontier(self) -> Frontier:
-        """Return the delivered position of each object."""
         return {log.name: log.delivered for log in self._logs.by_name.values() if log.delivered}
 
     def copied(self, source: ReplicaId, *, frozen: bool) -> bool:

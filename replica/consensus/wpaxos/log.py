@@ -19,16 +19,7 @@ from typing import Final
 import msgspec
 
 from replica.consensus.ballots import Ballot
-from replica.consensus.interface import (
-    Command,
-    Context,
-    CorruptRecord,
-    Deliver,
-    Install,
-    Put,
-    ReplicaId,
-    Ticket,
-)
+from replica.consensus.interface import Command, Context, CorruptRecord, Deliver, Install, Put, ReplicaId, Ticket
 from replica.consensus.slots.values import Seal, decode_batch, decode_value
 from replica.consensus.slots.window import slot_key, slot_of
 
@@ -131,7 +122,6 @@ class Logs:
         self._ready: dict[str, None] = {}
         """Objects that may have something to deliver."""
         self._next_record = 1
-        """The number of the next record of votes."""
         self._unmarked: dict[str, None] = {}
         """Objects whose mark on disk is behind."""
         self._images: deque[tuple[Ticket, str, int, bytes]] = deque()
@@ -414,10 +404,7 @@ class Logs:
     def deliver_bundle(
         self, proposals: Sequence[Proposal], logs: Sequence[ObjectLog], batches: Sequence[tuple[Command, ...]] | None
     ) -> list[Deliver]:
-        """Deliver a decided bundle's proposals, up to the first that is not the next of its object.
-
-        This does not call `on_delivered`.
-        """
+        """Deliver decided proposals up to the first that is out of order, without calling `on_delivered`."""
         now, unmarked = self._state.now, self._unmarked
         deliveries: list[Deliver] = []
         checksum = 0

@@ -242,7 +242,6 @@ class VotesRecord(Record, frozen=True, tag=1):
 
     @classmethod
     def of(cls, proposals: Sequence[Proposal], decided: Sequence[int]) -> VotesRecord:
-        """Return the record of these votes."""
         return cls(_encode((proposals, decided)))
 
     def votes(self, key: bytes) -> list[tuple[Proposal, int]]:

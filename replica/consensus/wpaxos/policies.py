@@ -36,7 +36,6 @@ class Consecutive:
         self._streak = 0
 
     def accessed(self, zone: str) -> str | None:
-        """See `Policy.accessed`."""
         self._streak = self._streak + 1 if zone == self._zone else 1
         self._zone = zone
         return zone if zone != self._own and self._streak >= self._count else None
@@ -52,7 +51,6 @@ class Majority:
         self._accesses = 0
 
     def accessed(self, zone: str) -> str | None:
-        """See `Policy.accessed`."""
         self._seen[zone] = self._seen.get(zone, 0) + 1
         self._accesses += 1
         if self._accesses < self._window:
@@ -73,7 +71,6 @@ class MovingAverage:
         self._shares: dict[str, float] = {own: 1.0}
 
     def accessed(self, zone: str) -> str | None:
-        """See `Policy.accessed`."""
         shares = {each: share * (1 - self._weight) for each, share in self._shares.items()}
         shares[zone] = shares.get(zone, 0.0) + self._weight
         self._shares = shares

@@ -79,9 +79,7 @@ class WPaxos(Protocol):
         successors: Callable[[Configuration], Quorums] = parse_quorums,
         bugs: frozenset[str] = frozenset(),
     ) -> None:
-        """``successors`` returns the quorums of a proposed configuration. ``bugs`` is for tests only (see
-        `planted`).
-        """
+        """``successors`` returns the quorums of a proposed configuration. ``bugs`` is for tests only."""
         assert context.objects is not None, "a protocol that orders by object needs context.objects"
         configuration = context.configuration
         quorums = quorums_of(configuration, options)
@@ -290,9 +288,7 @@ class WPaxos(Protocol):
 
     @property
     def patient(self) -> bool:
-        """True if `Persisted` can be deferred: an acceptor's votes are already queued, and an owner needs peers'
-        too.
-        """
+        """True if `Persisted` can be deferred, because this replica's own votes cannot decide anything yet."""
         waits = self._stealer.campaigns or self._logs.awaits_images or self._handover.active
         return not waits and self._replication.needs_others and self._bundles.needs_others
 

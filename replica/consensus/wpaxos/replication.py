@@ -41,7 +41,6 @@ class Ownership:
         self.log = log
         self.ballot = ballot
         self.next = log.delivered + 1
-        """The next position to propose in."""
         self.queue: deque[Command] = deque()
         self.known: dict[CommandId, None] = {}
         """Commands that are queued, or proposed and undelivered. Duplicates of them are dropped."""
@@ -81,7 +80,6 @@ class Replication:
         self._voted = False
         """True if a peer has voted since the first of those was cast."""
         self.undecided_bytes = 0
-        """Bytes of values that are proposed and undecided."""
 
     # ------------------------------------------------------------------------------------------------------ ownership
 
@@ -192,7 +190,6 @@ class Replication:
     # -------------------------------------------------------------------------------------------------------- counting
 
     def on_accepted(self, sender: ReplicaId, message: Accepted) -> None:
-        """Count a peer's votes."""
         self._voted |= self._count(sender, message.votes)
 
     def _count(self, voter: ReplicaId, votes: Iterable[Slot | Proposal]) -> bool:
@@ -330,7 +327,6 @@ class Replication:
         return sum(ownership.next - 1 - ownership.log.decided for ownership in ownerships)
 
     def check(self) -> None:
-        """Assert the invariants of owned objects."""
         state, undecided, waiting = self._state, 0, 0
         for name, ownership in self.ownerships.items():
             log = self._logs.by_name[name]

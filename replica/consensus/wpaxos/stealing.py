@@ -119,7 +119,6 @@ class ObjectStealer:
         self.pending: dict[CommandId, _PendingCommand] = {}
         self._by_name: dict[str, dict[CommandId, _PendingCommand]] = {}
         self.operations = 0
-        """The number of pending operations."""
         self._bytes = 0
         self._waiting = 0
         """The total number of peers' commands that wait for a claim."""
@@ -520,7 +519,6 @@ class ObjectStealer:
         return not able and detector.helper() is None
 
     def check(self) -> None:
-        """Assert the invariants of claims and waiting commands."""
         assert len(self.campaigns) <= CAMPAIGNS_MAX
         for name, campaign in self.campaigns.items():
             assert campaign.ballot == self._logs.by_name[name].promised, f"the claim of {name!r} was overtaken"

@@ -140,7 +140,7 @@ def test_keys_follow_their_regions_log_into_the_next_epoch():
         before.decided(log, position, (to_command(entry),))
     assert len(list(before.due())) == 6
     assert set(before.moving) == {b"b", b"c"}
-    after = new_locations(before.bequeath([MASTER, 2, 1, None]))
+    after = new_locations(before.next_epoch_mark([MASTER, 2, 1, None]))
     assert after.of(b"a").log == 2
     assert after.of(b"b").log == 1, "it had departed for that log, and no move spans epochs"
     assert after.of(b"c").log == MASTER, "a key of a removed region returns to its initial log"
