@@ -51,8 +51,7 @@ class Decided(Message, frozen=True, tag=4):
 class Heartbeat(Message, frozen=True, tag=5):
     """A heartbeat with the last decided position and the state of the sender's links.
 
-    ``hears`` lists the peers that it recently received from; ``reaches`` those linked both ways, or None if not
-    reported.
+    ``hears`` lists the peers that it recently received from; ``reaches`` those linked both ways (None: unreported).
     """
 
     number: int

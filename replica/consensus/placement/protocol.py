@@ -168,7 +168,7 @@ class RegionalLogs(PartitionedLogs):
 
     def _end_step(self) -> None:
         """Deliver the slots that are due, and advance moving keys."""
-        locations, core = self._locations, self._state
+        locations, state = self._locations, self._state
         for log, position, commands, strays in locations.due():
             self._deliver(log, position, commands)
             self._counters["strays"] += strays
@@ -181,7 +181,7 @@ class RegionalLogs(PartitionedLogs):
                 for command in [*self._waiting.get(key, {}).values()]:
                     self._route(key, command)
         if any(part.events for part in self._parts):
-            core.timer(NEXT_TIMER, core.now)
+            state.timer(NEXT_TIMER, state.now)
 
     def _tick(self) -> None:
         super()._tick()
@@ -240,9 +240,9 @@ class RegionalLogs(PartitionedLogs):
         """
         if self._survives_region_loss:
             return True
-        standing = self._retention.delivered.items()
+        reported = self._retention.delivered.items()
         caught_up = {
-            replica for replica, positions in standing if positions and positions[arrival.log] >= arrival.position
+            replica for replica, positions in reported if positions and positions[arrival.log] >= arrival.position
         }
         return self._quorums[log].phase2({self._state.replica, *caught_up})
 
