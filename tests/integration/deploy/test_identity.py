@@ -15,7 +15,7 @@ from deploy import Cluster
 from deploy.restore_cli import restore_cluster
 from replica.client import Compacted, Store, connect
 from replica.kv.history_origin import REVISION_GAP
-from tests.support import witness
+from tests.support import idle_client
 from tests.support.releases import environment_of, released_sources
 
 from .test_backup import synod
@@ -24,7 +24,7 @@ from .test_backup import synod
 @contextmanager
 def idle_program(endpoints: str, sources: Path | None) -> Iterator[subprocess.Popen[str]]:
     program = subprocess.Popen(
-        [sys.executable, witness.__file__, endpoints],
+        [sys.executable, idle_client.__file__, endpoints],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
@@ -87,8 +87,8 @@ def test_clients_of_the_original_cluster_are_rejected_after_a_restore(tmp_path: 
             restored.up()
             with connect(endpoints, timeout_s=60.0) as store:
                 assert value(store, "kept") == b"value"
-                assert store.get("witness") is None
-                written = store.put("witness", "another history").revision
+                assert store.get("probe") is None
+                written = store.put("probe", "another history").revision
                 assert written > REVISION_GAP
                 with pytest.raises(Compacted, match="before this store was restored"):
                     store.get("kept", revision=1)
@@ -98,7 +98,7 @@ def test_clients_of_the_original_cluster_are_rejected_after_a_restore(tmp_path: 
                     assert "restored from a backup" in refused
                     assert event.startswith("Compacted" if sources else "WrongCluster"), event
                     assert "restored from a backup" in event
-                assert value(store, "witness") == b"another history"
+                assert value(store, "probe") == b"another history"
     finally:
         cluster.down(timeout_s=5.0)
         if restored is not None:
@@ -127,17 +127,17 @@ def test_clients_of_the_original_cluster_are_rejected_after_recovery_from_quorum
             survivor = cluster.endpoints[0]
             with connect(survivor, timeout_s=60.0) as store:
                 assert value(store, "kept") == b"value"
-                assert store.get("witness") is None, "writes that the survivor never had are lost"
-                assert store.put("witness", "another history").revision > REVISION_GAP
+                assert store.get("probe") is None, "writes that the survivor never had are lost"
+                assert store.put("probe", "another history").revision > REVISION_GAP
                 store.compact(store.put("kept", "later").revision)
             cluster.add()
             with connect(cluster.endpoints[1], timeout_s=60.0) as store:
-                assert value(store, "witness") == b"another history"
+                assert value(store, "probe") == b"another history"
             # It retries the other two until its deadline, then reports what it found.
             while "recovered" not in (outcome := resume(program, "2")[0]):
                 assert not outcome.isdecimal()
             cluster.restart(3)
             with connect(survivor, timeout_s=60.0) as store:
-                assert value(store, "witness") == b"another history"
+                assert value(store, "probe") == b"another history"
     finally:
         cluster.down(timeout_s=5.0)
