@@ -1,3 +1,3 @@
 """Module paths of earlier releases that pickles refer to; see `replica.aliases`."""
 
-MOVED = {"deploy.described": "deploy.directory", "deploy.supervisor": "deploy.supervisor"}
+MOVED = {"deploy.described": "deploy.directory", "deploy.running": "deploy.supervisor"}

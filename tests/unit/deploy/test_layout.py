@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import pickle
 import socket
 import sys
 import tomllib
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import deploy.cluster
 from deploy import Cluster, ClusterError
 from deploy.drivers.base import FIRST_FREE_PORT, free_ports
 from deploy.layout import FILE_NAME, FORMAT
@@ -195,3 +197,8 @@ def test_a_topology_that_cannot_be_used_names_the_field(tmp_path: Path, text: st
     path.write_text(text)
     with pytest.raises(TopologyError, match=named):
         load_topology(str(path))
+
+
+@pytest.mark.parametrize(("module", "name"), [("described", "ClusterError"), ("running", "ReplicaStatus")])
+def test_names_in_pickles_of_earlier_releases_resolve(module: str, name: str) -> None:
+    assert pickle.loads(f"cdeploy.{module}\n{name}\n.".encode()) is getattr(deploy.cluster, name)
