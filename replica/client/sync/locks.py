@@ -9,7 +9,7 @@ from replica.client.coordination.leases import AsyncLease
 from replica.client.coordination.locks import AsyncElection, AsyncLock
 from replica.client.errors import InvalidArgument, LeaseLost
 from replica.client.ranges import Text
-from replica.client.sync.runner import LoopThread, StoreRunner
+from replica.client.sync.runner import LoopThread, SyncStore
 from replica.kv.operations import Condition, KeyValue, Simple, Transacted
 
 P = TypeVar("P", AsyncLock, AsyncElection)
@@ -18,8 +18,8 @@ P = TypeVar("P", AsyncLock, AsyncElection)
 class Lease:
     """A lease held by this process, created by `Store.lease`. As a context manager it is revoked on exit."""
 
-    def __init__(self, runner: StoreRunner, lease: AsyncLease) -> None:
-        self._runner = runner
+    def __init__(self, store: SyncStore, lease: AsyncLease) -> None:
+        self._runner = store._runner
         self._lease = lease
 
     @property
@@ -67,8 +67,8 @@ class Lease:
 class _Contender(Generic[P]):
     """Base class of `Lock` and `Election`."""
 
-    def __init__(self, runner: StoreRunner, name: Text, ttl_s: float, lease: Lease | None) -> None:
-        self._runner = runner
+    def __init__(self, store: SyncStore, name: Text, ttl_s: float, lease: Lease | None) -> None:
+        self._runner = store._runner
         self._name = name
         self._ttl_s = ttl_s
         if lease is not None and not isinstance(lease, Lease):

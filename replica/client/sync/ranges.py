@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from replica.client.ranges import AsyncRange
-from replica.client.sync.runner import StoreRunner
+from replica.client.sync.runner import SyncStore
 from replica.kv.operations import KeyValue
 
 
 class RangeIterator:
     """Iterator over the items of a range, returned by `Store.range`. See `AsyncRange`."""
 
-    def __init__(self, runner: StoreRunner, pages: AsyncRange) -> None:
-        self._runner = runner
+    def __init__(self, store: SyncStore, pages: AsyncRange) -> None:
+        self._runner = store._runner
         self._pages = pages
         self._items: Iterator[KeyValue] = iter(())
 

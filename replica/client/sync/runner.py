@@ -7,7 +7,7 @@ import threading
 import weakref
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future as ThreadFuture
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from replica.client.arguments import as_optional_timeout
 from replica.client.errors import Closed, InvalidArgument
@@ -129,3 +129,9 @@ class StoreRunner:
             GUARD.retain(self.thread)
         self.thread = self._finalizer = None
         self._lock = threading.Lock()
+
+
+class SyncStore(Protocol):
+    """The part of `Store` that its leases, locks, watches and transactions need."""
+
+    _runner: StoreRunner

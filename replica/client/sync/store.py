@@ -122,7 +122,7 @@ class Store:
             consistency=consistency,
             timeout_s=timeout_s,
         )
-        return RangeIterator(self._runner, pages)
+        return RangeIterator(self, pages)
 
     count = blocking(AsyncStore.count)
     read = blocking(AsyncStore.read)
@@ -193,7 +193,7 @@ class Store:
             "progress": progress,
         }
         self._runner.start().store.watch(**arguments)  # validate the arguments now
-        return Watch(self._runner, arguments)
+        return Watch(self, arguments)
 
     def lease(
         self,
@@ -208,7 +208,7 @@ class Store:
         granted = self._runner.call(
             lambda store: store.lease(ttl_s, lease=lease, keep_alive=keep_alive, on_lost=on_lost, timeout_s=timeout_s)
         )
-        return Lease(self._runner, granted)
+        return Lease(self, granted)
 
     leases = blocking(AsyncStore.leases)
     describe_lease = blocking(AsyncStore.describe_lease)
@@ -218,12 +218,12 @@ class Store:
     def lock(self, name: Text, *, ttl_s: float = TTL_S, lease: Lease | None = None) -> Lock:
         """Return a distributed lock: ``with store.lock("billing") as lock``. See `AsyncStore.lock`."""
         queue_prefix(LOCKS, name)  # validate the arguments now
-        return Lock(self._runner, name, ttl_s, lease)
+        return Lock(self, name, ttl_s, lease)
 
     def election(self, name: Text, *, ttl_s: float = TTL_S, lease: Lease | None = None) -> Election:
         """Return a leader election. See `AsyncStore.election`."""
         queue_prefix(ELECTIONS, name)
-        return Election(self._runner, name, ttl_s, lease)
+        return Election(self, name, ttl_s, lease)
 
     # --------------------------------------------------------------------------------------------- status and lifecycle
 

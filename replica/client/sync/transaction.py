@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replica.client.ranges import Text
-from replica.client.sync.runner import StoreRunner
+from replica.client.sync.runner import SyncStore
 from replica.client.transaction import AsyncTransaction
 from replica.kv.operations import KeyValue, Transacted
 
@@ -11,8 +11,8 @@ from replica.kv.operations import KeyValue, Transacted
 class SyncTransaction:
     """An optimistic transaction, created by `Store.txn`. See `AsyncTransaction`."""
 
-    def __init__(self, runner: StoreRunner, txn: AsyncTransaction) -> None:
-        self._runner = runner
+    def __init__(self, store: SyncStore, txn: AsyncTransaction) -> None:
+        self._runner = store._runner
         self._txn = txn
 
     @property

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Self
 
 from replica.client.errors import Closed, SynodError
-from replica.client.sync.runner import LoopThread, StoreRunner
+from replica.client.sync.runner import LoopThread, SyncStore
 from replica.client.watches.watch import AsyncWatch
 from replica.kv.operations import WatchBatch, WatchEvent
 
@@ -14,8 +14,8 @@ from replica.kv.operations import WatchBatch, WatchEvent
 class Watch:
     """Iterator over batches of events, created by `Store.watch`. For one thread at a time. See `AsyncWatch`."""
 
-    def __init__(self, runner: StoreRunner, arguments: dict[str, Any]) -> None:
-        self._runner = runner
+    def __init__(self, store: SyncStore, arguments: dict[str, Any]) -> None:
+        self._runner = store._runner
         self._arguments = arguments
         self._revision: int = arguments["revision"]
         self._thread: LoopThread | None = None

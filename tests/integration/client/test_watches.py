@@ -153,7 +153,7 @@ async def test_a_slow_consumer_is_paused_and_misses_nothing(store, monkeypatch):
         for n in range(300):
             await store.put(f"{n:03}", "x" * 50)
             assert (await quick.next()).revision == n + 1
-        live = watch._live
+        live = watch._handle
         assert live.watch.paused
         assert live.watch.buffered < 4000
         assert [batch.revision for batch in await taken(watch, 300)] == list(range(1, 301))
