@@ -140,9 +140,7 @@ class Store:
         Raises:
             Conflict: data that the transaction read has changed; nothing was written. See `retry`.
         """
-        txn = SyncTransaction(
-            self._runner, AsyncTransaction(self._runner.start().store, as_optional_timeout(timeout_s))
-        )
+        txn = SyncTransaction(self, AsyncTransaction(self._runner.start().store, as_optional_timeout(timeout_s)))
         try:
             yield txn
             if not txn.ended:
