@@ -362,7 +362,7 @@ class ConsistencyChecker:
         if future is None:
             raise Unanswered("it knows of no such comparison: it restarted meanwhile, or took too long")
         try:
-            return _encode(msgspec.structs.replace(await asyncio.shield(future), made_as=LOCAL_VERSION))
+            return _encode(msgspec.structs.replace(await asyncio.shield(future), version=LOCAL_VERSION))
         finally:
             self._pending.pop(mark, None)
 
