@@ -132,7 +132,6 @@ class ProtocolDriver:
     def _build(self, applied: Frontier) -> None:
         configuration = self.manifest.configuration
         self.epoch = configuration.epoch
-
         self.spec = self._find_protocol(configuration.protocol)
         if META_TABLE in self.spec.tables:
             raise ValueError(f"protocol {self.spec.name!r} declares the reserved table {META_TABLE!r}")
@@ -217,10 +216,10 @@ class ProtocolDriver:
         return self._collect(self.protocol.step(now, events), StepResult())
 
     def durable(self, now: float, group: int, *, defer: bool = False) -> StepResult:
-        """Report that all groups up to ``group`` are durable, and release the messages that waited for them.
+        """Report that all groups up to `group` are durable, and release the messages that waited for them.
 
-        With ``defer``, the `Persisted` events are postponed to the start of the next step if the protocol says that
-        this delays no reply (`Protocol.patient`). A group from an epoch that has since ended releases nothing.
+        With `defer`, the `Persisted` events are postponed to the start of the next step if the protocol says that this
+        delays no reply (`Protocol.patient`). A group from an epoch that has since ended releases nothing.
         """
         if group <= self._durable_group:
             return StepResult()

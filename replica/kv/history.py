@@ -134,7 +134,6 @@ class History:
         # The pending keys of the current incremental flush, descending, and the number to write per step.
         self._due: list[bytes] = []
         self._flush_step_keys = 0
-
         # The plain puts at the latest revisions, not yet indexed by key.
         self._queued = PlainPuts([], [])
         self._queue_threshold = 0
@@ -362,7 +361,6 @@ class History:
         if not self._due:
             self.index_queued_puts()
             self._due = sorted(self._pending, reverse=True)
-
             # Assume that all keys have the same size.
             fitting = len(self._due) * FLUSH_STEP_BYTES_MAX // (self._bytes or 1)
             self._flush_step_keys = max(1, min(fitting, FLUSH_STEP_KEYS_MAX))
@@ -613,6 +611,5 @@ def _make_versions(versions: list[CachedVersion], puts: list[Any]) -> None:
         versions.append((puts[0], create or puts[0], version + 1, 0, puts[1]))
     else:
         values = puts[1::2]
-
         numbers = range(version + 1, version + 1 + len(values))
         versions += zip(puts[::2], repeat(create or puts[0]), numbers, repeat(0), values, strict=False)

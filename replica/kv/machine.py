@@ -61,8 +61,6 @@ DIGEST_BYTES: Final = 16
 DIGEST_KEYS_PER_PAUSE: Final = 64
 """Keys between two calls of a digest's ``between`` callback."""
 
-PARSE_CACHE_BYTES_MAX: Final = 4 << 20
-"""The total size of the payloads in the parse cache."""
 
 _GETS_PER_COST: Final = 4
 
@@ -123,9 +121,6 @@ class StateMachine:
         self.applied = 0
         self.applying = False
         """`apply_steps` has paused inside a position: the state may be read, and must not be committed."""
-        # Keyed by id(). The entry holds the payload, so its id cannot be reused.
-        self._parse_cache: dict[int, tuple[bytes, Payload | PlainPuts]] = {}
-        self._parse_cache_bytes = 0
         self._load()
 
     def reload(self) -> None:
@@ -255,32 +250,11 @@ class StateMachine:
             write_feature_level(self.store, history.feature_level)
             self._stored_feature_level = history.feature_level
 
-    def cache_parsed(self, payload: bytes, acknowledged: int, operations: Sequence[AnyOperation] | PlainPuts) -> None:
-        """Cache the validated operations of a locally built payload, so that applying this same object skips
-        parsing.
-        """
-        if acknowledged > REVISION_MAX:
-            return
-        parsed = operations if isinstance(operations, PlainPuts) else Payload(acknowledged, list(operations))
-        self._parse_cache[id(payload)] = payload, parsed
-        self._parse_cache_bytes += len(payload)
-        while self._parse_cache_bytes > PARSE_CACHE_BYTES_MAX:
-            # A payload that is rejected, or decided through another replica, never comes back.
-            oldest = next(iter(self._parse_cache))
-            self._parse_cache_bytes -= len(self._parse_cache.pop(oldest)[0])
-
-    def _parse(self, payload: bytes) -> Payload | PlainPuts:
-        cached = self._parse_cache.pop(id(payload), None) if self._parse_cache else None
-        if cached is None:
-            return plain_puts_in(payload) or unpack(payload)
-        self._parse_cache_bytes -= len(payload)
-        return cached[1]
-
     def _command(self, command: AppliedCommand) -> tuple[Outcome, Steps[None] | None]:
         """Begin a command. Its outcome is complete when the steps that are returned with it, if any, have run."""
         history = self.history
         try:
-            payload = self._parse(command.payload)
+            payload = plain_puts_in(command.payload) or unpack(command.payload)
         except MalformedOperation:
             return self._fail_all(command, Failure.INVALID, MALFORMED), None
         count = command.count

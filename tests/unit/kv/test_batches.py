@@ -203,32 +203,3 @@ def test_a_footprint_is_the_union_in_the_order_of_first_mention():
 )
 def test_the_end_of_a_prefix(prefix, end):
     assert prefix_end(prefix) == end
-
-
-def test_a_cached_payload_is_not_parsed_again_but_an_equal_copy_is(replica, monkeypatch):
-    monkeypatch.setattr(machine, "PARSE_CACHE_BYTES_MAX", 100)
-    parsed: list[bytes] = []
-
-    def unpack(payload: bytes) -> batches.Payload:
-        parsed.append(payload)
-        return batches.unpack(payload)
-
-    monkeypatch.setattr(machine, "unpack", unpack)
-    operations: list[ClientOperation] = [Put(b"a", b"1")]
-    mine = batches.pack_payload(0, batches.encode_operations(operations))
-    cache_parsed = replica.machine.cache_parsed
-    cache_parsed(mine, 0, operations)
-    for payload in (mine, bytes(bytearray(mine)), mine):
-        (outcome,) = replica.machine.apply(replica.machine.applied + 1, [Command(payload)])
-        assert len(outcome.results()) == 1
-    assert parsed == [mine, mine]
-    assert replica.machine.revision == 3
-    # The cache is bounded, and never holds an out-of-range acknowledged mark.
-    large = [batches.pack_payload(0, batches.encode_operations([Put(b"a", bytes(60))])) for _ in range(2)]
-    for payload in large:
-        cache_parsed(payload, 0, [Put(b"a", bytes(60))])
-    cache_parsed(mine, REVISION_MAX + 1, operations)
-    parsed.clear()
-    for payload in (*large, mine):
-        replica.machine.apply(replica.machine.applied + 1, [Command(payload)])
-    assert parsed == [large[0], mine]

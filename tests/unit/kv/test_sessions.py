@@ -200,8 +200,8 @@ def test_acknowledged_results_make_space_for_others(replica, session, monkeypatc
 def test_a_long_lived_session_keeps_a_short_record(replica, session):
     for sequence in range(1, 2000):
         replica.run(session, sequence, Put(b"a", b""), acknowledged=max(0, sequence - 10))
-    (run,) = replica.machine.sessions.use(session).runs
-    assert (run.first, run.count) == (1990, 10)
+    (batch,) = replica.machine.sessions.use(session).batches
+    assert (batch.first, batch.count) == (1990, 10)
     assert replica.run(session, 1995, Put(b"a", b"")) == [Written(1995)]
 
 
@@ -268,8 +268,8 @@ def test_the_wording_of_a_result_does_not_affect_the_fingerprint(replica, sessio
     replica.run(session, 1, Put(b"a", b"y", if_revision=1))
     sessions = replica.machine.sessions
     before, kept = sessions.executed(), sessions.canonical()
-    (run,) = sessions._sessions[session].runs
-    run.results = run.results.replace(b"nothing", b"no key!")
+    (batch,) = sessions._sessions[session].batches
+    batch.results = batch.results.replace(b"nothing", b"no key!")
     assert sessions.canonical() != kept
     assert sessions.executed() == before
     replica.run(session, 2, Add(b"n", 1))

@@ -80,5 +80,5 @@ def test_a_restored_state_keeps_revisions_versions_and_leases() -> None:
 
 
 def test_keys_with_impossible_revisions_are_rejected() -> None:
-    with pytest.raises(ValueError, match="revisions that cannot be"):
+    with pytest.raises(ValueError, match="impossible revisions"):
         restore(MemoryStore(), revision=3, items=[kv.KeyValue(b"k", b"v", 2, 4, 1)])

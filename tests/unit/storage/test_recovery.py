@@ -485,9 +485,9 @@ def test_a_replica_pauses_at_a_quarter_of_the_reserve_and_resumes_with_more(tmp_
     free = [1000]
     monkeypatch.setattr("os.statvfs", lambda _path: SimpleNamespace(f_bavail=free[0], f_frsize=1 << 20))
     guard = SpaceGuard(tmp_path, (), free_bytes_min=400 << 20)
-    for left, rests in [(1000, False), (100, False), (99, True), (149, True), (150, False), (100, False), (99, True)]:
+    for left, paused in [(1000, False), (100, False), (99, True), (149, True), (150, False), (100, False), (99, True)]:
         free[0] = left
-        assert (guard.exhausted() is not None) == rests, left
+        assert (guard.exhausted() is not None) == paused, left
     assert "99 MiB left: the replica is paused until there are 150 MiB" in str(guard.exhausted())
 
 

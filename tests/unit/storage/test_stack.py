@@ -268,7 +268,7 @@ def test_layers_are_merged_only_with_enough_space_for_old_and_new(
 
 
 def test_a_state_may_outgrow_the_map_of_a_layer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("state.layers", "snapshots.snapshots"):
+    for module in ("state.layers", "snapshots.store"):
         monkeypatch.setattr(f"replica.storage.{module}.STATE_MAP_BYTES", MIB // 2)
     with new_storage(tmp_path / "data") as storage:
         for number in range(30):
