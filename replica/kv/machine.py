@@ -34,8 +34,6 @@ from .leases import Leases
 from .operations import (
     LEASES_MAX,
     RESULT_BYTES_MAX,
-    REVISION_MAX,
-    AnyOperation,
     AnyResult,
     Failed,
     Failure,

@@ -5,18 +5,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from replica.kv import batches, machine
+from replica.kv import batches
 from replica.kv.operations import (
     BATCH_BYTES_MAX,
     BATCH_OPERATIONS_MAX,
     KEY_BYTES_MAX,
     LEASE_TTL_MS_MAX,
-    REVISION_MAX,
     TRANSACTION_OPERATIONS_MAX,
     VALUE_BYTES_MAX,
     Add,
     AnyOperation,
-    ClientOperation,
     CloseSession,
     Compact,
     Compare,
@@ -35,8 +33,6 @@ from replica.kv.operations import (
     Unchanged,
     prefix_end,
 )
-
-from .support import Command
 
 BATCH: list[AnyOperation] = [
     Put(b"a", b"1", 3, 0, True),
