@@ -31,7 +31,7 @@ from deploy.topology import OneWayLink, Topology, TopologyError, load_topology
 from replica.client.errors import InvalidArgument
 from replica.client.port import ClientStream, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
-from replica.transport.faults import LinkFault, Pump, Randomness, Shaper
+from replica.transport.faults import DelayPump, LinkFault, Randomness, Shaper
 from replica.transport.timers import FineTimers
 from replica.wire.typed import ClientFrame, Hello, ServerFrame, StatusReply
 
@@ -222,7 +222,7 @@ class _DelayLine:
         self._out: deque[Any] = deque()
         self._waiting: asyncio.Future[None] | None = None
         self._capacity: asyncio.Future[None] | None = None
-        self._pump: Pump[Any] = Pump(
+        self._pump: DelayPump[Any] = DelayPump(
             shaper,
             self._arrived,
             clock=monotonic,

@@ -33,11 +33,11 @@ import msgspec
 from bench.load.event_loop import run
 from replica.transport import (
     Accept,
+    CatchUpSource,
     Identity,
-    LessonSource,
     LinkEvent,
     LinkUp,
-    PeerGreeting,
+    PeerHandshake,
     SnapshotQuery,
     SnapshotSource,
     SnapshotUnserved,
@@ -82,13 +82,13 @@ class Host:
             self.linked.add(event.peer)
             self.up.set()
 
-    async def greeted(self, _greeting: PeerGreeting, /) -> Verdict:
+    async def greeted(self, _greeting: PeerHandshake, /) -> Verdict:
         return Accept()
 
     async def open_snapshot(self, _query: SnapshotQuery, /) -> SnapshotSource:
         raise SnapshotUnserved("snapshots are not supported")
 
-    async def open_lesson(self, _query: SnapshotQuery, /) -> LessonSource:
+    async def open_lesson(self, _query: SnapshotQuery, /) -> CatchUpSource:
         raise SnapshotUnserved("state transfer is not supported")
 
     async def asked(self, _peer: int, _disk: str, _question: bytes, /) -> bytes:

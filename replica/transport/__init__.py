@@ -1,9 +1,10 @@
-"""Streams between replicas over gRPC: the codec, connections, and faults of a link (delay, loss, partition).
+"""The peer transport: gRPC streams between replicas, snapshot transfer, and injected link faults.
 
-It may import `replica.consensus` for the messages and `replica.wire` for the frames, never storage or the
-node. `Transport` is the way in; a host implements `TransportHost`.
+`Transport` is the entry point, and the node implements `TransportHost`. The package may import `replica.consensus` for
+messages and `replica.wire` for frames, but never the node.
 """
 
+from ._compat import Learning, LessonSource, PeerGreeting
 from .channels import PLAIN, Security, bind, check_address, create_server, open_channel
 from .errors import (
     AddressUnavailable,
@@ -17,17 +18,17 @@ from .errors import (
 from .faults import NO_FAULT, LinkFault
 from .host import (
     Accept,
+    CatchUpReceiver,
+    CatchUpSource,
     EpochSeen,
     Identity,
-    Learning,
-    LessonSource,
     LinkDown,
     LinkEvent,
     LinkRefused,
     LinkUp,
     PeerArrived,
     PeerDeparted,
-    PeerGreeting,
+    PeerHandshake,
     RefusalCode,
     Refuse,
     SnapshotQuery,
@@ -41,19 +42,21 @@ from .transport import PeerState, Transport, introduced
 
 __all__ = [
     "Transport", "TransportHost", "PeerState", "Identity", "introduced",
-    # greetings
-    "PeerGreeting", "Verdict", "Accept", "Refuse", "RefusalCode",
+    # handshakes
+    "PeerHandshake", "Verdict", "Accept", "Refuse", "RefusalCode",
     # events
     "LinkEvent", "LinkUp", "LinkDown", "LinkRefused", "PeerArrived", "PeerDeparted", "EpochSeen",
     # faults
     "LinkFault", "NO_FAULT",
     # snapshots
     "SnapshotQuery", "SnapshotSource", "SnapshotSink", "SnapshotUnserved",
-    # lessons
-    "LessonSource", "Learning",
+    # learner catch-up
+    "CatchUpSource", "CatchUpReceiver",
     # channels
     "Security", "PLAIN", "check_address", "create_server", "bind", "open_channel",
     # errors
     "TransportError", "AddressUnavailable", "MessageTooLarge", "SnapshotError", "SnapshotRefused",
     "SnapshotInterrupted", "Unanswered",
+    # names of earlier releases
+    "Learning", "LessonSource", "PeerGreeting",
 ]  # fmt: skip

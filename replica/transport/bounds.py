@@ -1,35 +1,35 @@
-"""Every bound of the transport, by name. Times are seconds, sizes bytes unless the name says otherwise."""
+"""Limits and timeouts of the peer transport. Times are in seconds, sizes in bytes."""
 
 from __future__ import annotations
 
 from typing import Final
 
 GRPC_MESSAGE_BYTES_MAX: Final = 4 * 1024 * 1024
-"""What is accepted as one message, in either direction; a larger one would break the stream."""
+"""The largest gRPC message in either direction; a larger one would break the stream."""
 
 FRAME_BYTES_MAX: Final = GRPC_MESSAGE_BYTES_MAX - 64 * 1024
-"""What accumulates into one frame; the margin is for the frame's own fields."""
+"""The payload of one frame; the margin is for the frame's own fields."""
 
 MESSAGE_OVERHEAD_BYTES: Final = 8
 """The tag and length of one message inside a frame, at most."""
 
 MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX - MESSAGE_OVERHEAD_BYTES
-"""The largest message that can be sent. A protocol that may have more to say says it in pieces."""
+"""The largest protocol message. A protocol must split anything larger."""
 
 QUEUE_MESSAGES_MAX: Final = 16 * 1024
 QUEUE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""What may wait for a peer that does not keep up. More is dropped and counted: protocols retransmit."""
+"""The send queue for a slow peer. Further messages are dropped and counted: protocols retransmit."""
 
 LINE_MESSAGES_MAX: Final = 64 * 1024
 LINE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""What may be under way on a link that is delayed on purpose; a long fat link holds more than a queue does."""
+"""In flight on a link with injected delay. A long, fast link holds more than a send queue."""
 
 BACKOFF_FIRST_S: Final = 0.02
 BACKOFF_MAX_S: Final = 1.0
-"""The pause before connecting again doubles from the first to the last, less up to a half at random."""
+"""The reconnect backoff doubles from the first value to this one, less up to half as jitter."""
 
-GREETING_TIMEOUT_S: Final = 5.0
-"""For connecting, greeting and being answered. The answer may wait for a sync on the other side."""
+HANDSHAKE_TIMEOUT_S: Final = 5.0
+"""Covers connecting and the handshake, whose reply may wait for an fsync at the peer."""
 
 STOP_GRACE_S: Final = 0.2
 """How long open streams may take to end when the transport stops."""
@@ -41,27 +41,27 @@ ROUND_TRIP_GAIN: Final = 1 / 8
 """The weight of a new round trip in the smoothed one (the gain of RFC 6298)."""
 
 ROUND_TRIPS_KEPT: Final = 64
-"""Round trips of a link that are kept singly, beside the smoothed one."""
+"""Individual round-trip samples kept for each link, besides the smoothed value."""
 
 MEASURE_INTERVAL_S: Final = 0.02
-"""How often links are probed while somebody asks for their round trips."""
+"""The probe interval during an explicit measurement."""
 
 NOTICE_INTERVAL_S: Final = 0.25
-"""A peer that keeps speaking of another epoch is answered, and reported, at most this often."""
+"""Frames of another epoch trigger a notice at most this often."""
 
 KEEPALIVE_INTERVAL_S: Final = 10.0
 KEEPALIVE_TIMEOUT_S: Final = 10.0
-"""A connection whose other end went silent is given up after the sum of both."""
+"""A silent connection is closed after the sum of interval and timeout."""
 
 SNAPSHOT_CHUNK_BYTES: Final = 512 * 1024
 SNAPSHOT_STREAMS_MAX: Final = 2
-"""Snapshots that are served at once; one more is refused as busy."""
+"""Concurrent outgoing snapshots; a further request is refused as busy."""
 
 BLOCKED_POLL_S: Final = 0.05
-"""How often a transfer on a link that is blocked on purpose looks whether it may go on."""
+"""How often a transfer checks whether an injected block has been lifted."""
 
-LAST_WORD_S: Final = 5.0
-"""How long a learner has to take the end of its lesson."""
+LEARNER_CLOSE_TIMEOUT_S: Final = 5.0
+"""How long the sender waits for a learner to close its catch-up stream."""
 
 SNAPSHOT_STALL_S: Final = 15.0
-"""A fetch that received nothing for so long is given up."""
+"""A fetch fails after this long without data."""

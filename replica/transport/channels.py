@@ -1,6 +1,6 @@
-"""How channels and servers are made: the only place that knows the engine's options and credentials.
+"""Factories for gRPC servers and channels, with the project's size limits, keepalives and TLS credentials.
 
-Peers and clients have separate listeners, each a server of its own made here: in plain text, or by TLS.
+Peers and clients have separate listeners, each a server of its own.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from .security import Credentials, replica_name
 
 
 class Security(msgspec.Struct, frozen=True, kw_only=True):
-    """Credentials of a listener and of the channels that lead to its like. None: plain text."""
+    """TLS credentials of a listener, also used to connect to other replicas. None means plain text."""
 
     credentials: Credentials | None = None
 
     @property
     def mutual(self) -> bool:
-        """Must whoever connects show a certificate?"""
+        """Whether callers must present a certificate."""
         return self.credentials is not None and self.credentials.mutual
 
 
@@ -45,10 +45,10 @@ def create_server(
     http1: Callable[[], asyncio.Protocol] | None = None,
     http2: AcceptHttp | None = None,
 ) -> Server:
-    """A server for peers or clients. Add services, then `bind` it. ``guard`` raises `RpcError` to refuse a call;
-    ``http1`` makes what serves a connection in HTTP/1.1, and ``http2`` takes HTTP/2 requests that are not gRPC.
+    """Create a server for peers or clients. Add services, then `bind` it.
 
-    Raises `ValueError` for interceptors of grpcio, which this engine does not call.
+    ``guard`` raises `RpcError` to reject a call. ``http1`` creates the handler of an HTTP/1.1 connection, and ``http2``
+    accepts HTTP/2 requests that are not gRPC. Raises `ValueError` for grpcio interceptors, which are not supported.
     """
     if interceptors:
         raise ValueError("interceptors: grpcio's are not called here; give a guard, which sees each call first")
@@ -80,8 +80,8 @@ def open_channel(
     *,
     message_bytes_max: int = GRPC_MESSAGE_BYTES_MAX,
 ) -> Channel:
-    """A channel to the listener of ``peer``, with a connection of its own. With TLS, whoever answers must be certified
-    to be that replica. Raises `ValueError` for an address that cannot be read.
+    """Open a dedicated channel to ``peer``, whose certificate must name it. Raises `ValueError` for a malformed
+    address.
     """
     credentials = security.credentials
     return Channel(
@@ -95,10 +95,7 @@ def open_channel(
 
 
 def check_address(address: str) -> None:
-    """Find out whether the address can be listened on, now, and if not why, in the system's words.
-
-    Raises `AddressUnavailable`.
-    """
+    """Raise `AddressUnavailable`, with the system's reason, if the address cannot be bound now."""
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal() or int(port) > PORT_MAX:
         raise AddressUnavailable(address, f"expected host:port with a port from 0 to {PORT_MAX}")

@@ -1,4 +1,4 @@
-"""What can go wrong in the transport, as far as a caller can act on it."""
+"""Exceptions of the peer transport."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ class AddressUnavailable(TransportError):
 
 
 class MessageTooLarge(TransportError, ValueError):
-    """A message exceeds ``MESSAGE_BYTES_MAX``. It was sent to nobody; a protocol must cut it into pieces."""
+    """A message exceeds ``MESSAGE_BYTES_MAX`` and was not sent. The protocol must split it."""
 
     def __init__(self, size_bytes: int, bytes_max: int) -> None:
-        super().__init__(f"a message of {size_bytes} bytes exceeds the limit of {bytes_max}: it was sent to nobody")
+        super().__init__(f"a message of {size_bytes} bytes exceeds the limit of {bytes_max}: it was not sent")
         self.size_bytes = size_bytes
 
 
@@ -28,7 +28,7 @@ class SnapshotError(TransportError):
 
 
 class SnapshotRefused(SnapshotError):
-    """The peer will not serve this request now; its text says why. ``busy``: asking again later may help."""
+    """The peer declined the request. If ``busy``, a later retry may succeed."""
 
     def __init__(self, peer: int, message: str, *, busy: bool = False) -> None:
         super().__init__(f"replica {peer} refuses to send a snapshot: {message}")
@@ -37,7 +37,7 @@ class SnapshotRefused(SnapshotError):
 
 
 class SnapshotInterrupted(SnapshotError):
-    """The peer cannot be reached, fell silent, or sent something that is not a snapshot. Another peer may serve."""
+    """The peer was unreachable, stalled, or sent invalid data. Another peer may succeed."""
 
     def __init__(self, peer: int, reason: str) -> None:
         super().__init__(f"the snapshot from replica {peer} did not arrive: {reason}")
@@ -45,4 +45,4 @@ class SnapshotInterrupted(SnapshotError):
 
 
 class Unanswered(TransportError):
-    """A question to a peer was not answered, by whoever's fault; the text says why."""
+    """A state-comparison request to a peer failed; the message says why."""

@@ -1,14 +1,13 @@
-"""What a link does to messages on purpose: delay, jitter, loss, a rate, a block.
+"""Link shaping and fault injection: delay, jitter, loss, rate limits and partitions.
 
-Three layers, the lower two pure: `Shaper` decides when a message arrives or that it never does; `DelayLine` holds what
-is under way; `Pump` drives a line with a clock and timers given to it. Nothing here knows of streams or replicas, so
-that the same three shape whatever goes from one place to another: replica to replica, client to replica.
+`Shaper` computes when a message arrives, or that it is lost. `DelayLine` holds the messages in flight. Both are pure;
+`DelayPump` drives a line with an injected clock and timers. None of them knows about streams, so they shape client
+links as well as peer links.
 
-The model is a first-in-first-out line like a TCP connection over a shaped network: a message leaves once the ones
-before it have been sent at ``rate_bytes_s``, travels for ``delay_s`` with a jitter that is either *uniform* (plus or
-minus up to ``jitter_s``) or *normal* (``jitter_s`` is the standard deviation), and never overtakes. What overtakes on
-the network arrives, in a stream, together with what it overtook. A lost message is lost for good: messages are what
-protocols retransmit.
+The model is a FIFO line, like TCP over a shaped network. A message departs once its predecessors have been sent at
+``rate_bytes_s``, and travels for ``delay_s`` plus jitter, which is *uniform* (within ± ``jitter_s``) or *normal* (with
+standard deviation ``jitter_s``). It never overtakes: it arrives together with what it would have overtaken. A lost
+message is not resent, since protocols retransmit.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ Item = TypeVar("Item")
 
 
 class LinkFault(msgspec.Struct, frozen=True, kw_only=True):
-    """What is done to messages in one direction. The default does nothing."""
+    """The shaping of one direction of a link. The default has no effect."""
 
     delay_s: float = 0.0
     jitter_s: float = 0.0
@@ -49,11 +48,11 @@ class LinkFault(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def harmless(self) -> bool:
-        """Nothing at all is done to a message."""
+        """Whether messages pass unaffected."""
         return not (self.delay_s or self.jitter_s or self.loss or self.blocked or self.rate_bytes_s)
 
     def combined(self, other: LinkFault) -> LinkFault:
-        """Both, one behind the other: a fault on top of a shaped topology."""
+        """Return both in series, such as a fault on top of a topology's delay."""
         rates = [rate for rate in (self.rate_bytes_s, other.rate_bytes_s) if rate > 0]
         return LinkFault(
             delay_s=self.delay_s + other.delay_s,
@@ -69,13 +68,13 @@ NO_FAULT = LinkFault()
 
 
 class Randomness(Protocol):
-    """The seeded source that is injected; `random.Random` is one."""
+    """An injected source of randomness, such as `random.Random`."""
 
     def random(self) -> float: ...
 
 
 class Shaper:
-    """Decides when a message arrives. Pure: time is what it is told, chance is what it was given."""
+    """Computes arrival times. Pure: time and randomness are injected."""
 
     def __init__(self, fault: LinkFault, randomness: Randomness) -> None:
         self.fault = fault
@@ -84,13 +83,13 @@ class Shaper:
         self._last_arrival = -math.inf
 
     def arrival(self, now: float, size_bytes: int) -> float | None:
-        """When a message handed over at ``now`` arrives, never before an earlier one; None when it is lost."""
+        """Return the arrival time of a message sent at ``now``, in FIFO order; None if it is lost."""
         fault = self.fault
         if fault.blocked or (fault.loss and self._randomness.random() < fault.loss):
             return None
         departure = now
         if fault.rate_bytes_s:
-            # A new fault keeps what the line has already taken on, hence the maximum.
+            # The line may still be busy with messages from before the fault changed.
             departure = max(now, self._line_free) + size_bytes / fault.rate_bytes_s
             self._line_free = departure
         arrival = departure + fault.delay_s
@@ -109,7 +108,7 @@ class Shaper:
 
 
 class DelayLine(Generic[Item]):
-    """What is under way, in order of arrival. Pure, and bounded: what does not fit is lost."""
+    """A bounded queue of items in flight, in order of arrival. Overflow is dropped. Pure."""
 
     def __init__(self, shaper: Shaper, *, items_max: int = LINE_MESSAGES_MAX, bytes_max: int = LINE_BYTES_MAX) -> None:
         self.shaper = shaper
@@ -124,7 +123,7 @@ class DelayLine(Generic[Item]):
         return len(self._items)
 
     def push(self, now: float, size_bytes: int, item: Item) -> bool:
-        """Send ``item`` on its way. False when it was lost."""
+        """Send ``item``. Return False if it was lost."""
         if len(self._items) >= self._items_max or self._bytes + size_bytes > self._bytes_max:
             self.overflowed += 1
             return False
@@ -137,7 +136,7 @@ class DelayLine(Generic[Item]):
         return True
 
     def due(self, now: float) -> list[Item]:
-        """Take out what has arrived by ``now``, in order."""
+        """Remove and return the items that have arrived by ``now``."""
         items: list[Item] = []
         while self._items and self._items[0][0] <= now:
             _, size_bytes, item = self._items.popleft()
@@ -146,11 +145,11 @@ class DelayLine(Generic[Item]):
         return items
 
     def next_arrival(self) -> float | None:
-        """When the next item arrives; None when nothing is under way."""
+        """Return the next arrival time; None if the line is empty."""
         return self._items[0][0] if self._items else None
 
     def clear(self) -> int:
-        """Lose everything under way, and say how much that was."""
+        """Drop all items in flight, and return their number."""
         lost = len(self._items)
         self._items.clear()
         self._bytes = 0
@@ -159,20 +158,17 @@ class DelayLine(Generic[Item]):
 
 
 class Cancellable(Protocol):
-    """A timer that can be called off; `asyncio.TimerHandle` is one."""
+    """A cancellable timer, such as `asyncio.TimerHandle`."""
 
     def cancel(self) -> None: ...
 
 
 CallLater = Callable[[float, Callable[[], None]], Cancellable]
-"""Calls back after so many seconds, as an event loop's ``call_later`` does."""
+"""Schedules a callback, like an event loop's ``call_later``."""
 
 
-class Pump(Generic[Item]):
-    """Delivers what a line holds when its time has come, by a clock and timers given to it.
-
-    ``deliver`` gets the items that have become due together, in order. Runs on one thread, that of the timers.
-    """
+class DelayPump(Generic[Item]):
+    """Calls ``deliver`` with a delay line's items as they become due. Runs on the timers' thread."""
 
     TIMER_SLACK_S = 0.0005
     """Event loops round timers to a millisecond: what is due within half of one is delivered rather than waited for.
@@ -195,14 +191,14 @@ class Pump(Generic[Item]):
         self._timer: Cancellable | None = None
 
     def push(self, size_bytes: int, item: Item) -> bool:
-        """Send ``item`` on its way; False when it was lost. Never delivers before it returns."""
+        """Send ``item``; return False if it was lost. Never delivers synchronously."""
         taken = self.line.push(self._clock(), size_bytes, item)
         if taken and self._timer is None:
             self._arm()
         return taken
 
     def close(self) -> int:
-        """Stop, losing what is under way; says how much that was."""
+        """Stop, drop the items in flight, and return their number."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

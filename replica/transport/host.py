@@ -1,7 +1,7 @@
-"""What the transport and its host (the node) say to each other: one interface, and the data that crosses it.
+"""The interface between the peer transport and its host (the node): callbacks, link events and handshake data.
 
-All of it happens on the event loop's thread. The host's plain methods are called from within the transport's own tasks
-and must return quickly without blocking: take the data, wake yourself, return.
+Everything runs on the event loop's thread. The host's synchronous methods are called from the transport's tasks, and
+must return quickly without blocking.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ from replica.storage.rollback import DiskHistory, Start
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """Who this replica is, from start to end of the process."""
+    """This replica's identity, constant for the life of the process."""
 
     cluster: str
     replica: ReplicaId
     disk: str
-    """Identity of the data folder, minted when it was formatted."""
+    """The data directory's id, generated when it was formatted."""
     incarnation: int
-    """Grows with every start, durably; at least 1."""
+    """A durable count of starts, at least 1."""
     layers: str = ""
-    """What the files of layers are like that this replica can take as they are, in a snapshot; empty: it takes none."""
+    """The format of state layer files that this replica can install unconverted; empty for none."""
     starts: tuple[Start, ...] = ()
-    """Those of this replica on its disk, the present one last."""
+    """The starts recorded on this disk, the current one last."""
     supported_feature_level: int = BASE_LEVEL
 
 
 class RefusalCode(IntEnum):
-    """Why a greeting was refused; the numbers are those of the wire."""
+    """Why a handshake was refused. The numbers are those of the wire."""
 
     UNSPECIFIED = 0
     WRONG_CLUSTER = 1
@@ -48,8 +48,8 @@ class RefusalCode(IntEnum):
     WENT_BACK = 9
 
 
-class PeerGreeting(msgspec.Struct, frozen=True, kw_only=True):
-    """What a peer says of itself when it opens a stream. Version, cluster and recipient have been checked."""
+class PeerHandshake(msgspec.Struct, frozen=True, kw_only=True):
+    """A peer's self-description when it opens a stream. Version, cluster and recipient are already checked."""
 
     replica: ReplicaId
     disk: str
@@ -58,27 +58,27 @@ class PeerGreeting(msgspec.Struct, frozen=True, kw_only=True):
     epoch: int
     protocol: str
     admitted: bool
-    """False while the peer asks to be taken on record under its id."""
+    """False while the peer is still asking to have its disk recorded under its id."""
     past: DiskHistory = DiskHistory()
-    """What has become of its disk so far."""
+    """The history of its disk, for rollback detection."""
     supported_feature_level: int = BASE_LEVEL
     feature_level: int = BASE_LEVEL
     """The cluster's, as far as the peer knows."""
 
     @property
     def start(self) -> bytes:
-        """The token of the start that greets; empty from a release that has none."""
+        """The token of the peer's current start; empty from releases without one."""
         return self.past.starts[-1].token if self.past.starts else b""
 
 
 class Accept(msgspec.Struct, frozen=True):
-    """The greeting is accepted. ``admitted``: the peer's disk is durably on record here under the peer's id."""
+    """The handshake is accepted. ``admitted``: the peer's disk is durably on record here under the peer's id."""
 
     admitted: bool = True
 
 
 class Refuse(msgspec.Struct, frozen=True):
-    """The greeting is refused; ``message`` is for people, on both sides."""
+    """The handshake is refused; both sides log ``message``."""
 
     code: RefusalCode
     message: str
@@ -87,7 +87,7 @@ class Refuse(msgspec.Struct, frozen=True):
 Verdict: TypeAlias = Accept | Refuse
 
 
-def outdated(peer: ReplicaId, supported: int, required: int) -> str:
+def outdated_reason(peer: ReplicaId, supported: int, required: int) -> str:
     """Return why a peer's release is too old for the feature level ``required``; empty if it is not."""
     if supported >= required:
         return ""
@@ -101,9 +101,9 @@ def outdated(peer: ReplicaId, supported: int, required: int) -> str:
 
 
 class LinkUp(msgspec.Struct, frozen=True):
-    """The outgoing stream to ``peer`` stands: messages sent from now on may arrive, earlier ones may be lost.
+    """The outgoing stream to ``peer`` is established. Later messages may arrive; earlier ones may be lost.
 
-    ``admitted``: the peer holds this replica's disk on record, durably. ``epoch`` is the peer's own.
+    ``admitted`` says that the peer has durably recorded this replica's disk. ``epoch`` is the peer's.
     """
 
     peer: ReplicaId
@@ -124,15 +124,15 @@ class LinkDown(msgspec.Struct, frozen=True):
 
 
 class LinkRefused(msgspec.Struct, frozen=True):
-    """``peer`` refused the greeting. It is asked again with growing pauses until the host removes the peer or stops."""
+    """``peer`` refused the handshake. The link retries with backoff until the peer is removed."""
 
     peer: ReplicaId
     code: RefusalCode
     message: str
     epoch: int
-    """The epoch of the greeting that was refused."""
+    """The epoch of the handshake that was refused."""
     disk: str = ""
-    """Of who refused; empty where it does not say."""
+    """The refusing peer's disk id; empty if it sent none."""
 
 
 class PeerArrived(msgspec.Struct, frozen=True):
@@ -141,7 +141,7 @@ class PeerArrived(msgspec.Struct, frozen=True):
     peer: ReplicaId
     incarnation: int
     restarted: bool
-    """The peer was heard before in this process, with a lower incarnation."""
+    """The peer connected to this process before, with a lower incarnation."""
 
 
 class PeerDeparted(msgspec.Struct, frozen=True):
@@ -164,69 +164,69 @@ LinkEvent: TypeAlias = LinkUp | LinkDown | LinkRefused | PeerArrived | PeerDepar
 
 
 class SnapshotQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """What a peer asks for: a snapshot that covers at least ``frontier``, of at least ``epoch``."""
+    """A peer's request for a snapshot that covers at least ``frontier``, from ``epoch`` or later."""
 
     replica: ReplicaId
     disk: str
     frontier: Frontier
     epoch: int
     layers: str = ""
-    """What the files of layers are like that the peer can take as they are; empty: it takes none."""
+    """The format of state layer files that the peer can install unconverted; empty for none."""
     supported_feature_level: int = BASE_LEVEL
 
 
 class SnapshotSource(Protocol):
-    """A snapshot that stands still while it is read. ``read`` and ``close`` are called on a worker thread."""
+    """An immutable snapshot to send. ``read`` and ``close`` are called on a worker thread."""
 
     @property
     def total_bytes(self) -> int:
         """Its size; constant."""
 
     def read(self, size: int, /) -> bytes:
-        """The next at most ``size`` bytes; empty at the end. Raises `OSError`."""
+        """Return up to ``size`` further bytes; empty at the end. Raises `OSError`."""
 
     def close(self) -> None:
-        """Called exactly once, whatever became of the transfer."""
+        """Called exactly once, however the transfer ends."""
 
 
 class SnapshotSink(Protocol):
-    """Where a snapshot goes. ``write`` is called on a worker thread, one call at a time, in order."""
+    """The destination of a snapshot. ``write`` is called on a worker thread, sequentially."""
 
     def write(self, data: bytes, /) -> Any:
-        """Take the next bytes; the return value is ignored. An exception ends the fetch and reaches the fetcher."""
+        """Store the next bytes. An exception aborts the fetch and propagates to its caller."""
 
 
-class LessonSource(Protocol):
-    """A snapshot, and then what is decided (see `replica.driver.catch_up`), for one learner."""
+class CatchUpSource(Protocol):
+    """The sending side of a learner's catch-up: a snapshot, then decided commands (`replica.driver.catch_up`)."""
 
     @property
     def snapshot(self) -> SnapshotSource:
-        """What is sent first."""
+        """The snapshot, which is sent first."""
 
     async def news(self) -> bytes | None:
-        """What is sent next, encoded; empty when there has been nothing for a while, None at the end. Raises
-        `SnapshotUnserved` when the lesson cannot go on.
+        """Return the next encoded update, empty as a keepalive, or None at the end. Raises `SnapshotUnserved` to
+        abort.
         """
 
     def applied(self, position: int, /) -> None:
-        """The learner says how far it has come."""
+        """Record the learner's applied position."""
 
     def close(self) -> None:
-        """Called exactly once, whatever became of the lesson; the snapshot is closed by then."""
+        """Called exactly once, however the catch-up ends, after the snapshot was closed."""
 
 
-class Learning(Protocol):
-    """What the learner does with a lesson."""
+class CatchUpReceiver(Protocol):
+    """The learner's side of a catch-up."""
 
     async def begin(self, total_bytes: int, /) -> int:
-        """The snapshot is in the sink: go on from it, and return the position that it covers."""
+        """Install the snapshot that is now in the sink, and return the position that it covers."""
 
-    async def take(self, news: bytes, /) -> int | None:
-        """Take news; the position reached, or None when the lesson is over."""
+    async def take(self, update: bytes, /) -> int | None:
+        """Apply an update. Return the position reached, or None when the catch-up is complete."""
 
 
 class SnapshotUnserved(Exception):
-    """Raised by a host that does not serve a snapshot request; the text goes to the peer. ``busy``: ask again."""
+    """Raised by a host to decline a snapshot request. The message goes to the peer; ``busy`` invites a retry."""
 
     def __init__(self, message: str, *, busy: bool = False) -> None:
         super().__init__(message)
@@ -236,8 +236,8 @@ class SnapshotUnserved(Exception):
 # -------------------------------------------------------------------------------------------------------------- host
 
 
-class OwnLog(Protocol):
-    """The log of a host."""
+class LocalLog(Protocol):
+    """The host's log, as far as the transport reads it."""
 
     @property
     def last_promise(self) -> int:
@@ -248,21 +248,21 @@ class _NoLog:
     last_promise = 0
 
 
-class DiskNews:
-    """How far the logs have come, here and at the peers: for a host that looks after disks that went back."""
+class LogPositions:
+    """The durable log positions of this replica and its peers, exchanged to detect rolled-back disks."""
 
-    def __init__(self, log: OwnLog | None = None, heard: dict[ReplicaId, int] | None = None) -> None:
-        self.log: OwnLog = _NoLog() if log is None else log
-        """Every frame says how far it has come."""
+    def __init__(self, log: LocalLog | None = None, heard: dict[ReplicaId, int] | None = None) -> None:
+        self.log: LocalLog = _NoLog() if log is None else log
+        """Its position is sent in every frame."""
         self.heard = {} if heard is None else heard
-        """What the last frame of each accepted peer said. Entered before its messages are handed over."""
+        """Each accepted peer's position from its last frame, recorded before its messages are delivered."""
 
 
 class TransportHost(Protocol):
-    """What the transport asks of the node and tells it."""
+    """The callbacks that the node provides to the transport."""
 
     def epoch(self) -> int:
-        """The configuration epoch that this replica is in. Read for every frame: keep it an attribute away."""
+        """Return the current epoch. Called for every frame, so it must be cheap."""
 
     def protocol(self) -> str:
         """The name of the protocol of that epoch."""
@@ -272,35 +272,35 @@ class TransportHost(Protocol):
 
     @property
     def decode(self) -> Callable[[bytes], Any]:
-        """The decoder for one message of the current epoch. If it raises `ValueError`, such as `MalformedValue`, that
-        message is counted, logged and dropped; the others of its frame are not."""
+        """The decoder for the current epoch's messages. On `ValueError` that one message is counted, logged and
+        dropped.
+        """
 
     def received(self, sender: ReplicaId, messages: list[Any], /) -> Awaitable[None] | None:
-        """The decoded messages of one frame, in the order of sending, of the present epoch, from an accepted peer.
+        """Handle one frame's decoded messages: in order, of the current epoch, from an accepted peer.
 
-        Called once a frame. Returning an awaitable pauses the reading of this peer until it is done: that is how a
-        full inbox pushes back; the peer's own queue then fills and drops.
+        Return an awaitable to apply backpressure: reading from this peer pauses until it completes, and the peer's send
+        queue then fills and drops.
         """
 
     def notified(self, event: LinkEvent, /) -> None:
-        """Something happened to a link."""
+        """Handle a link event."""
 
-    async def greeted(self, greeting: PeerGreeting, /) -> Verdict:
-        """Judge a peer that opens a stream: is it a member, is its disk the one on record?
+    async def greeted(self, handshake: PeerHandshake, /) -> Verdict:
+        """Accept or refuse a peer's handshake, by its membership and its recorded disk.
 
-        May wait, for example until the peer's disk identity has been recorded durably; then the answer says so. The
-        peer is told nothing before this returns, and gives up after ``GREETING_TIMEOUT_S``. An exception ends the
-        stream without an answer.
+        It may wait, for example until the disk's id is durable; the peer gives up after ``HANDSHAKE_TIMEOUT_S``. An
+        exception closes the stream without a reply.
         """
 
     async def open_snapshot(self, query: SnapshotQuery, /) -> SnapshotSource:
-        """Serve a snapshot to a peer, or raise `SnapshotUnserved`. Judge here whether the peer may have one."""
+        """Authorize a peer's request and return a snapshot, or raise `SnapshotUnserved`."""
 
-    async def open_lesson(self, query: SnapshotQuery, /) -> LessonSource:
-        """Teach a replica that is to become a member, or raise `SnapshotUnserved`."""
+    async def open_lesson(self, query: SnapshotQuery, /) -> CatchUpSource:
+        """Start the catch-up of a learner that is to become a member, or raise `SnapshotUnserved`."""
 
     async def asked(self, peer: ReplicaId, disk: str, question: bytes, /) -> bytes:
-        """Answer a question, or raise `Unanswered`. Judge here whether the peer, on that ``disk``, may ask."""
+        """Authorize and answer a peer's state-comparison request, or raise `Unanswered`."""
 
 
 CONNECTION_FIRST: Final = 1

@@ -1,14 +1,13 @@
-"""The receiving half: what a peer opens towards this replica.
+"""The receiving side of the peer transport: validates handshakes and delivers incoming frames to the node.
 
-A stream begins with a greeting. It is judged twice: here, for what any replica can tell (version, cluster, who is
-meant, whether the stream is older than one already accepted), then by the host (membership, the disk on record). Only
-after that has the sender a name, and every frame of the stream is from that sender.
+A handshake is checked twice: here (version, cluster, recipient, and whether a newer stream exists), then by the host
+(membership and the recorded disk). Every later frame of the stream is attributed to that peer.
 
-One stream a peer counts, the newest by (incarnation, connection). An older one that is still open is ended, and what it
-may yet hold is dropped: a reconnect breaks order, and a frame from before must not arrive among those after it.
+Only a peer's newest stream, by (incarnation, connection), is valid. An older one is closed and its remaining frames are
+dropped, so that no frame from before a reconnect arrives among later ones.
 
-Frames of another epoch never reach the host. A sender that is behind is told so; of one that is ahead the host is told.
-What does not decode is counted, logged and dropped, a message or a frame at a time, and never ends the stream.
+Frames of another epoch never reach the host: a sender that is behind gets a notice, and one that is ahead is reported
+to the host. Undecodable messages and frames are counted, logged and dropped, and never close the stream.
 """
 
 from __future__ import annotations
@@ -38,19 +37,19 @@ from replica.wire.typed import (
     Welcome,
 )
 
-from .bounds import GREETING_TIMEOUT_S, NOTICE_INTERVAL_S
+from .bounds import HANDSHAKE_TIMEOUT_S, NOTICE_INTERVAL_S
 from .faults import LinkFault, Randomness, Shaper
 from .host import (
-    DiskNews,
     EpochSeen,
     Identity,
+    LogPositions,
     PeerArrived,
     PeerDeparted,
-    PeerGreeting,
+    PeerHandshake,
     RefusalCode,
     Refuse,
     TransportHost,
-    outdated,
+    outdated_reason,
 )
 from .links import report_failure
 from .security import certified, certified_as, replica_name
@@ -60,7 +59,7 @@ _LOG = logging.getLogger(__name__)
 
 
 class InboundCounters(msgspec.Struct):
-    """What has come in since the start. All of them only grow."""
+    """Monotonic counters of incoming traffic."""
 
     frames: int = 0
     messages: int = 0
@@ -75,27 +74,27 @@ class InboundCounters(msgspec.Struct):
 
 
 class _Stream:
-    """One stream of a peer: what comes on it, and what it is told."""
+    """One incoming stream of a peer."""
 
-    __slots__ = ("_inbound", "_task", "_timer", "call", "greeting", "noticed_at")
+    __slots__ = ("_inbound", "_task", "_timer", "call", "handshake", "noticed_at")
 
     def __init__(self, inbound: Inbound, call: Call) -> None:
         self._inbound = inbound
         self.call = call
-        self.greeting: PeerGreeting | None = None
+        self.handshake: PeerHandshake | None = None
         """None until it was accepted."""
         self.noticed_at = float("-inf")
         self._task: asyncio.Task[None] | None = None
-        """What has to wait on behalf of this stream; it reads no further meanwhile."""
+        """Pending work for this stream; reading is paused until it completes."""
         self._timer: asyncio.TimerHandle | None = asyncio.get_running_loop().call_later(
-            GREETING_TIMEOUT_S, self._ungreeted
+            HANDSHAKE_TIMEOUT_S, self._handshake_timed_out
         )
 
-    # What the engine tells.
+    # Callbacks of the gRPC engine.
 
     def message(self, data: bytes, /) -> None:
-        if self.greeting is not None:
-            pause = self._inbound.frame(self, self.greeting.replica, data)
+        if self.handshake is not None:
+            pause = self._inbound.frame(self, self.handshake.replica, data)
             if pause is not None:
                 self._wait(pause)
         else:
@@ -111,7 +110,7 @@ class _Stream:
 
     def writable(self) -> None: ...
 
-    # What the replica does.
+    # Actions of the replica.
 
     def reply(self, reply: PeerReply) -> None:
         """Send a reply; a peer that does not read them loses them."""
@@ -119,12 +118,12 @@ class _Stream:
             self.call.send(reply.SerializeToString())
 
     def end(self, reason: str, status: Status = Status.ABORTED) -> None:
-        """End the stream, telling the peer why."""
+        """Close the stream with a reason for the peer."""
         self.call.end(status, reason)
         self._over()
 
     def _wait(self, work: Awaitable[None]) -> None:
-        """Read no further until that is done."""
+        """Pause reading until ``work`` completes."""
         self.call.pause()
         self._task = asyncio.get_running_loop().create_task(self._until(work))
         self._task.add_done_callback(report_failure)
@@ -136,9 +135,9 @@ class _Stream:
         await work
         self.call.resume()
 
-    def _ungreeted(self) -> None:
+    def _handshake_timed_out(self) -> None:
         self._timer = None
-        _LOG.warning("a stream from %s was not greeted in time", self.call.peer)
+        _LOG.warning("a stream from %s sent no handshake in time", self.call.peer)
         self.end("", Status.OK)
 
     def _stop_timer(self) -> None:
@@ -154,7 +153,7 @@ class _Stream:
 
 
 class Inbound:
-    """Serves `Peer.Connect`: plain calls for each frame, and a task only while something has to be waited for."""
+    """Serves `Peer.Connect` with plain callbacks, and starts a task only when it has to wait."""
 
     def __init__(
         self,
@@ -164,79 +163,79 @@ class Inbound:
         randomness: Randomness,
         timers: FineTimers,
         fault_towards: Callable[[ReplicaId], LinkFault],
-        greeted: Callable[[ReplicaId], None],
-        news: DiskNews,
+        on_handshake: Callable[[ReplicaId], None],
+        positions: LogPositions,
         feature_level: Callable[[], int] = lambda: BASE_LEVEL,
         mutual: bool = False,
     ) -> None:
-        """``mutual``: a peer's certificate must name the replica that it says to be."""
+        """With ``mutual``, a peer's certificate must name the replica that it claims to be."""
         self.counters = InboundCounters()
         self._identity = identity
         self._host = host
         self._randomness = randomness
         self._timers = timers
         self._fault_towards = fault_towards
-        self._greeted = greeted
-        self._news = news
+        self._on_handshake = on_handshake
+        self._positions = positions
         self._feature_level = feature_level
         self._mutual = mutual
         self._streams: dict[ReplicaId, _Stream] = {}
         self._newest: dict[ReplicaId, tuple[int, int]] = {}
         self._disks: dict[ReplicaId, str] = {}
-        """Whose starts and connections those are: another disk counts its own, and is the host's business."""
+        """The disk that those numbers belong to. A different disk counts afresh, and the host checks it."""
         self._starts: dict[ReplicaId, bytes] = {}
-        """Of which start they are."""
+        """The start token that those numbers belong to."""
         self._unblocked = asyncio.Event()
 
     def arrived(self) -> frozenset[ReplicaId]:
-        """The peers that have a stream to this replica."""
+        """Return the peers that have an open stream to this replica."""
         return frozenset(self._streams)
 
     def retain(self, peers: frozenset[ReplicaId], reason: str) -> None:
-        """End the streams of everybody else, who are told the reason."""
+        """Close the streams of all other peers."""
         for replica in [replica for replica in self._streams if replica not in peers]:
             self._streams.pop(replica).end(reason)
 
     def faults_changed(self) -> None:
-        """Look again whether an answer that was held back may go."""
+        """Wake the handshakes that an injected block holds back."""
         self._unblocked.set()
         self._unblocked = asyncio.Event()
 
     def accept(self, call: Call) -> _Stream:
-        """A peer opens a stream."""
+        """Accept a new stream."""
         return _Stream(self, call)
 
     def over(self, stream: _Stream) -> None:
-        """A stream has ended."""
-        greeting = stream.greeting
-        if greeting is not None and self._streams.get(greeting.replica) is stream:
-            del self._streams[greeting.replica]
-            self._host.notified(PeerDeparted(greeting.replica))
+        """Unregister a stream that has ended."""
+        handshake = stream.handshake
+        if handshake is not None and self._streams.get(handshake.replica) is stream:
+            del self._streams[handshake.replica]
+            self._host.notified(PeerDeparted(handshake.replica))
 
-    # ------------------------------------------------------------------------------------------------------- greeting
+    # ------------------------------------------------------------------------------------------------------- handshake
 
     async def welcome(self, stream: _Stream, first: bytes) -> None:
-        """Judge the greeting, answer it, and take the stream on."""
+        """Validate a handshake and reply to it."""
         try:
-            async with asyncio.timeout(GREETING_TIMEOUT_S):
-                refusal = await self._judge(stream, first)
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                refusal = await self._validate(stream, first)
         except TimeoutError:
-            _LOG.warning("the greeting from %s was not answered in time", stream.call.peer)
-            stream.end("the greeting was not answered in time", Status.DEADLINE_EXCEEDED)
+            _LOG.warning("the handshake from %s was not answered in time", stream.call.peer)
+            stream.end("the handshake was not answered in time", Status.DEADLINE_EXCEEDED)
             return
         if refusal is not None:
             self._refuse(stream, refusal)
 
-    async def _judge(self, stream: _Stream, first: bytes) -> Refuse | None:
-        """Take the stream on, or say why not."""
+    async def _validate(self, stream: _Stream, first: bytes) -> Refuse | None:
+        """Register the stream, or return why it is refused."""
         try:
             frame = PeerFrame.FromString(first)
         except DecodeError:
             frame = PeerFrame()
         if frame.WhichOneof("content") != "greeting":
             self.counters.malformed_frames += 1
-            return Refuse(RefusalCode.VERSION, "expected a greeting as the first frame of a stream")
-        greeting = PeerGreeting(
+            return Refuse(RefusalCode.VERSION, "expected a handshake as the first frame of a stream")
+        handshake = PeerHandshake(
             replica=frame.greeting.replica,
             disk=frame.greeting.disk,
             incarnation=frame.greeting.incarnation,
@@ -249,34 +248,34 @@ class Inbound:
             feature_level=frame.greeting.feature_level or BASE_LEVEL,
         )
         refusal = (
-            judge(frame.greeting, self._identity)
-            or self._judge_certificate(stream.call, greeting)
-            or self._check_feature_level(greeting)
-            or (self._judge_order(greeting) if self._starts.get(greeting.replica) == greeting.start else None)
+            validate_handshake(frame.greeting, self._identity)
+            or self._check_certificate(stream.call, handshake)
+            or self._check_feature_level(handshake)
+            or (self._check_order(handshake) if self._starts.get(handshake.replica) == handshake.start else None)
         )
         if refusal is not None:
             return refusal
-        # Whether another start is a later one is for the host to say: it knows what has become of the disk.
-        verdict = await self._host.greeted(greeting)
-        while self._fault_towards(greeting.replica).blocked:
-            # The way back is cut: as on a real network, no new connection comes about.
+        # Only the host knows the disk's history, so it decides whether a different start is a later one.
+        verdict = await self._host.greeted(handshake)
+        while self._fault_towards(handshake.replica).blocked:
+            # The return path is blocked, so no connection is established, as on a real network.
             await self._unblocked.wait()
         if isinstance(verdict, Refuse):
             return verdict
         # The verdict may have taken a while, and a newer stream may have come.
-        refusal = self._judge_order(greeting)
+        refusal = self._check_order(handshake)
         if refusal is None:
-            self._take_on(stream, greeting, admitted=verdict.admitted)
+            self._register(stream, handshake, admitted=verdict.admitted)
         return refusal
 
-    def _take_on(self, stream: _Stream, greeting: PeerGreeting, *, admitted: bool) -> None:
-        stream.greeting = greeting
-        before = self._newest.get(greeting.replica)
-        self._newest[greeting.replica] = (greeting.incarnation, greeting.connection)
-        self._disks[greeting.replica] = greeting.disk
-        self._starts[greeting.replica] = greeting.start
-        previous = self._streams.get(greeting.replica)
-        self._streams[greeting.replica] = stream
+    def _register(self, stream: _Stream, handshake: PeerHandshake, *, admitted: bool) -> None:
+        stream.handshake = handshake
+        before = self._newest.get(handshake.replica)
+        self._newest[handshake.replica] = (handshake.incarnation, handshake.connection)
+        self._disks[handshake.replica] = handshake.disk
+        self._starts[handshake.replica] = handshake.start
+        previous = self._streams.get(handshake.replica)
+        self._streams[handshake.replica] = stream
         if previous is not None:
             previous.end("a newer stream has replaced this one")
         welcome = Welcome(
@@ -288,50 +287,50 @@ class Inbound:
             feature_level=self._feature_level(),
         )
         stream.reply(PeerReply(welcome=welcome))
-        self._greeted(greeting.replica)
-        restarted = before is not None and before[0] < greeting.incarnation
-        self._host.notified(PeerArrived(greeting.replica, greeting.incarnation, restarted))
-        if greeting.epoch > self._host.epoch():
-            self._host.notified(EpochSeen(greeting.replica, greeting.epoch))
+        self._on_handshake(handshake.replica)
+        restarted = before is not None and before[0] < handshake.incarnation
+        self._host.notified(PeerArrived(handshake.replica, handshake.incarnation, restarted))
+        if handshake.epoch > self._host.epoch():
+            self._host.notified(EpochSeen(handshake.replica, handshake.epoch))
 
-    def _judge_certificate(self, call: Call, greeting: PeerGreeting) -> Refuse | None:
-        if not self._mutual or certified(call.auth, greeting.replica):
+    def _check_certificate(self, call: Call, handshake: PeerHandshake) -> Refuse | None:
+        if not self._mutual or certified(call.auth, handshake.replica):
             return None
         return Refuse(
             RefusalCode.CERTIFICATE,
-            f"the greeting is from replica {greeting.replica}, the certificate is that of {certified_as(call.auth)}: "
-            f"it must name {replica_name(greeting.replica)}",
+            f"the handshake is from replica {handshake.replica}, the certificate is that of {certified_as(call.auth)}: "
+            f"it must name {replica_name(handshake.replica)}",
         )
 
-    def _check_feature_level(self, greeting: PeerGreeting) -> Refuse | None:
-        problem = outdated(greeting.replica, greeting.supported_feature_level, self._feature_level())
+    def _check_feature_level(self, handshake: PeerHandshake) -> Refuse | None:
+        problem = outdated_reason(handshake.replica, handshake.supported_feature_level, self._feature_level())
         return Refuse(RefusalCode.VERSION, problem) if problem else None
 
-    def _judge_order(self, greeting: PeerGreeting) -> Refuse | None:
-        newest = self._newest.get(greeting.replica)
+    def _check_order(self, handshake: PeerHandshake) -> Refuse | None:
+        newest = self._newest.get(handshake.replica)
         if (
             newest is None
-            or self._disks[greeting.replica] != greeting.disk
-            or newest < (greeting.incarnation, greeting.connection)
+            or self._disks[handshake.replica] != handshake.disk
+            or newest < (handshake.incarnation, handshake.connection)
         ):
             return None
         return Refuse(
             RefusalCode.STALE_CONNECTION,
-            f"incarnation {greeting.incarnation}, connection {greeting.connection} of replica {greeting.replica} "
+            f"incarnation {handshake.incarnation}, connection {handshake.connection} of replica {handshake.replica} "
             "has been replaced by a newer one; are two processes running on the same data?",
         )
 
     def _refuse(self, stream: _Stream, refusal: Refuse) -> None:
         self.counters.refused += 1
         _LOG.warning("refused a stream from %s (%s): %s", stream.call.peer, refusal.code.name, refusal.message)
-        told = Refusal(code=int(refusal.code), message=refusal.message, disk=self._identity.disk)  # type: ignore[arg-type]
-        stream.reply(PeerReply(refusal=told))
+        refusal_message = Refusal(code=int(refusal.code), message=refusal.message, disk=self._identity.disk)  # type: ignore[arg-type]
+        stream.reply(PeerReply(refusal=refusal_message))
         stream.call.end()
 
     # --------------------------------------------------------------------------------------------------------- frames
 
     def frame(self, stream: _Stream, sender: ReplicaId, data: bytes) -> Awaitable[None] | None:
-        """Hand one frame to the host; what the host wants to be waited for comes back."""
+        """Deliver one frame to the host, and return its backpressure awaitable, if any."""
         counters = self.counters
         if self._streams.get(sender) is not stream:
             counters.dropped_stale += 1
@@ -342,7 +341,7 @@ class Inbound:
         if batch.sent_us:
             self._echo(stream, sender, batch.sent_us)
         if batch.commits:
-            self._news.heard[sender] = batch.commits
+            self._positions.heard[sender] = batch.commits
         epoch = self._host.epoch()
         if batch.epoch != epoch:
             counters.dropped_epoch += 1
@@ -351,7 +350,7 @@ class Inbound:
         try:
             messages = list(map(self._host.decode, batch.messages))
         except ValueError:
-            messages = self._sound(sender, batch.messages)
+            messages = self._decode_valid(sender, batch.messages)
         counters.frames += 1
         counters.bytes += len(data)
         if not messages:
@@ -360,7 +359,7 @@ class Inbound:
         return self._host.received(sender, messages)
 
     def _messages_of(self, sender: ReplicaId, data: bytes) -> Messages | None:
-        """What an unusual frame holds."""
+        """Parse a frame with protobuf, when the fast parser declined it."""
         try:
             frame = PeerFrame.FromString(data)
         except DecodeError as error:
@@ -375,8 +374,8 @@ class Inbound:
             frame.messages.epoch, list(frame.messages.messages), frame.messages.sent_us, frame.messages.commits
         )
 
-    def _sound(self, sender: ReplicaId, encoded: Iterable[bytes]) -> list[Any]:
-        """The messages that decode, of a frame in which one does not: they are worth having."""
+    def _decode_valid(self, sender: ReplicaId, encoded: Iterable[bytes]) -> list[Any]:
+        """Decode the valid messages of a frame that contains a malformed one."""
         messages = []
         for data in encoded:
             try:
@@ -409,37 +408,37 @@ class Inbound:
             self._timers.call_later(arrival - now, lambda: stream.reply(reply))
 
 
-def judge(greeting: Greeting, identity: Identity) -> Refuse | None:
-    """What any replica can tell of a greeting. Pure."""
-    if greeting.wire_version != WIRE_VERSION:
+def validate_handshake(handshake: Greeting, identity: Identity) -> Refuse | None:
+    """Run the checks that need no state: version, cluster, recipient and size limits."""
+    if handshake.wire_version != WIRE_VERSION:
         return Refuse(
             RefusalCode.VERSION,
             f"replica {identity.replica} speaks version {WIRE_VERSION} of the wire contract, "
-            f"not {greeting.wire_version}",
+            f"not {handshake.wire_version}",
         )
-    if greeting.cluster != identity.cluster:
+    if handshake.cluster != identity.cluster:
         return Refuse(
             RefusalCode.WRONG_CLUSTER,
-            f"replica {identity.replica} belongs to cluster {identity.cluster!r}, not {greeting.cluster!r}",
+            f"replica {identity.replica} belongs to cluster {identity.cluster!r}, not {handshake.cluster!r}",
         )
-    if greeting.recipient != identity.replica:
+    if handshake.recipient != identity.replica:
         return Refuse(
             RefusalCode.WRONG_RECIPIENT,
-            f"replica {identity.replica} answers here, not replica {greeting.recipient}: check the addresses",
+            f"replica {identity.replica} answers here, not replica {handshake.recipient}: check the addresses",
         )
-    if greeting.replica in {0, identity.replica}:
+    if handshake.replica in {0, identity.replica}:
         return Refuse(
             RefusalCode.NOT_A_MEMBER,
-            f"replica {greeting.replica} cannot be a peer of replica {identity.replica}",
+            f"replica {handshake.replica} cannot be a peer of replica {identity.replica}",
         )
-    if len(greeting.starts) > STARTS_MAX or any(len(start.token) > TOKEN_BYTES for start in greeting.starts):
+    if len(handshake.starts) > STARTS_MAX or any(len(start.token) > TOKEN_BYTES for start in handshake.starts):
         return Refuse(
             RefusalCode.VERSION,
-            f"a greeting tells of {STARTS_MAX} starts at most, and a token has {TOKEN_BYTES} bytes",
+            f"a handshake lists at most {STARTS_MAX} starts, and a token has {TOKEN_BYTES} bytes",
         )
     return None
 
 
-def _past(greeting: Greeting) -> DiskHistory:
-    starts = tuple(Start(start.number, start.token, start.commits) for start in greeting.starts)
-    return DiskHistory(starts, greeting.commits)
+def _past(handshake: Greeting) -> DiskHistory:
+    starts = tuple(Start(start.number, start.token, start.commits) for start in handshake.starts)
+    return DiskHistory(starts, handshake.commits)

@@ -1,32 +1,24 @@
-"""The sending half: one outgoing stream to each peer.
+"""The sending side of the peer transport: one reconnecting stream with a bounded send queue for each peer.
 
-Theory of operation
--------------------
-A `PeerLink` keeps one stream open to its peer: connect, greet, be answered, send frames until the stream breaks, pause,
-again. One task does the connecting and waiting; everything on a stream that stands happens in plain calls: a frame goes
-from `PeerLink.flush` to the socket, and what comes back (notices of another epoch, and echoes) is dealt with as it
-arrives.
+A `PeerLink` connects, completes the handshake, sends frames until the stream breaks, backs off, and repeats. One task
+does the connecting. On an established stream everything is a plain call: `PeerLink.flush` writes to the socket, and
+replies (epoch notices and echoes) are handled as they arrive.
 
-- What is sent while the link is *down* is dropped. A protocol hears of the link coming up and retransmits; what was
-  said to a dead stream is of no use by then.
-- What is sent while it is *up* joins a bounded queue. Whatever has accumulated at the next `PeerLink.flush` is one
-  frame. The transport flushes when the turn of the loop is over, unless the peer is spare (below).
-- The queue holds messages of one epoch. The first message of the next one empties it: the seal made the rest void.
-- A frame leaves when the one before is with the socket. Behind a peer that does not keep up the queue fills, and a full
-  queue drops what comes; so such a peer costs its link's memory bound and nobody's time.
-- A link that is shaped on purpose (`replica.transport.faults`) sends through a delay line in front of the queue; one
-  that is not has no line and pays one comparison.
-- Every attempt to connect takes the next connection number of this incarnation, so that a peer can tell streams apart.
+- Messages sent while the link is *down* are dropped. The protocol is notified when it comes up, and retransmits.
+- While it is *up* they join a bounded queue, which each `PeerLink.flush` sends as one frame. The transport flushes at
+  the end of the event loop iteration, except for paced peers.
+- The queue holds one epoch's messages. The first message of the next epoch discards them, since the seal voids them.
+- A frame leaves only once the socket has taken the previous one. A slow peer's queue fills and then drops, so it costs
+  bounded memory and delays no other peer.
+- A shaped link (`replica.transport.faults`) has a delay line before the queue; an unshaped one pays one comparison.
+- Each connection attempt takes the incarnation's next connection number, so that the peer can order streams.
 
-Spare peers
------------
-A leader decides with its quickest quorum. The others are *spare*: they need every command, but not at once. To a
-follower a frame is a wake-up, a turn, a sync and an answer, however little is in it. So a spare peer gets one frame in
-an interval at most, with all that has gathered. Thrifty Paxos sends to a quorum alone, and needs a timeout to find
-another. Here everybody is sent everything. When no peer says anything for `SILENCE_S`, the quorum may be stuck, and
-what is held leaves before its time. So a member that fails makes a decision late by one interval at worst.
-
-The first message after a pause is never held back, so a cluster with little to do is not delayed at all.
+**Pacing.** A leader decides with its fastest quorum. Non-quorum followers need every command, but not at once, and each
+frame costs a follower a wake-up, an fsync and a reply however small it is. So they get at most one frame per interval.
+Unlike thrifty Paxos, which sends only to a quorum and needs a timeout to find another, every peer gets everything. If
+no peer replies for `SILENCE_S` the quorum may be stuck, and held messages leave early; a failed member therefore delays
+a decision by at most one interval. The first message after a pause is never held, so a lightly loaded cluster is not
+delayed.
 """
 
 from __future__ import annotations
@@ -52,7 +44,7 @@ from .bounds import (
     BACKOFF_FIRST_S,
     BACKOFF_MAX_S,
     FRAME_BYTES_MAX,
-    GREETING_TIMEOUT_S,
+    HANDSHAKE_TIMEOUT_S,
     MESSAGE_OVERHEAD_BYTES,
     QUEUE_BYTES_MAX,
     QUEUE_MESSAGES_MAX,
@@ -60,26 +52,36 @@ from .bounds import (
     ROUND_TRIPS_KEPT,
 )
 from .channels import Security, open_channel
-from .faults import NO_FAULT, LinkFault, Pump, Randomness, Shaper
-from .host import DiskNews, EpochSeen, Identity, LinkDown, LinkRefused, LinkUp, RefusalCode, TransportHost, outdated
+from .faults import NO_FAULT, DelayPump, LinkFault, Randomness, Shaper
+from .host import (
+    EpochSeen,
+    Identity,
+    LinkDown,
+    LinkRefused,
+    LinkUp,
+    LogPositions,
+    RefusalCode,
+    TransportHost,
+    outdated_reason,
+)
 from .timers import FineTimers
 
 HELD_BYTES_MAX: Final = 256 << 10
-"""A frame of this size leaves at once: what it costs hangs on its bytes."""
+"""A frame of this size is never held: its cost depends on its bytes, so pacing would save nothing."""
 
 SILENCE_S: Final = 0.004
-"""More than lies between two votes of a quorum that is well, while its clients wait for answers before they go on."""
+"""Longer than the gap between two votes of a healthy quorum under closed-loop load."""
 
 _LOG = logging.getLogger(__name__)
 
 _CONNECT = method_path(PEER, "Connect")
 
 _Shaped: TypeAlias = tuple[int, bytes, int]
-"""What a delay line holds: the epoch and the message, or with an empty message the time of a probe in microseconds."""
+"""An item of the delay line: epoch and message, or an empty message and a probe's time in microseconds."""
 
 
 class LinkCounters(msgspec.Struct):
-    """What a link has done since it was made. All of them only grow."""
+    """Monotonic counters of one link."""
 
     connections: int = 0
     frames: int = 0
@@ -92,34 +94,34 @@ class LinkCounters(msgspec.Struct):
     dropped_epoch: int = 0
     """Still queued when a later epoch began."""
     dropped_fault: int = 0
-    """Lost on purpose."""
+    """Lost to an injected fault."""
 
 
 class Pacer:
-    """When the frames of one link leave while its peer is spare."""
+    """Limits a link to one frame per interval while its peer is outside the quorum."""
 
-    __slots__ = ("_events", "_flush", "_flushed_at", "_heard", "_holding")
+    __slots__ = ("_events", "_flush", "_flushed_at", "_frames_received", "_holding")
 
-    def __init__(self, flush: Callable[[], None], heard: Callable[[], int]) -> None:
-        """``heard`` counts the frames that have come from all peers."""
+    def __init__(self, flush: Callable[[], None], frames_received: Callable[[], int]) -> None:
+        """``frames_received`` counts the frames that have come from all peers."""
         self._events = asyncio.get_running_loop()
         self._flush = flush
-        self._heard = heard
+        self._frames_received = frames_received
         self._flushed_at = -inf
         self._holding = False
 
     def offer(self, size: int, interval_s: float) -> None:
-        """So many bytes wait: have them leave now, or when the interval since the last frame is over."""
+        """Flush ``size`` queued bytes now, or once the interval since the last frame has passed."""
         if size >= HELD_BYTES_MAX:
             self._flush()
         elif not self._holding:
-            self._look(self._flushed_at + interval_s, None)
+            self._flush_or_hold(self._flushed_at + interval_s, None)
 
-    def _look(self, due: float, heard_before: int | None) -> None:
-        now, heard = self._events.time(), self._heard()
-        self._holding = now < due and heard != heard_before
+    def _flush_or_hold(self, due: float, received_before: int | None) -> None:
+        now, frames_received = self._events.time(), self._frames_received()
+        self._holding = now < due and frames_received != received_before
         if self._holding:
-            self._events.call_later(min(SILENCE_S, due - now), self._look, due, heard)
+            self._events.call_later(min(SILENCE_S, due - now), self._flush_or_hold, due, frames_received)
         else:
             self._flushed_at = now
             self._flush()
@@ -140,12 +142,13 @@ class PeerLink:
         timers: FineTimers,
         next_connection: Callable[[], int],
         flush_soon: Callable[[], None],
-        news: DiskNews,
-        heard: Callable[[], int],
+        positions: LogPositions,
+        frames_received: Callable[[], int],
         feature_level: Callable[[], int] = lambda: BASE_LEVEL,
     ) -> None:
-        """``flush_soon``: see to it that `flush` is called when this turn of the loop is over. ``heard`` counts the
-        frames that have come from all peers."""
+        """``flush_soon`` schedules a `flush` for the end of the iteration. ``frames_received`` counts frames of all
+        peers.
+        """
         self.peer = peer
         self.address = address
         self.counters = LinkCounters()
@@ -153,7 +156,7 @@ class PeerLink:
         self.round_trip_s: float | None = None
         """Smoothed; None until it was measured since the link was last shaped."""
         self.round_trips: deque[float] = deque(maxlen=ROUND_TRIPS_KEPT)
-        """The latest ones, in seconds, as far as the link has been shaped as it is now."""
+        """The latest samples, in seconds, under the link's current shaping."""
         self.problem = "connecting"
         """Why the link is down, in words; empty while it is up."""
         self._identity = identity
@@ -163,7 +166,7 @@ class PeerLink:
         self._timers = timers
         self._next_connection = next_connection
         self._flush_soon = flush_soon
-        self._news = news
+        self._positions = positions
         self._feature_level = feature_level
         self._queue: list[bytes] = []
         self._queue_bytes = 0
@@ -173,14 +176,14 @@ class PeerLink:
         self._call: Call | None = None
         """The stream, while the link is up."""
         self._fault = NO_FAULT
-        self._pump: Pump[_Shaped] | None = None
-        self._pacer = Pacer(self.flush, heard)
-        self._kicked = asyncio.Event()
+        self._pump: DelayPump[_Shaped] | None = None
+        self._pacer = Pacer(self.flush, frames_received)
+        self._reconnect = asyncio.Event()
         self.asked = asyncio.Event()
-        """Set once the peer has answered a greeting, or could not be reached."""
+        """Set once the peer has answered a handshake, or could not be reached."""
         self._task: asyncio.Task[None] | None = None
 
-    # ------------------------------------------------------------------------------------------------------- the face
+    # -------------------------------------------------------------------------------------------------------- interface
 
     def start(self) -> None:
         """Begin to connect."""
@@ -200,10 +203,7 @@ class PeerLink:
             await asyncio.gather(self._task, return_exceptions=True)
 
     def send(self, data: bytes, epoch: int) -> None:
-        """Queue one encoded message of ``epoch``; it leaves with the next `flush`, or is dropped and counted.
-
-        Whoever sends sees to it that `flush` is called.
-        """
+        """Queue one encoded message of ``epoch``, or drop and count it. The caller must arrange a `flush`."""
         if not self.up:
             self.counters.dropped_down += 1
         elif self._pump is None:
@@ -212,7 +212,7 @@ class PeerLink:
             self.counters.dropped_fault += 1
 
     def flush(self) -> None:
-        """Hand everything that has accumulated to the socket, unless the peer does not keep up."""
+        """Write the queue to the socket, unless the peer is not keeping up."""
         call = self._call
         if call is None or not (self._queue or self._probe_us):
             return
@@ -220,13 +220,13 @@ class PeerLink:
             call.push(self._take())
 
     def flush_paced(self, interval_s: float) -> None:
-        """The same, but no more than once in an interval."""
+        """Flush, but at most once per interval."""
         if self._queue:
             self._pacer.offer(self._queue_bytes, interval_s)
 
     @property
     def unsent(self) -> bool:
-        """Does anything wait for the next `flush`, and not for the peer?"""
+        """Whether messages are waiting for a `flush`, rather than for a slow peer."""
         return bool(self._queue) and self._call is not None and not self._call.unsent
 
     @property
@@ -235,13 +235,13 @@ class PeerLink:
 
     @property
     def fault(self) -> LinkFault:
-        """What is done to messages on this link."""
+        """The link's current shaping."""
         return self._fault
 
     def set_fault(self, fault: LinkFault) -> None:
         """Shape the link from the next message on. What is under way arrives as it was going to, and in order."""
         if self._fault.blocked and not fault.blocked:
-            self.kick()
+            self.reconnect_now()
         if fault != self._fault:
             self.forget_round_trips()
         self._fault = fault
@@ -250,7 +250,7 @@ class PeerLink:
             self._pump.line.shaper.fault = fault
             self._retire_pump()
         elif not fault.harmless:
-            self._pump = Pump(
+            self._pump = DelayPump(
                 Shaper(fault, self._randomness),
                 self._arrive,
                 clock=time.monotonic,
@@ -259,7 +259,7 @@ class PeerLink:
             )
 
     def forget_round_trips(self) -> None:
-        """Measure afresh from here on; what is under way is not counted."""
+        """Discard the round-trip samples, including probes in flight."""
         self.round_trip_s = None
         self.round_trips.clear()
         self._measured_from_us = time.monotonic_ns() // 1000
@@ -275,9 +275,9 @@ class PeerLink:
         else:
             self._pump.push(0, (0, b"", now_us))
 
-    def kick(self) -> None:
-        """Connect now rather than after the pause: the peer has shown signs of life."""
-        self._kicked.set()
+    def reconnect_now(self) -> None:
+        """Skip the rest of the backoff, because the peer is known to be up."""
+        self._reconnect.set()
 
     # ---------------------------------------------------------------------------------------------------------- queue
 
@@ -303,7 +303,7 @@ class PeerLink:
         self._queue_bytes = 0
 
     def _take(self) -> bytes:
-        """Everything that has accumulated, or as much of it as fits, as one encoded frame."""
+        """Encode as much of the queue as fits in one frame."""
         batch = self._queue
         if self._queue_bytes <= FRAME_BYTES_MAX:
             self._queue = []
@@ -322,13 +322,13 @@ class PeerLink:
         counters.frames += 1
         counters.messages += len(batch)
         epoch = self._queue_epoch if batch else self._host.epoch()
-        encoded = encode_messages(epoch, batch, self._probe_us, self._news.log.last_promise)
+        encoded = encode_messages(epoch, batch, self._probe_us, self._positions.log.last_promise)
         self._probe_us = 0
         counters.bytes += len(encoded)
         return encoded
 
     def _arrive(self, items: Iterable[_Shaped]) -> None:
-        """What has passed the delay line joins the queue."""
+        """Queue the items that have passed the delay line."""
         for epoch, data, probe_us in items:
             if not self.up:
                 self.counters.dropped_down += 1
@@ -349,44 +349,44 @@ class PeerLink:
     async def _run(self) -> None:
         pause_s = BACKOFF_FIRST_S
         while True:
-            self._kicked.clear()
+            self._reconnect.clear()
             if self._fault.blocked:
-                # Neither does a new connection come about on a network that is cut.
+                # A partition also prevents new connections.
                 self.problem = "blocked by an injected fault"
-                await self._kicked.wait()
+                await self._reconnect.wait()
                 continue
-            stood = await self._converse()
+            accepted = await self._run_stream()
             self.asked.set()
-            if stood:
+            if accepted:
                 pause_s = BACKOFF_FIRST_S
             shortened_s = pause_s * (1 - self._randomness.random() / 2)
             pause_s = min(2 * pause_s, BACKOFF_MAX_S)
             try:
                 async with asyncio.timeout(shortened_s):
-                    await self._kicked.wait()
+                    await self._reconnect.wait()
             except TimeoutError:
                 pass
 
-    async def _converse(self) -> bool:
-        """One stream from its greeting to its end. True when the greeting was accepted."""
+    async def _run_stream(self) -> bool:
+        """Run one stream from handshake to end. Return True if the handshake was accepted."""
         self.counters.connections += 1
         try:
             channel = open_channel(self.address, self.peer, self._security)
         except (OSError, ValueError) as error:
-            self._describe(str(error))
+            self._set_problem(str(error))
             return False
         stream = _Stream(self)
-        stood = False
+        accepted = False
         try:
             stream.call = channel.open(_CONNECT, stream)
-            stream.call.send(PeerFrame(greeting=self._greeting(stream)).SerializeToString())
+            stream.call.send(PeerFrame(greeting=self._build_handshake(stream)).SerializeToString())
             try:
-                async with asyncio.timeout(GREETING_TIMEOUT_S):
-                    stood = await stream.answered
+                async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                    accepted = await stream.answered
             except TimeoutError:
-                self._describe("no answer to the greeting in time")
-            if stood:
-                self._describe(await stream.over)
+                self._set_problem("the handshake timed out")
+            if accepted:
+                self._set_problem(await stream.over)
         finally:
             was_up, self.up = self.up, False
             self._call = None
@@ -396,9 +396,9 @@ class PeerLink:
                     self._host.notified(LinkDown(self.peer, self.problem))
             finally:
                 await channel.close()
-        return stood
+        return accepted
 
-    def _greeting(self, stream: _Stream) -> Greeting:
+    def _build_handshake(self, stream: _Stream) -> Greeting:
         identity = self._identity
         stream.epoch = self._host.epoch()
         return Greeting(
@@ -413,17 +413,17 @@ class PeerLink:
             protocol=self._host.protocol(),
             admitted=self._host.admitted(),
             starts=[Start(number=each.number, token=each.token, commits=each.commits) for each in identity.starts],
-            commits=self._news.log.last_promise,
+            commits=self._positions.log.last_promise,
             supported_feature_level=identity.supported_feature_level,
             feature_level=self._feature_level(),
         )
 
     def answered(self, stream: _Stream, data: bytes) -> bool:
-        """The answer to the greeting. True when this replica is let in."""
+        """Handle the handshake's reply. Return True if this replica was accepted."""
         try:
             reply = PeerReply.FromString(data)
         except DecodeError:
-            self._describe("the answer to the greeting is not one: is that address a replica's peer listener?")
+            self._set_problem("malformed handshake reply: is that address a replica's peer listener?")
             return False
         kind = reply.WhichOneof("content")
         if kind == "refusal":
@@ -432,12 +432,12 @@ class PeerLink:
             self._host.notified(LinkRefused(self.peer, code, reply.refusal.message, stream.epoch, reply.refusal.disk))
             return False
         if kind != "welcome":
-            self._describe(f"expected an answer to the greeting, got {kind or 'nothing known'}")
+            self._set_problem(f"expected a handshake reply, got {kind or 'nothing known'}")
             return False
         welcome = reply.welcome
         supported, level = welcome.supported_feature_level or BASE_LEVEL, welcome.feature_level or BASE_LEVEL
-        if problem := outdated(self.peer, supported, self._feature_level()):
-            self._describe(problem)  # it would misapply what this replica sends
+        if problem := outdated_reason(self.peer, supported, self._feature_level()):
+            self._set_problem(problem)  # it would misapply what this replica sends
             return False
         self._probe_us = 0
         self._call = stream.call
@@ -452,7 +452,7 @@ class PeerLink:
         return True
 
     def replied(self, data: bytes) -> None:
-        """What comes back on a stream that stands."""
+        """Handle a reply on an established stream."""
         try:
             reply = PeerReply.FromString(data)
         except DecodeError:
@@ -464,12 +464,12 @@ class PeerLink:
             case "epoch_notice":
                 self._compare_epoch(reply.epoch_notice.epoch)
             case _:
-                # A later version may say more; what is not understood is not for us.
+                # Ignore reply types of later versions.
                 _LOG.debug("replica %d replied with something unknown", self.peer)
 
     def unanswered(self, reason: str) -> None:
-        """The stream ended before the greeting was answered."""
-        self._describe(reason)
+        """Record that the stream ended before the handshake was answered."""
+        self._set_problem(reason)
 
     def _measure(self, sent_us: int) -> None:
         sample_s = (time.monotonic_ns() // 1000 - sent_us) / 1e6
@@ -485,15 +485,15 @@ class PeerLink:
         if epoch > self._host.epoch():
             self._host.notified(EpochSeen(self.peer, epoch))
 
-    def _describe(self, problem: str) -> None:
-        """Keep why the link is down; log it when it is news."""
+    def _set_problem(self, problem: str) -> None:
+        """Record why the link is down, and log it if the reason is new."""
         if problem != self.problem:
             self.problem = problem
             _LOG.info("link to replica %d at %s is down: %s", self.peer, self.address, problem)
 
 
 def report_failure(task: asyncio.Task[None]) -> None:
-    """Tell the loop's exception handler at once that a task has failed: only a defect makes one of ours fail."""
+    """Report a failed task to the loop's exception handler at once: only a bug makes one of ours fail."""
     if not task.cancelled() and (error := task.exception()) is not None:
         task.get_loop().call_exception_handler(
             {"message": f"{task.get_name()} failed", "exception": error, "task": task}
@@ -501,7 +501,7 @@ def report_failure(task: asyncio.Task[None]) -> None:
 
 
 class _Stream:
-    """What is told of one stream."""
+    """The engine's callbacks for one outgoing stream."""
 
     __slots__ = ("_link", "answered", "call", "epoch", "over")
 
@@ -510,9 +510,9 @@ class _Stream:
         self._link = link
         self.call: Call | None = None
         self.epoch = 0
-        """In which the greeting was sent."""
+        """The epoch in which the handshake was sent."""
         self.answered: asyncio.Future[bool] = loop.create_future()
-        """Was the greeting accepted?"""
+        """Whether the handshake was accepted."""
         self.over: asyncio.Future[str] = loop.create_future()
         """Why the stream ended."""
 

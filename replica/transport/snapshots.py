@@ -1,11 +1,11 @@
-"""Snapshots between replicas: a file's bytes in chunks, on a connection of their own; and lessons, which go on.
+"""Streaming snapshot transfer and learner catch-up between replicas, each on a dedicated connection.
 
-The receiver takes the next chunk when its sink has taken the one before, and flow control carries that back to
-the sender: neither holds more than a few chunks in memory. Files are read and written on worker threads. A transfer
-that broke starts anew; what it left in the sink is worthless, and every error says which kind it was.
+The receiver reads a chunk only after its sink has taken the previous one, and flow control passes that backpressure to
+the sender, so neither holds more than a few chunks. Files are read and written on worker threads. A broken transfer
+restarts from the beginning, and the sink's content must be discarded.
 
-A lesson is a snapshot followed by what is decided, for a replica that is to become a member; the learner says how far
-it has come on the same stream.
+A catch-up is a snapshot followed by decided commands, for a learner that is to become a member. The learner reports its
+applied position on the same stream.
 """
 
 from __future__ import annotations
@@ -24,14 +24,20 @@ from replica.kv.features import BASE_LEVEL
 from replica.rpc import RpcError, Status
 from replica.wire.typed import PEER, LearnChunk, LearnRequest, SnapshotChunk, SnapshotRequest, peer_stub
 
-from .bounds import BLOCKED_POLL_S, LAST_WORD_S, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_STALL_S, SNAPSHOT_STREAMS_MAX
+from .bounds import (
+    BLOCKED_POLL_S,
+    LEARNER_CLOSE_TIMEOUT_S,
+    SNAPSHOT_CHUNK_BYTES,
+    SNAPSHOT_STALL_S,
+    SNAPSHOT_STREAMS_MAX,
+)
 from .channels import Security, open_channel
 from .errors import SnapshotInterrupted, SnapshotRefused
 from .faults import LinkFault, Randomness, Shaper
 from .host import (
+    CatchUpReceiver,
+    CatchUpSource,
     Identity,
-    Learning,
-    LessonSource,
     SnapshotQuery,
     SnapshotSink,
     SnapshotSource,
@@ -45,7 +51,7 @@ _LOG = logging.getLogger(__name__)
 _Result = TypeVar("_Result")
 
 Context = Any
-"""What a handler is given, as ``grpc.aio`` defines it."""
+"""A handler's context, as in ``grpc.aio``."""
 
 _FRONTIER: msgspec.msgpack.Decoder[Frontier] = msgspec.msgpack.Decoder(Frontier)
 
@@ -82,7 +88,7 @@ class SnapshotServer:
         self._mutual = mutual
 
     def handlers(self) -> grpc.GenericRpcHandler:
-        """What a server is given."""
+        """Return the handlers to register with a server."""
         fetch: Any = grpc.unary_stream_rpc_method_handler(
             self.fetch,
             request_deserializer=SnapshotRequest.FromString,
@@ -96,7 +102,7 @@ class SnapshotServer:
         return grpc.method_handlers_generic_handler(PEER, {"FetchSnapshot": fetch, "Learn": learn})
 
     async def fetch(self, request: SnapshotRequest, context: Context) -> None:
-        """The handler of one transfer."""
+        """Serve one snapshot."""
         query = await self._query(request, context)
         self._streams += 1
         try:
@@ -113,56 +119,56 @@ class SnapshotServer:
             self._streams -= 1
 
     async def learn(self, requests: AsyncIterator[LearnRequest], context: Context) -> None:
-        """The handler of one lesson."""
+        """Serve one learner's catch-up."""
         first = await anext(requests, None)
         if first is None:
             return
         query = await self._query(first.request, context)
         self._streams += 1
         try:
-            lesson = await self._host.open_lesson(query)
+            source = await self._host.open_lesson(query)
         except BaseException as error:
             self._streams -= 1
             if isinstance(error, SnapshotUnserved):
                 await _abort(context, error)
             raise
-        await self._teach(query.replica, lesson, requests, context)
+        await self._catch_up(query.replica, source, requests, context)
 
-    async def _teach(
+    async def _catch_up(
         self,
         learner: ReplicaId,
-        lesson: LessonSource,
+        source: CatchUpSource,
         requests: AsyncIterator[LearnRequest],
         context: Context,
     ) -> None:
-        async def hear() -> None:
+        async def read_progress() -> None:
             async for request in requests:
-                lesson.applied(request.applied)
+                source.applied(request.applied)
 
-        hearing = asyncio.get_running_loop().create_task(hear())
+        reader = asyncio.get_running_loop().create_task(read_progress())
         shaper: Shaper | None = None
         try:
             try:
                 await self._send(
-                    learner, lesson.snapshot, context, lambda chunk: context.write(LearnChunk(snapshot=chunk))
+                    learner, source.snapshot, context, lambda chunk: context.write(LearnChunk(snapshot=chunk))
                 )
             finally:
-                self._streams -= 1  # what follows is little
-                await _on_thread(lesson.snapshot.close)
-            while (news := await lesson.news()) is not None:
-                shaper = await self._travel(learner, shaper, len(news))
-                await context.write(LearnChunk(news=news))
-            # The learner hangs up. Were that done here, what was told last could be lost with what it has yet to say.
-            await asyncio.wait([hearing], timeout=LAST_WORD_S)
+                self._streams -= 1  # the updates that follow are small
+                await _on_thread(source.snapshot.close)
+            while (update := await source.news()) is not None:
+                shaper = await self._delay(learner, shaper, len(update))
+                await context.write(LearnChunk(news=update))
+            # Let the learner close the stream: closing it here could discard the last update.
+            await asyncio.wait([reader], timeout=LEARNER_CLOSE_TIMEOUT_S)
         except SnapshotUnserved as refusal:
             await _abort(context, refusal)
         finally:
-            hearing.cancel()
-            await asyncio.gather(hearing, return_exceptions=True)
-            lesson.close()
+            reader.cancel()
+            await asyncio.gather(reader, return_exceptions=True)
+            source.close()
 
     async def _query(self, request: SnapshotRequest, context: Context) -> SnapshotQuery:
-        """Who asks, and for what; a request that cannot be answered is refused here."""
+        """Authenticate and parse a request, aborting the call if it cannot be served."""
         if request.cluster != self._identity.cluster:
             await context.abort(
                 Status.PERMISSION_DENIED,
@@ -201,7 +207,7 @@ class SnapshotServer:
         shaper: Shaper | None = None
         while True:
             data = await _on_thread(source.read, SNAPSHOT_CHUNK_BYTES)
-            shaper = await self._travel(replica, shaper, len(data))
+            shaper = await self._delay(replica, shaper, len(data))
             last = offset + len(data) >= total
             await write(SnapshotChunk(data=data, offset=offset, total_bytes=total, last=last))
             offset += len(data)
@@ -211,8 +217,8 @@ class SnapshotServer:
             if not data:
                 await context.abort(Status.DATA_LOSS, f"the snapshot ends after {offset} of {total} bytes")
 
-    async def _travel(self, replica: ReplicaId, shaper: Shaper | None, size: int) -> Shaper | None:
-        """Wait as long as a chunk takes on a link that is shaped; nothing is lost, as on a connection."""
+    async def _delay(self, replica: ReplicaId, shaper: Shaper | None, size: int) -> Shaper | None:
+        """Wait for as long as a chunk takes on a shaped link. Nothing is lost, as on TCP."""
         fault = self._fault_towards(replica)
         if fault.harmless:
             return None
@@ -261,15 +267,14 @@ async def learn(
     peer: ReplicaId,
     address: str,
     sink: SnapshotSink,
-    learning: Learning,
+    learning: CatchUpReceiver,
     security: Security,
     stall_s: float = SNAPSHOT_STALL_S,
 ) -> None:
-    """Have ``peer`` teach this replica: a snapshot into ``sink``, and then what is decided, until ``learning`` says
-    that it is over.
+    """Catch up from ``peer``: stream a snapshot into ``sink``, then decided commands, until ``learning`` is done.
 
-    Raises `SnapshotRefused`, `SnapshotInterrupted`, and whatever sink and learning raise; what was learned is then of
-    no use. Cancelling it ends the lesson.
+    Raises `SnapshotRefused`, `SnapshotInterrupted`, and whatever ``sink`` and ``learning`` raise; the partial state
+    must then be discarded. Safe to cancel.
     """
     async with open_channel(address, peer, security) as channel:
         call = peer_stub(channel).Learn()
@@ -278,21 +283,21 @@ async def learn(
             chunk = await _read(peer, call, stall_s)
             return chunk.snapshot if isinstance(chunk, LearnChunk) and chunk.HasField("snapshot") else chunk
 
-        async def say(request: LearnRequest) -> None:
+        async def send(request: LearnRequest) -> None:
             try:
                 await call.write(request)
             except (RpcError, asyncio.InvalidStateError):
-                await _read(peer, call, stall_s)  # which knows why
-                raise SnapshotInterrupted(peer, "the lesson has ended") from None
+                await _read(peer, call, stall_s)  # raises with the reason
+                raise SnapshotInterrupted(peer, "the catch-up stream has ended") from None
 
         try:
-            await say(LearnRequest(request=_request(identity, 0, 0)))
+            await send(LearnRequest(request=_request(identity, 0, 0)))
             applied: int | None = await learning.begin(await _receive(peer, sink, snapshot))
             while applied is not None:
-                await say(LearnRequest(applied=applied))
+                await send(LearnRequest(applied=applied))
                 chunk = await _read(peer, call, stall_s)
                 if not isinstance(chunk, LearnChunk) or chunk.HasField("snapshot"):
-                    raise SnapshotInterrupted(peer, "the lesson has ended")
+                    raise SnapshotInterrupted(peer, "the catch-up stream has ended")
                 if chunk.news:
                     applied = await learning.take(chunk.news)
         finally:
@@ -312,7 +317,7 @@ def _request(identity: Identity, frontier: Frontier, epoch: int) -> SnapshotRequ
 
 
 async def _read(peer: ReplicaId, call: Any, stall_s: float) -> object:
-    """What comes next. Raises `SnapshotRefused`, `SnapshotInterrupted`."""
+    """Read the next message. Raises `SnapshotRefused` or `SnapshotInterrupted`."""
     try:
         async with asyncio.timeout(stall_s):
             return await call.read()
@@ -323,7 +328,7 @@ async def _read(peer: ReplicaId, call: Any, stall_s: float) -> object:
 
 
 async def _receive(peer: ReplicaId, sink: SnapshotSink, read: Callable[[], Awaitable[object]]) -> int:
-    """Have the chunks of a snapshot go into ``sink``; returns their bytes."""
+    """Write a snapshot's chunks to ``sink``, and return its size."""
     offset = 0
     while True:
         chunk = await read()
@@ -345,7 +350,7 @@ async def _abort(context: Context, refusal: SnapshotUnserved) -> None:
 
 
 async def _on_thread(function: Callable[..., _Result], *arguments: Any) -> _Result:
-    """Call on a worker thread. A cancellation waits for the call, so that nobody touches a file after it was closed."""
+    """Call on a worker thread. Cancellation waits for the call, so that no file is used after it is closed."""
     working = asyncio.ensure_future(asyncio.to_thread(function, *arguments))
     try:
         return await asyncio.shield(working)

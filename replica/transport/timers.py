@@ -1,4 +1,4 @@
-"""Timers finer than the event loop's.
+"""Sub-millisecond timers on `timerfd`, for shaping links with short delays.
 
 Event loops wait in whole milliseconds (uvloop's timers count in them, asyncio's poll rounds up to one), which is as
 much as a round trip within a data centre: a link of 0.26 ms could not be shaped by them. `FineTimers` waits on a timer
@@ -25,7 +25,7 @@ _TFD_NONBLOCK: Final = os.O_NONBLOCK
 _TFD_CLOEXEC: Final = getattr(os, "O_CLOEXEC", 0)
 
 FINE_S: Final = 0.00005
-"""What a kernel timer is late by, with the pass of the loop that sees it."""
+"""The typical lateness of a kernel timer, including the event loop iteration that handles it."""
 
 COARSE_S: Final = 0.001
 """What an event loop's own timer may be off by."""
@@ -40,7 +40,7 @@ class _TimerSpec(ctypes.Structure):
 
 
 class Timer:
-    """One callback to come. `cancel` calls it off."""
+    """A scheduled callback."""
 
     __slots__ = ("callback",)
 
@@ -48,7 +48,7 @@ class Timer:
         self.callback: Callable[[], None] | None = callback
 
     def cancel(self) -> None:
-        """Do not call back; does nothing once that has happened."""
+        """Cancel the callback, unless it has already run."""
         self.callback = None
 
 
@@ -88,7 +88,7 @@ class FineTimers:
         return timer
 
     async def sleep(self, delay_s: float) -> None:
-        """Wait so long. May be cancelled."""
+        """Sleep for ``delay_s`` seconds. Safe to cancel."""
         future: asyncio.Future[None] = self._loop.create_future()
         timer = self.call_later(delay_s, lambda: None if future.done() else future.set_result(None))
         try:
@@ -97,7 +97,7 @@ class FineTimers:
             timer.cancel()
 
     def close(self) -> None:
-        """Call nobody back any more. May be called again."""
+        """Cancel all timers. Idempotent."""
         self._closed = True
         self._heap.clear()
         if self._file >= 0:
@@ -116,7 +116,7 @@ class FineTimers:
             heappop(heap)
         self._armed_for = heap[0][0] if heap else 0.0
         if not heap:
-            return  # what is armed already expires into nothing
+            return  # an already armed timer expires harmlessly
         value = self._spec.value
         value.seconds, value.nanoseconds = divmod(max(1, int(self._armed_for * 1e9)), 1_000_000_000)  # 0 would disarm
         if self._library.timerfd_settime(self._file, _TFD_TIMER_ABSTIME, ctypes.byref(self._spec), None) != 0:

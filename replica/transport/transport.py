@@ -1,9 +1,8 @@
-"""The transport of one replica: its listener for peers, a link to each of them, and snapshots.
+"""`Transport`: a replica's peer listener, its outgoing links, and snapshot transfer.
 
-Rules of the loop: everything here runs on one event loop and one thread. `Transport.send` only queues; what has been
-sent to a peer leaves as one frame when the turn of the loop is over, or with `Transport.push`. A caller that is about
-to *block* the loop (a synchronous sync to disk) calls that, and blocks in a callback of its own: the frames are in the
-sockets before that callback begins.
+Everything runs on one event loop. `Transport.send` only queues; a peer's queue leaves as one frame at the end of the
+iteration, or on `Transport.push`. Before *blocking* the loop, as an inline fsync does, call `push` and block in a
+separate callback: the frames are in the sockets before it begins.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from replica.kv.features import BASE_LEVEL
 from replica.rpc import Call, Channel, Metadata, Server
 from replica.wire.typed import PEER, method_path
 
-from . import questions, snapshots
+from . import snapshots, state_comparison
 from .bounds import (
     MEASURE_INTERVAL_S,
     MESSAGE_BYTES_MAX,
@@ -35,7 +34,7 @@ from .bounds import (
 from .channels import PLAIN, Security, bind, create_server, open_channel
 from .errors import MessageTooLarge, SnapshotInterrupted, Unanswered
 from .faults import NO_FAULT, LinkFault, Randomness
-from .host import CONNECTION_FIRST, DiskNews, Identity, Learning, SnapshotSink, TransportHost
+from .host import CONNECTION_FIRST, CatchUpReceiver, Identity, LogPositions, SnapshotSink, TransportHost
 from .inbound import Inbound, InboundCounters
 from .links import LinkCounters, PeerLink
 from .snapshots import SnapshotServer
@@ -43,30 +42,30 @@ from .timers import FineTimers
 
 REPLICA_FIELD: Final = "synod-replica"
 DISK_FIELD: Final = "synod-disk"
-"""By what replicas introduce themselves in calls beside their streams."""
+"""Metadata by which a replica identifies itself in calls outside its stream."""
 
 
 def introduced(call: Call) -> tuple[ReplicaId, str]:
-    """The replica, and its disk, that somebody says to be who calls; 0 and nothing for who says nothing."""
-    told = {name: value for name, value in call.metadata if isinstance(value, str)}
-    replica = told.get(REPLICA_FIELD, "")
-    return (int(replica) if replica.isascii() and replica.isdecimal() else 0), told.get(DISK_FIELD, "")
+    """Return the replica id and disk that a caller claims; 0 and empty if it sent none."""
+    fields = {name: value for name, value in call.metadata if isinstance(value, str)}
+    replica = fields.get(REPLICA_FIELD, "")
+    return (int(replica) if replica.isascii() and replica.isdecimal() else 0), fields.get(DISK_FIELD, "")
 
 
 class PeerState(msgspec.Struct, frozen=True, kw_only=True):
-    """How one peer is connected, for people and metrics."""
+    """The connection status of one peer, for status output and metrics."""
 
     address: str
     connected: bool
-    """The stream to the peer stands."""
+    """Whether the outgoing stream is established."""
     heard: bool
-    """The stream from the peer stands."""
+    """Whether the incoming stream is established."""
     problem: str
     """Why it is not connected; empty when it is."""
     round_trip_s: float | None
     queued_messages: int
     counters: LinkCounters
-    """The link's own counters, live: they go on growing."""
+    """The link's live counters."""
 
 
 class Transport:
@@ -81,15 +80,17 @@ class Transport:
         security: Security = PLAIN,
         randomness: Randomness | None = None,
         services: Callable[[Server], None] = lambda _server: None,
-        news: DiskNews | None = None,
+        news: LogPositions | None = None,
         feature_level: Callable[[], int] = lambda: BASE_LEVEL,
     ) -> None:
-        """``listen`` is ``host:port``, port 0 for any; ``randomness`` is for pauses and injected faults. ``services``
-        adds to the listener what else peers may ask of this replica; ``news`` is what they tell each other of their
-        disks. ``feature_level`` returns the cluster's level: peers that do not support it are refused, both ways.
+        """Create the transport. ``listen`` is ``host:port``, with port 0 for any.
+
+        ``randomness`` is for backoff and injected faults. ``services`` adds further peer services to the listener.
+        ``news`` holds the log positions that peers exchange to detect rolled-back disks. ``feature_level`` returns the
+        cluster's level; peers that do not support it are refused, in both directions.
         """
         self._feature_level = feature_level
-        self._news = news if news is not None else DiskNews()
+        self._positions = news if news is not None else LogPositions()
         self._services = services
         self._identity = identity
         self._host = host
@@ -105,7 +106,7 @@ class Transport:
         self._server: Server | None = None
         self._port = 0
         self._flushing = False
-        """`push` is going to be called."""
+        """Whether a `push` is scheduled."""
         self._timers = FineTimers(asyncio.get_running_loop())
         self._inbound = Inbound(
             identity=identity,
@@ -113,8 +114,8 @@ class Transport:
             randomness=self._randomness,
             timers=self._timers,
             fault_towards=self._fault_towards,
-            greeted=self._greeted,
-            news=self._news,
+            on_handshake=self._on_handshake,
+            positions=self._positions,
             feature_level=feature_level,
             mutual=security.mutual,
         )
@@ -126,21 +127,21 @@ class Transport:
             mutual=security.mutual,
         )
 
-        self._questions = questions.QuestionServer(
+        self._comparisons = state_comparison.ComparisonServer(
             identity=identity, host=host, fault_towards=self._fault_towards, mutual=security.mutual
         )
 
-    # --------------------------------------------------------------------------------------------------- life and peers
+    # ---------------------------------------------------------------------------------------------- lifecycle and peers
 
     async def start(self) -> None:
         """Listen for peers. Raises `AddressUnavailable`, and then nothing has been started.
 
-        From here on the host's methods are called. Nobody is connected to before `set_peers`.
+        From here on the host's methods are called. No link is opened before `set_peers`.
         """
         assert self._server is None
         server = create_server()
         server.add_stream(method_path(PEER, "Connect"), self._inbound.accept)
-        server.add_generic_rpc_handlers((self._snapshots.handlers(), self._questions.handlers()))
+        server.add_generic_rpc_handlers((self._snapshots.handlers(), self._comparisons.handlers()))
         self._services(server)
         self._port = bind(server, self._listen, self._security)
         self._server = server
@@ -190,8 +191,8 @@ class Transport:
                     timers=self._timers,
                     next_connection=self._connections.__next__,
                     flush_soon=self._push_soon,
-                    heard=lambda: self._inbound.counters.frames,
-                    news=self._news,
+                    frames_received=lambda: self._inbound.counters.frames,
+                    positions=self._positions,
                     feature_level=self._feature_level,
                 )
                 link.set_fault(self._fault_towards(replica))
@@ -200,18 +201,18 @@ class Transport:
         self._inbound.retain(frozenset(wanted), f"not a peer of replica {self._identity.replica}")
 
     def greet_again(self, peers: frozenset[ReplicaId]) -> None:
-        """Have these peers open their streams anew: what they said of themselves in a greeting may be old."""
-        self._inbound.retain(frozenset(self._links) - peers, "greet again")
+        """Make these peers reconnect, because their handshake data may be stale."""
+        self._inbound.retain(frozenset(self._links) - peers, "a new handshake is needed")
 
     async def asked(self, timeout_s: float) -> None:
-        """Return once every peer has answered a greeting or could not be reached, or ``timeout_s`` have passed."""
+        """Wait until every peer has answered a handshake or proved unreachable, for at most ``timeout_s``."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 for link in list(self._links.values()):
                     await link.asked.wait()
 
     def peers(self) -> dict[ReplicaId, PeerState]:
-        """How each peer is connected, now."""
+        """Return each peer's connection status."""
         arrived = self._inbound.arrived()
         return {
             replica: PeerState(
@@ -247,7 +248,7 @@ class Transport:
 
     @property
     def inbound(self) -> InboundCounters:
-        """What has come in, live."""
+        """The live counters of incoming traffic."""
         return self._inbound.counters
 
     # --------------------------------------------------------------------------------------------------------- messages
@@ -256,13 +257,13 @@ class Transport:
         """Queue one encoded message of the present epoch for each of ``to``. Encode once, however many recipients.
 
         Never waits and never fails for a peer's sake: for a peer that is unknown, not connected or not keeping up the
-        message is dropped (and counted, where there is a link). Raises `MessageTooLarge`, and then sends to nobody.
+        message is dropped (and counted, where there is a link). Raises `MessageTooLarge`, and then sends nothing.
         """
         self.queue(to, data)
         self._push_soon()
 
     def queue(self, to: Iterable[ReplicaId], data: bytes) -> None:
-        """The same for whoever calls `push` in the same turn of the loop: nothing else makes the message leave."""
+        """Like `send`, but the caller must call `push` in the same iteration."""
         if len(data) > MESSAGE_BYTES_MAX:
             raise MessageTooLarge(len(data), MESSAGE_BYTES_MAX)
         epoch = self._host.epoch()
@@ -273,9 +274,9 @@ class Transport:
                 link.send(data, epoch)
 
     def push(self, spare: Container[ReplicaId] = (), interval_s: float = 0.0) -> None:
-        """Hand what has been sent so far to the sockets. What waits behind a peer that does not keep up stays.
+        """Write the queued messages to the sockets, except where a peer is not keeping up.
 
-        The peers in ``spare`` get no more than one frame in ``interval_s`` (`replica.transport.links`).
+        The peers in ``spare`` are paced to one frame per ``interval_s`` (`replica.transport.links`).
         """
         for peer, link in self._links.items():
             if peer in spare:
@@ -284,13 +285,13 @@ class Transport:
                 link.flush()
 
     async def flush(self) -> None:
-        """The same; when it returns, the frames are in the sockets."""
+        """Like `push`; on return the frames are in the sockets."""
         self.push()
         await asyncio.sleep(0)
 
     @property
     def unsent(self) -> bool:
-        """Something waits for the next `push`. What waits behind a peer that does not keep up does not count."""
+        """Whether messages are waiting for a `push`, rather than for a slow peer."""
         return any(link.unsent for link in self._links.values())
 
     def _push_soon(self) -> None:
@@ -316,7 +317,7 @@ class Transport:
         self._reshape()
 
     def set_shapes(self, shapes: Mapping[ReplicaId, LinkFault]) -> None:
-        """Replace what all links are like even without faults: a topology. Faults come on top."""
+        """Set the baseline shaping of all links (the topology). Faults apply on top."""
         self._shapes = dict(shapes)
         self._reshape()
 
@@ -352,8 +353,8 @@ class Transport:
             stall_s=stall_s,
         )
 
-    async def learn(self, peer: ReplicaId, *, sink: SnapshotSink, learning: Learning) -> None:
-        """Have ``peer`` teach this replica until ``learning`` says that it is over; see `snapshots.learn`.
+    async def learn(self, peer: ReplicaId, *, sink: SnapshotSink, learning: CatchUpReceiver) -> None:
+        """Catch up from ``peer`` as a learner, until ``learning`` is done; see `snapshots.learn`.
 
         Raises `SnapshotRefused`, `SnapshotInterrupted`, and what sink and learning raise.
         """
@@ -367,12 +368,12 @@ class Transport:
         )
 
     async def ask(self, peer: ReplicaId, question: bytes, *, timeout_s: float) -> bytes:
-        """Ask a peer's node a question. Raises `Unanswered`."""
+        """Send a state-comparison request to a peer. Raises `Unanswered`."""
         try:
             address = self._address_for_snapshots(peer)
         except SnapshotInterrupted as error:
             raise Unanswered(str(error)) from None
-        return await questions.ask(
+        return await state_comparison.ask(
             identity=self._identity,
             peer=peer,
             address=address,
@@ -384,22 +385,24 @@ class Transport:
     # --------------------------------------------------------------------------------------------------------- services
 
     def reaches(self, peer: ReplicaId) -> bool:
-        """Is it one of the peers, and the link to it not blocked by an injected fault?"""
+        """Return True if ``peer`` is known, and no injected fault blocks its link."""
         return peer in self._links and not self._fault_towards(peer).blocked
 
     def channel(self, peer: ReplicaId, *, message_bytes_max: int) -> Channel:
-        """A connection of its own to the listener of a peer that `reaches` knows, for what else it serves there. It
-        takes answers up to that size; the listener takes messages up to `GRPC_MESSAGE_BYTES_MAX`."""
+        """Open a dedicated channel to the other services of a peer that `reaches` accepts.
+
+        Replies may have ``message_bytes_max`` bytes, and requests `GRPC_MESSAGE_BYTES_MAX`.
+        """
         return open_channel(self._links[peer].address, peer, self._security, message_bytes_max=message_bytes_max)
 
     @property
     def listener(self) -> Server:
-        """Where peers call, once it is started."""
+        """The peer server, once started."""
         assert self._server is not None
         return self._server
 
     def introduction(self) -> Metadata:
-        """What says who calls, in a call to such a service: as much as a greeting does."""
+        """Return the metadata that identifies this replica in calls to such services."""
         return ((REPLICA_FIELD, str(self._identity.replica)), (DISK_FIELD, self._identity.disk))
 
     # --------------------------------------------------------------------------------------------------------- internal
@@ -423,10 +426,10 @@ class Transport:
             link.set_fault(self._fault_towards(replica))
         self._inbound.faults_changed()
 
-    def _greeted(self, peer: ReplicaId) -> None:
+    def _on_handshake(self, peer: ReplicaId) -> None:
         link = self._links.get(peer)
         if link is not None:
-            link.kick()
+            link.reconnect_now()
 
     async def _probe(self) -> None:
         while True:

@@ -1,4 +1,4 @@
-"""The wire contracts in Python: code generated from `protos/` by `make protos`, committed and never edited.
+"""Generated protobuf and gRPC code. `make protos` generates it from `protos/`; it is committed and never edited.
 
 `v1` holds the generated modules of `synod/v1`, `etcd` those of `etcd/v3`, which only the gateway for etcd's clients
 imports. They import grpc and protobuf and nothing of the project.

@@ -1,9 +1,8 @@
-"""The few frames that travel with every command, written and read without objects of protobuf.
+"""Hand-written protobuf encoding and decoding for the frames on the hot path.
 
-For a frame with a single put in it protobuf's objects cost two to three times as much as its bytes. So messages between
-replicas and answers to clients are put together here, byte for byte as protobuf would, and messages are taken apart
-here when they look exactly so: fields in ascending order, each once. Of anything else the reader says None, and whoever
-asked turns to protobuf, which judges all that is odd or malformed.
+For a frame with one put, protobuf's objects cost two to three times as much as building the bytes. So peer messages and
+client results are encoded here, exactly as protobuf would. The decoder accepts only that canonical form, with fields in
+ascending order and each once. For anything else it returns None, and the caller falls back to protobuf.
 """
 
 from __future__ import annotations
@@ -14,14 +13,14 @@ from typing import Final
 import msgspec
 
 _END: Final = 0x7F
-"""The highest number that is one byte."""
+"""The largest one-byte varint."""
 
 _VARINT_BITS_MAX: Final = 56
 """Longer numbers than these are left to protobuf, which knows how they wrap."""
 
 
 class Messages(msgspec.Struct, frozen=True):
-    """What `PeerFrame.messages` holds."""
+    """The content of `PeerFrame.messages`."""
 
     epoch: int
     messages: list[bytes]
@@ -36,8 +35,8 @@ _REMEMBERED_MAX: Final = 1 << 14
 """Numbers of one or two bytes, which lengths mostly are, are encoded only once."""
 
 
-class _Numbers(dict[int, bytes]):
-    """Numbers as protobuf writes them."""
+class _VarintCache(dict[int, bytes]):
+    """Maps integers to their varint encoding."""
 
     def __missing__(self, number: int) -> bytes:
         if number <= _END:
@@ -50,20 +49,20 @@ class _Numbers(dict[int, bytes]):
         return encoded
 
 
-_number: Final = _Numbers().__getitem__
+_varint: Final = _VarintCache().__getitem__
 
 
 def encode_messages(epoch: int, messages: Iterable[bytes], sent_us: int, commits: int) -> bytes:
     """`PeerFrame(messages=Messages(epoch, messages, sent_us, commits))`."""
-    parts = [b"\x08", _number(epoch)] if epoch else []
+    parts = [b"\x08", _varint(epoch)] if epoch else []
     for message in messages:
-        parts += (b"\x12", _number(len(message)), message)
+        parts += (b"\x12", _varint(len(message)), message)
     if sent_us:
-        parts += (b"\x18", _number(sent_us))
+        parts += (b"\x18", _varint(sent_us))
     if commits:
-        parts += (b"\x20", _number(commits))
+        parts += (b"\x20", _varint(commits))
     content = b"".join(parts)
-    return b"\x12" + _number(len(content)) + content
+    return b"\x12" + _varint(len(content)) + content
 
 
 def encode_answers(results: Iterable[tuple[int, int, bytes]], read_results: Iterable[tuple[int, bytes]]) -> bytes:
@@ -71,23 +70,23 @@ def encode_answers(results: Iterable[tuple[int, int, bytes]], read_results: Iter
     is 0 is written where protobuf would leave it out, which reads the same."""
     frame: list[bytes] = []
     for first, count, answer in results:
-        head = b"\x08" + _number(first) + b"\x10" + _number(count) + b"\x1a" + _number(len(answer))
-        frame += (b"\x12", _number(len(head) + len(answer)), head, answer)
+        head = b"\x08" + _varint(first) + b"\x10" + _varint(count) + b"\x1a" + _varint(len(answer))
+        frame += (b"\x12", _varint(len(head) + len(answer)), head, answer)
     for number, answer in read_results:
-        head = b"\x08" + _number(number) + b"\x12" + _number(len(answer))
-        frame += (b"\x1a", _number(len(head) + len(answer)), head, answer)
+        head = b"\x08" + _varint(number) + b"\x12" + _varint(len(answer))
+        frame += (b"\x1a", _varint(len(head) + len(answer)), head, answer)
     return b"".join(frame)
 
 
 # ------------------------------------------------------------------------------------------------------------- reading
 
 
-class _Odd(Exception):
-    """Not as it usually looks."""
+class _UnusualEncoding(Exception):
+    """The frame is not in canonical form."""
 
 
 def _read_long(data: bytes, at: int) -> tuple[int, int]:
-    """The number at ``at``, and where it ends."""
+    """Decode the varint at ``at``, and return it with its end offset."""
     value = shift = 0
     while True:
         byte = data[at]
@@ -97,11 +96,11 @@ def _read_long(data: bytes, at: int) -> tuple[int, int]:
             return value, at
         shift += 7
         if shift >= _VARINT_BITS_MAX:
-            raise _Odd
+            raise _UnusualEncoding
 
 
 def read_messages(data: bytes) -> Messages | None:
-    """What a `PeerFrame` holds, if that is messages; None for any other, and where protobuf must judge."""
+    """Decode a canonical `PeerFrame` of messages; None for any other input."""
     try:
         if data[0] != 0x12:
             return None
@@ -127,6 +126,6 @@ def read_messages(data: bytes) -> Messages | None:
             sent_us, at = _read_long(data, at + 1)
         if at < end and data[at] == 0x20:
             commits, at = _read_long(data, at + 1)
-    except (IndexError, _Odd):
+    except (IndexError, _UnusualEncoding):
         return None
     return Messages(epoch, messages, sent_us, commits) if at == end else None

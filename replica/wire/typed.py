@@ -1,4 +1,4 @@
-"""The wire contracts as the rest of the project uses them: messages, stubs and servicers with honest types.
+"""Typed re-exports of the generated gRPC messages, stubs and servicers.
 
 Import from here and nowhere deeper. The generated modules behind it are not strict-clean: the asynchronous stubs exist
 only in their type stubs, and their functions take either flavour of grpc. The few casts that this needs stand here.
@@ -81,7 +81,7 @@ if TYPE_CHECKING:
     from .v1.peer_pb2_grpc import PeerAsyncStub, PeerServicer
 
 WIRE_VERSION: Final = 1
-"""The version of the contracts in `protos/synod/v1` that this code speaks; in every greeting and hello."""
+"""The version of the contracts in `protos/synod/v1`; sent in every peer and client handshake."""
 
 PEER: Final = "synod.v1.Peer"
 SESSION: Final = "synod.v1.Session"
@@ -89,12 +89,12 @@ ADMIN: Final = "synod.v1.Admin"
 
 
 def method_path(service: str, method: str) -> str:
-    """The path of a method as grpc spells it on the wire, e.g. ``/synod.v1.Peer/Connect``."""
+    """Return a method's gRPC path, such as ``/synod.v1.Peer/Connect``."""
     return f"/{service}/{method}"
 
 
 def __getattr__(name: str) -> Any:
-    """The servicers."""
+    """Import a servicer on first use."""
     module = _SERVICERS.get(name)
     if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
@@ -105,21 +105,21 @@ _SERVICERS: Final = {"AdminServicer": "admin", "PeerServicer": "peer", "SessionS
 
 
 def peer_stub(channel: Any) -> PeerAsyncStub:
-    """Calls to the service `Peer`."""
+    """Return a stub for the `Peer` service."""
     from .v1 import peer_pb2_grpc
 
     return cast("PeerAsyncStub", peer_pb2_grpc.PeerStub(channel))
 
 
 def session_stub(channel: Any) -> SessionAsyncStub:
-    """Calls to the service `Session`."""
+    """Return a stub for the `Session` service."""
     from .v1 import client_pb2_grpc
 
     return cast("SessionAsyncStub", client_pb2_grpc.SessionStub(channel))
 
 
 def admin_stub(channel: Any) -> AdminAsyncStub:
-    """Calls to the service `Admin`."""
+    """Return a stub for the `Admin` service."""
     from .v1 import admin_pb2_grpc
 
     return cast("AdminAsyncStub", admin_pb2_grpc.AdminStub(channel))

@@ -10,11 +10,11 @@ from typing import Any
 
 from replica.transport import (
     Accept,
+    CatchUpSource,
     Identity,
-    LessonSource,
     LinkEvent,
     LinkUp,
-    PeerGreeting,
+    PeerHandshake,
     SnapshotQuery,
     SnapshotSource,
     SnapshotUnserved,
@@ -22,7 +22,7 @@ from replica.transport import (
     Unanswered,
     Verdict,
 )
-from replica.transport.host import DiskNews
+from replica.transport.host import LogPositions
 
 PATIENCE_S = 20.0
 """How long a condition may take on a busy machine before the test is lost; nothing is measured against it."""
@@ -36,12 +36,12 @@ class RecordingHost:
         self.is_admitted = True
         self.durable_commits = 0
         self.commits_heard: dict[int, int] = {}
-        self.verdict: Callable[[PeerGreeting], Verdict] = lambda _: Accept()
-        self.greetings: list[PeerGreeting] = []
+        self.verdict: Callable[[PeerHandshake], Verdict] = lambda _: Accept()
+        self.greetings: list[PeerHandshake] = []
         self.frames: list[tuple[int, list[Any]]] = []
         self.events: list[LinkEvent] = []
         self.queries: list[SnapshotQuery] = []
-        self.lesson: Callable[[SnapshotQuery], LessonSource] | None = None
+        self.lesson: Callable[[SnapshotQuery], CatchUpSource] | None = None
         self.source: Callable[[SnapshotQuery], SnapshotSource] | None = None
         self.gate: asyncio.Event | None = None
         self._changed = asyncio.Event()
@@ -75,7 +75,7 @@ class RecordingHost:
         self.events.append(event)
         self._changed.set()
 
-    async def greeted(self, greeting: PeerGreeting, /) -> Verdict:
+    async def greeted(self, greeting: PeerHandshake, /) -> Verdict:
         self.greetings.append(greeting)
         self._changed.set()
         return self.verdict(greeting)
@@ -86,7 +86,7 @@ class RecordingHost:
             raise SnapshotUnserved("there is none")
         return self.source(query)
 
-    async def open_lesson(self, query: SnapshotQuery, /) -> LessonSource:
+    async def open_lesson(self, query: SnapshotQuery, /) -> CatchUpSource:
         if self.lesson is None:
             raise SnapshotUnserved("nothing is taught here")
         return self.lesson(query)
@@ -142,7 +142,7 @@ class Party:
             self.host,
             listen=listen,
             randomness=random.Random(self.identity.replica),
-            news=DiskNews(self.host, self.host.commits_heard),
+            news=LogPositions(self.host, self.host.commits_heard),
         )
 
     @property

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
-from replica.transport.security import Facts
+from replica.transport.security import CertificateFields
 
 __all__ = ["BODY_BYTES_MAX", "IDLE_S", "JSON", "TEXT", "Handler", "Request", "Response"]
 
@@ -29,7 +29,7 @@ class Request(NamedTuple):
     headers: Mapping[str, str]
     """By their names in lower case. HTTP/2's ``:authority`` is ``host``."""
     body: bytes
-    auth: Facts
+    auth: CertificateFields
     """What the client's certificate says."""
     peer: str
 

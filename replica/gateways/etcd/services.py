@@ -15,7 +15,7 @@ from replica.client.errors import SynodError
 from replica.client.session.connection import Waiter
 from replica.node.clients.access import Grant
 from replica.rpc import Call, Metadata, RpcError, Server, Status
-from replica.transport.security import Facts
+from replica.transport.security import CertificateFields
 
 from .errors import refusal_of
 from .responses import Encoded
@@ -83,7 +83,7 @@ class Asking(Protocol):
         """What came with the call."""
 
     @property
-    def auth(self) -> Facts:
+    def auth(self) -> CertificateFields:
         """What the caller's certificate says."""
 
     @property
@@ -95,7 +95,7 @@ class Asked(NamedTuple):
     """The same, told one by one."""
 
     metadata: Iterable[tuple[str, Any]]
-    auth: Facts
+    auth: CertificateFields
     peer: str
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from replica.kv import operations as kv
 from replica.rpc import Call
-from replica.transport.security import Facts, common_name
+from replica.transport.security import CertificateFields, common_name
 
 from .access import AccessDenied, Grant, Role, Tokens
 
@@ -65,7 +65,7 @@ class Callers:
         grant = None if self._tokens is None else self._tokens.grant_of(call.metadata)
         return self.enter(call.auth, call.peer, grant)
 
-    def enter(self, auth: Facts, peer: str, grant: Grant | None) -> Caller:
+    def enter(self, auth: CertificateFields, peer: str, grant: Grant | None) -> Caller:
         """Count a new stream of an authenticated client; pair with `leave`."""
         name = _name(auth, peer, grant)
         caller = self._callers.get(name)
@@ -97,7 +97,7 @@ class Callers:
         """Charge ``operations`` to the client's rate limit. Return False if they exceed it."""
         return not self.rate or caller.take(operations, self._clock(), self.rate)
 
-    def allow_unary_write(self, auth: Facts, peer: str, grant: Grant | None) -> bool:
+    def allow_unary_write(self, auth: CertificateFields, peer: str, grant: Grant | None) -> bool:
         """Like `allow_writes`, for one operation in a call outside any stream."""
         if not self.rate:
             return True
@@ -125,7 +125,7 @@ def check_watch(caller: Caller, first: bytes, last: bytes) -> None:
         caller.grant.check_interval(first, last)
 
 
-def _name(auth: Facts, peer: str, grant: Grant | None) -> str:
+def _name(auth: CertificateFields, peer: str, grant: Grant | None) -> str:
     if grant is not None:
         return f"token {grant.name}"
     certificate = common_name(auth)

@@ -16,13 +16,13 @@ from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.storage.markers import Marker
 from replica.transport import (
     Accept,
+    CatchUpSource,
     EpochSeen,
-    LessonSource,
     LinkEvent,
     LinkRefused,
     LinkUp,
     PeerArrived,
-    PeerGreeting,
+    PeerHandshake,
     RefusalCode,
     Refuse,
     SnapshotQuery,
@@ -114,7 +114,7 @@ class PeerHost:
         """Return True unless another disk is recorded for ``peer``."""
         return self._disk.storage.log.peer_disks.get(peer, disk) == disk
 
-    def _observe_levels(self, peer: ReplicaId, handshake: PeerGreeting | LinkUp) -> None:
+    def _observe_levels(self, peer: ReplicaId, handshake: PeerHandshake | LinkUp) -> None:
         self._engine.features.observe(
             peer,
             epoch=handshake.epoch,
@@ -147,7 +147,7 @@ class PeerHost:
         else:
             engine.log.debug("refused by peer", peer=peer, code=code.name, problem=refusal.message)
 
-    async def greeted(self, handshake: PeerGreeting, /) -> Verdict:
+    async def greeted(self, handshake: PeerHandshake, /) -> Verdict:
         """Accept or reject a peer's handshake."""
         if not self._engine.started:
             return Refuse(RefusalCode.UNSPECIFIED, "this replica is not a member itself yet")
@@ -194,7 +194,7 @@ class PeerHost:
         """Serve a snapshot to a member."""
         return await self._server.open_snapshot(query)
 
-    async def open_lesson(self, query: SnapshotQuery, /) -> LessonSource:
+    async def open_lesson(self, query: SnapshotQuery, /) -> CatchUpSource:
         """Start the catch-up of a learner."""
         return await self._server.open_catch_up(query)
 

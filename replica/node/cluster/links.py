@@ -29,7 +29,7 @@ from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.rpc import Call, RpcError, Status
 from replica.storage.log.records import FEATURES_KEY, FeatureLevels
 from replica.storage.state.layers import LAYOUT
-from replica.transport import AddressUnavailable, Identity, PeerGreeting, Security, Transport, introduced
+from replica.transport import AddressUnavailable, Identity, PeerHandshake, Security, Transport, introduced
 from replica.transport.host import TransportHost
 from replica.transport.security import certified
 
@@ -55,7 +55,7 @@ class PeerLinks:
         self._disk = disk
         self.peer_sessions = SessionService(engine.sessions, engine.frame_failed, authorize_peer=self._accept_gateway)
         """Serves the gateways of other replicas."""
-        self.handshakes: dict[ReplicaId, PeerGreeting] = {}
+        self.handshakes: dict[ReplicaId, PeerHandshake] = {}
         """The latest accepted handshake of each member."""
         self.admitted_by: set[ReplicaId] = set()
         self.decode: Callable[[bytes], Any] = _reject_message

@@ -16,8 +16,8 @@ from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.persistence.snapshots import Snapshotter
 from replica.storage.errors import CorruptSnapshot
 from replica.storage.snapshots.transfer import send
-from replica.transport import LessonSource, SnapshotQuery, SnapshotSource, SnapshotUnserved
-from replica.transport.host import outdated
+from replica.transport import CatchUpSource, SnapshotQuery, SnapshotSource, SnapshotUnserved
+from replica.transport.host import outdated_reason
 
 __all__ = ["SnapshotServer"]
 
@@ -42,7 +42,7 @@ class SnapshotServer:
         configuration = engine.driver.configuration
         if configuration.member(query.replica) is None:
             raise SnapshotUnserved(f"replica {query.replica} is not a member of epoch {configuration.epoch}")
-        if problem := outdated(query.replica, query.supported_feature_level, engine.features.level):
+        if problem := outdated_reason(query.replica, query.supported_feature_level, engine.features.level):
             raise SnapshotUnserved(problem)
         known = storage.log.peer_disks.get(query.replica)
         if known is not None and known != query.disk:
@@ -76,14 +76,14 @@ class SnapshotServer:
         name = engine.driver.manifest.snapshot
         return await asyncio.to_thread(send, self._disk.storage.snapshots, name, layout=query.layers)
 
-    async def open_catch_up(self, query: SnapshotQuery) -> LessonSource:
+    async def open_catch_up(self, query: SnapshotQuery) -> CatchUpSource:
         """Take a snapshot for an expected learner, and open its feed. Raises `SnapshotUnserved`."""
         engine = self._engine
         learners = engine.learners
         if not engine.started or not learners.expects(query.replica):
             raise SnapshotUnserved(f"this replica was not asked to make replica {query.replica} a member", busy=True)
         # This release's level, not the cluster's, which may rise while the newcomer is being added.
-        if problem := outdated(query.replica, query.supported_feature_level, SUPPORTED_LEVEL):
+        if problem := outdated_reason(query.replica, query.supported_feature_level, SUPPORTED_LEVEL):
             learners.reject(query.replica, problem)
             raise SnapshotUnserved(problem)
         if engine.state.ordered is None:

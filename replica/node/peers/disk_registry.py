@@ -16,8 +16,8 @@ from replica.storage.log.log import LogEnvironment
 from replica.storage.log.records import PeerDisk
 from replica.storage.peer_disks import PeerDisks
 from replica.storage.rollback import RollbackVerdict
-from replica.transport import Accept, PeerGreeting, RefusalCode, Refuse, Verdict
-from replica.transport.host import DiskNews
+from replica.transport import Accept, PeerHandshake, RefusalCode, Refuse, Verdict
+from replica.transport.host import LogPositions
 
 __all__ = ["PERSIST_INTERVAL_S", "DiskRegistry"]
 
@@ -37,10 +37,10 @@ class DiskRegistry:
         self._logger = logger
         self._peers = PeerDisks(log.peers)
         self._recording: dict[ReplicaId, asyncio.Future[None]] = {}
-        self.news = DiskNews(log, self._peers.reported_commits)
+        self.news = LogPositions(log, self._peers.reported_commits)
         """For the transport, whose frames say how far the logs have come."""
 
-    async def verify(self, handshake: PeerGreeting) -> Verdict:
+    async def verify(self, handshake: PeerHandshake) -> Verdict:
         """Check the disk identity in a handshake. New facts about it are durable when this returns."""
         peer = handshake.replica
         known = self._peers.get(peer)

@@ -38,7 +38,7 @@ class LearnerFeed:
         self.changed = asyncio.Event()
 
     async def news(self) -> bytes | None:
-        """See `replica.transport.LessonSource`."""
+        """See `replica.transport.CatchUpSource`."""
         sender = self.sender
         if not (sender.has_unsent or sender.problem):
             if sender.sealed is not None:

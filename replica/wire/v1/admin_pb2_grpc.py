@@ -83,7 +83,7 @@ class AdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Verify(self, request, context):
-        """Have all members compare what they hold, now. Ask the leader, where there is one.
+        """Compare the state of all members. Send it to the leader, if there is one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -97,8 +97,7 @@ class AdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReplaceMember(self, request, context):
-        """Decide a new configuration in which one member stands for another, or there is one more, or one less. Ask the
-        leader.
+        """Add, remove or replace one member. Send it to the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -112,7 +111,7 @@ class AdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Drain(self, request, context):
-        """Go on as a member, but lead no more and send clients to the others, until told otherwise or restarted.
+        """Stay a member, but stop leading and redirect clients, until undone or restarted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

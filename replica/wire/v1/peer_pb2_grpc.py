@@ -40,7 +40,7 @@ class PeerServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Connect(self, request_iterator, context):
-        """The sender's half of the conversation. The first frame is a greeting and is answered before anything else counts.
+        """The sender's message stream. The first frame is the handshake, which is answered before any other is processed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -54,14 +54,14 @@ class PeerServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Learn(self, request_iterator, context):
-        """Asked by a replica that is to become a member: a snapshot, and then what is decided, until the epoch is sealed.
+        """Learner catch-up: a snapshot, then decided commands, until the epoch is sealed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Compare(self, request, context):
-        """Asked by a replica that wants to know whether all hold the same.
+        """Compare state, to detect divergence.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -119,6 +119,6 @@ async def test_messages_to_a_peer_that_is_unknown_or_away_are_dropped_in_silence
     one = Party(1)
     async with running(one, connected=False):
         one.transport.set_peers({2: "127.0.0.1:1"})
-        one.transport.send((2, 99), b"to nobody")
+        one.transport.send((2, 99), b"was not sent")
         await eventually(lambda: one.transport.peers()[2].problem.startswith("unavailable"))
         assert one.transport.peers()[2].counters.dropped_down == 1

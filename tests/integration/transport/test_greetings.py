@@ -287,7 +287,7 @@ async def test_a_malformed_message_is_dropped_and_the_others_of_its_frame_are_no
 
 
 async def test_a_silent_stream_does_not_stay(monkeypatch):
-    monkeypatch.setattr("replica.transport.inbound.GREETING_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("replica.transport.inbound.HANDSHAKE_TIMEOUT_S", 0.05)
     one = Party(1)
     async with running(one, connected=False), raw_stream(one) as stream:
         assert await stream.hear() is None
@@ -306,7 +306,7 @@ async def test_who_greets_and_hangs_up_at_once_is_forgotten_without_a_word(recwa
 
 
 async def test_a_peer_that_never_answers_is_given_up_and_tried_again(monkeypatch):
-    monkeypatch.setattr("replica.transport.links.GREETING_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("replica.transport.links.HANDSHAKE_TIMEOUT_S", 0.05)
     one, two = Party(1), Party(2)
     silent = asyncio.Event()
 

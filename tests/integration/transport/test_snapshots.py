@@ -361,7 +361,7 @@ async def test_a_lesson_is_a_snapshot_and_what_follows_it_and_the_learner_says_h
 
 @pytest.mark.parametrize("news", [[b"first"], [SnapshotUnserved("it was given up", busy=True)]])
 async def test_a_lesson_that_ends_early_is_an_error(pair, news, monkeypatch):
-    monkeypatch.setattr("replica.transport.snapshots.LAST_WORD_S", 0.1)
+    monkeypatch.setattr("replica.transport.snapshots.LEARNER_CLOSE_TIMEOUT_S", 0.1)
     one, two = pair
     told = Told(Source(CONTENT), news)
     two.host.lesson = lambda _: told
@@ -372,7 +372,7 @@ async def test_a_lesson_that_ends_early_is_an_error(pair, news, monkeypatch):
 
 
 async def test_a_lesson_that_is_over_before_a_slow_learner_has_taken_it_is_an_error(pair, monkeypatch):
-    monkeypatch.setattr("replica.transport.snapshots.LAST_WORD_S", 0)
+    monkeypatch.setattr("replica.transport.snapshots.LEARNER_CLOSE_TIMEOUT_S", 0)
     one, two = pair
     told = Told(Source(CONTENT), [b"first"])
     two.host.lesson = lambda _: told
@@ -384,7 +384,7 @@ async def test_a_lesson_that_is_over_before_a_slow_learner_has_taken_it_is_an_er
                 await asyncio.sleep(0)  # the end arrives
             return await super().take(news)
 
-    with pytest.raises(SnapshotInterrupted, match="the lesson has ended"):
+    with pytest.raises(SnapshotInterrupted, match="the catch-up stream has ended"):
         await one.transport.learn(2, sink=Sink(), learning=Slow())
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from replica.transport.faults import NO_FAULT, DelayLine, LinkFault, Pump, Shaper
+from replica.transport.faults import NO_FAULT, DelayLine, DelayPump, LinkFault, Shaper
 
 
 class Chance:
@@ -158,9 +158,9 @@ def test_a_line_is_bounded_in_items_and_in_bytes():
     assert small.push(2.0, 100, 100), "what has left makes room"
 
 
-def pump(loop: VirtualLoop, fault: LinkFault) -> tuple[Pump[str], list[tuple[float, str]]]:
+def pump(loop: VirtualLoop, fault: LinkFault) -> tuple[DelayPump[str], list[tuple[float, str]]]:
     delivered: list[tuple[float, str]] = []
-    made: Pump[str] = Pump(
+    made: DelayPump[str] = DelayPump(
         shaper(fault),
         lambda items: delivered.extend((loop.now, item) for item in items),
         clock=loop.clock,

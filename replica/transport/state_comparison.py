@@ -1,7 +1,7 @@
-"""Questions that one node asks another: one request, one answer, on a connection of its own.
+"""The `Peer.Compare` RPC, by which replicas compare their state to detect divergence.
 
-What is asked is the nodes' affair. It is seldom asked, and nothing waits for it: a peer that does not answer, or is of
-a release that knows no questions, is an answer as well.
+Each call uses its own connection, and its payload is opaque here. Calls are rare and off the critical path: a peer that
+does not reply, or whose release lacks the RPC, raises `Unanswered`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from .host import Identity, TransportHost
 from .security import certified, certified_as
 
 
-class QuestionServer:
+class ComparisonServer:
     """Serves `Peer.Compare`."""
 
     def __init__(
@@ -34,14 +34,14 @@ class QuestionServer:
         fault_towards: Callable[[ReplicaId], LinkFault],
         mutual: bool = False,
     ) -> None:
-        """``mutual``: a peer's certificate must name the replica that it says to be."""
+        """With ``mutual``, a peer's certificate must name the replica that it claims to be."""
         self._identity = identity
         self._host = host
         self._fault_towards = fault_towards
         self._mutual = mutual
 
     def handlers(self) -> grpc.GenericRpcHandler:
-        """What a server is given."""
+        """Return the handlers to register with a server."""
         answer: Any = grpc.unary_unary_rpc_method_handler(
             self.answer,
             request_deserializer=CompareRequest.FromString,
@@ -50,7 +50,7 @@ class QuestionServer:
         return grpc.method_handlers_generic_handler(PEER, {"Compare": answer})
 
     async def answer(self, request: CompareRequest, context: Any) -> CompareReply:
-        """The handler."""
+        """Authenticate the peer, and pass its request to the host."""
         if request.cluster != self._identity.cluster:
             await context.abort(
                 Status.PERMISSION_DENIED,
@@ -73,7 +73,7 @@ class QuestionServer:
 async def ask(
     *, identity: Identity, peer: ReplicaId, address: str, question: bytes, security: Security, timeout_s: float
 ) -> bytes:
-    """Ask a peer. Raises `Unanswered`."""
+    """Send a request to a peer, and return its reply. Raises `Unanswered`."""
     request = CompareRequest(cluster=identity.cluster, replica=identity.replica, disk=identity.disk, question=question)
     try:
         async with asyncio.timeout(timeout_s), open_channel(address, peer, security) as channel:
@@ -87,4 +87,4 @@ async def ask(
     return reply.answer
 
 
-__all__ = ["QuestionServer", "ask"]
+__all__ = ["ComparisonServer", "ask"]
