@@ -6,6 +6,7 @@ MOVED = {
     "replica.metadata.filters": "replica.metadata.query.filters",
     "replica.metadata.keys": "replica.metadata.storage.keys",
     "replica.metadata.loading": "replica.metadata.bulk_load",
+    "replica.metadata.machine": "replica.metadata.tracking.system_metrics",
     "replica.metadata.picture": "replica.metadata.rendering.graphs",
     "replica.metadata.queries": "replica.metadata.objects.history",
     "replica.metadata.resuming": "replica.metadata.tracking.resume",
@@ -18,6 +19,7 @@ MOVED = {
 }
 RENAMED = {
     "replica.metadata.runs": {"Output": "replica.metadata.tracking.outputs:Output"},
+    "replica.metadata.machine": {"Machine": "SystemMonitor"},
     "replica.metadata.resuming": {"Taken": "ResumedRun"},
     "replica.metadata.search": {"Beside": "RelatedData"},
     "replica.metadata.transfer.importing": {"Brought": "ImportReport", "bring": "import_records"},
