@@ -38,7 +38,7 @@ async def test_the_last_member_cannot_be_removed(tmp_path: Path) -> None:
         await cluster.start()
         node = await cluster.leader()
         await refused(node, grpc.StatusCode.INVALID_ARGUMENT, "is the last member", remove=1)
-        await refused(node, grpc.StatusCode.INVALID_ARGUMENT, "neither who leaves nor who comes")
+        await refused(node, grpc.StatusCode.INVALID_ARGUMENT, "name a replica to remove or one to add")
         await refused(node, grpc.StatusCode.INVALID_ARGUMENT, "replica 7 is not a member", remove=7)
         session = await cluster.session()
         await session.close()
