@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -82,7 +83,7 @@ def suite_of(options: StudyOptions) -> tuple[Suite, list[Omission]]:
                 try:
                     entries.append(_entry(figure, setting, each, table, cores=options.cores))
                 except ConfigurationError as error:
-                    reason = str(error).partition(" (available:")[0]
+                    reason = re.split(r" \((?:there are|available):", str(error))[0]
                     omitted.append(Omission(figure=figure.name, what=each.label, reason=reason))
             if entries:
                 targets += entries

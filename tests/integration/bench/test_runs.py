@@ -206,7 +206,7 @@ def test_a_planted_bug_gives_a_violation(tmp_path):
     assert done.exit_code == WRONG
     (run,) = directory.runs
     assert run.verdict.bad, run.verdict
-    assert "VERDICT: WRONG" in done.output
+    assert "VERDICT: VIOLATION" in done.output
 
 
 HALF = ("--workload", "conflict", "--set", "conflict.percent=50")
@@ -303,7 +303,7 @@ def test_an_interrupt_leaves_no_process_and_resumable_results(tmp_path):
     process.send_signal(signal.SIGINT)
     message, _ = process.communicate(timeout=TIMEOUT_S)
     assert process.returncode == INTERRUPTED, message
-    assert "goes on" in message
+    assert "to resume" in message
     assert not processes_of(tmp_path)
     cut = read_results(directory)
     assert cut.runs

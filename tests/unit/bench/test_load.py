@@ -319,17 +319,17 @@ A_GENERATOR = """
 import sys
 import msgspec
 from bench.load.generator import GeneratorResult, Progress, _report
-from bench.load.measurements import Notes, Window
+from bench.load.measurements import LatencyCollector, Window
 from bench.load.history import Recorder
-from bench.workloads.operations import Stream
+from bench.workloads.operations import OperationStream
 from bench.workloads.config import parse_workload
 
-stream = Stream(parse_workload({"name": "writes", "writes": 1.0}), seed=1, client=0, clients=1)
+stream = OperationStream(parse_workload({"name": "writes", "writes": 1.0}), seed=1, client=0, clients=1)
 nothing = Recorder(stream, 0).finish(lambda *_: None)
 sys.stdin.readline()
 _report(Progress(state="ready"))
 sys.stdin.readline()
-measured = Notes(Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0), 1.0, open_loop=False).finish()
+measured = LatencyCollector(Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0), 1.0, open_loop=False).finish()
 measured.errors = {sys.argv[1]: 3}
 result = GeneratorResult(
     measured=measured, recording=nothing, loaded=nothing, cpu_user_s=1.0, cpu_system_s=0.0, memory_bytes=1 << 20

@@ -408,9 +408,9 @@ def test_the_terminal_table_shows_verdicts_and_caveats(small):
     print_tables(read_results(small), Console(file=out, width=140))
     text = out.getvalue()
     assert re.search(r"64 │ b .*2.00× \(2.00–2.00\).*✓ 2%", text)
-    assert "no figures" in text
+    assert "no measurements" in text
     assert re.search(
-        r"multipaxos: the longest time without a completed operation was [\d,]+ ms; nothing acknowledged", text
+        r"multipaxos: the longest time without a completed operation was [\d,]+ ms; no acknowledged write", text
     )
     assert "no space left on device" in text
 
@@ -447,10 +447,10 @@ def test_two_result_sets_are_compared_by_point_with_intervals(tmp_path):
 @pytest.mark.parametrize(
     ("fields", "named"),
     [
-        ({"durability": "none"}, "durability: sync against none"),
-        ({"consistency": "stale"}, "reads: linearizable against stale"),
-        ({"replicas": 5}, "replicas: 3 against 5"),
-        ({"topology": "wan3"}, "network: none against wan3"),
+        ({"durability": "none"}, "durability: sync vs none"),
+        ({"consistency": "stale"}, "reads: linearizable vs stale"),
+        ({"replicas": 5}, "replicas: 3 vs 5"),
+        ({"topology": "wan3"}, "network: none vs wan3"),
         ({"simulated": True}, "one is simulated"),
     ],
 )
@@ -465,7 +465,7 @@ def test_runs_with_different_guarantees_are_not_compared(tmp_path, fields, named
 def test_different_leader_regions_are_comparable_only_with_leaderless_runs(one, other, named):
     run = run_result("load", "a")
     differences = incomparable(changed(run, leader=one), changed(run, leader=other))
-    assert differences == (["leader region: ohio against japan"] if named else [])
+    assert differences == (["leader region: ohio vs japan"] if named else [])
 
 
 def test_different_workloads_or_operation_kinds_are_not_compared():
@@ -477,7 +477,7 @@ def test_different_workloads_or_operation_kinds_are_not_compared():
     away = msgspec.structs.replace(one, load={**one.load, "preload_at": "farthest"})
     assert incomparable(one, away) == [], "nothing was written before the run"
     one, away = (msgspec.structs.replace(run, workload={"keys": 10, "preload": True}) for run in (one, away))
-    assert incomparable(one, away) == ["where keys were written before the run: leader against farthest"]
+    assert incomparable(one, away) == ["preload region: leader vs farthest"]
     reading = [msgspec.structs.replace(entry, kind="read") for entry in one.latencies]
     assert "kinds of operations" in incomparable(one, msgspec.structs.replace(one, latencies=reading))[0]
 
@@ -493,7 +493,7 @@ def test_compare_pairs_two_targets_of_one_directory(small):
 def test_compare_reports_missing_results_and_targets(small, tmp_path):
     unknown = CliRunner().invoke(compare_command, [f"{small}:a", f"{small}:z"])
     assert unknown.exit_code == 1
-    assert "no target 'z' (there are: a, b" in unknown.output
+    assert "no target 'z' (available: a, b" in unknown.output
     nothing = CliRunner().invoke(compare_command, [str(small), str(write_results(tmp_path, conflict()[:1]))])
     assert "no point in common" in nothing.output
 

@@ -168,7 +168,7 @@ async def test_a_probe_that_outlasts_the_load_is_awaited(tmp_path, monkeypatch):
             over.set()
             return []
 
-    monkeypatch.setattr("bench.runs.single_run.Fleet", FakePool)
+    monkeypatch.setattr("bench.runs.single_run.GeneratorPool", FakePool)
     monkeypatch.setattr("bench.runs.single_run.Observer", lambda _: SlowProbe())
     plan = a_runner(tmp_path, {})._plans[0]
     target: Any = SimpleNamespace(
@@ -207,7 +207,7 @@ def test_an_internal_cancellation_is_not_an_interrupt():
     async def itself() -> None:
         raise asyncio.CancelledError
 
-    with pytest.raises(RuntimeError, match="cancelled itself"):
+    with pytest.raises(RuntimeError, match="cancelled unexpectedly"):
         _run_interruptibly(itself())
 
 
@@ -266,7 +266,7 @@ def test_the_summary_is_good_only_without_violations_and_failures():
     assert summary_of(fine)[1]
     sentence, good = summary_of(fine, a_run(verdict=RunVerdict(answer="violation", reason="lost")))
     assert not good
-    assert "WRONG in 1 of 2 runs" in sentence
+    assert "VIOLATION in 1 of 2 runs" in sentence
     assert not summary_of(fine, a_run(verdict=RunVerdict(answer="ok", digests="differ")))[1]
     assert not summary_of(fine, a_run(failure=Failure(reason="gone")))[1]
 

@@ -196,7 +196,7 @@ def test_the_simulated_target_reports_its_costs_and_rejects_faults(tmp_path, mon
     described = target.describe()
     assert (described.simulated, described.label, described.replicas) == (True, "multipaxos, simulated", 9)
     assert described.node["costs"]["sync_s"] == Costs().sync_s
-    assert "nothing was measured here" in target.note()
+    assert "not calibrated on this machine" in target.note()
     assert f"sync {Costs().sync_s * 1e6:.4g}" in target.note()
     workload = parse_workload(WRITES)
     assert "nothing fails" in target.refusal(workload, [{"kind": "kill"}])
@@ -279,7 +279,7 @@ async def test_remote_objects_migrate_home_within_a_minute(tmp_path, monkeypatch
         targets=[msgspec.structs.replace(wpaxos, target="simulated")],
         repetitions=1,
     )
-    watcher: Any = SimpleNamespace(**dict.fromkeys(("planned", "begins", "ended", "says"), lambda *_: None))
+    watcher: Any = SimpleNamespace(**dict.fromkeys(("planned", "started", "ended", "message"), lambda *_: None))
     await run_suite(suite, Settings(directory=tmp_path / "results", ceilings=False), watcher)
     (view,) = experiments_of(read_results(tmp_path / "results"))
     point = view.at("wpaxos", 0.05)

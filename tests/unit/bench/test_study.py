@@ -61,7 +61,7 @@ def test_published_axis_values_are_among_those_run():
 def test_figures_are_selected_by_name_or_number():
     assert [each.name for each in select_figures(["3", "lan"])] == ["lan", "conflict"]
     assert select_figures([]) == figures()
-    with pytest.raises(SuiteError, match=r"there is no '99' \(there are: 1 lan, "):
+    with pytest.raises(SuiteError, match=r"there is no '99' \(available: 1 lan, "):
         select_figures(["99"])
 
 
@@ -214,7 +214,7 @@ def test_a_difference_is_explained_only_by_an_ablation_that_reduces_it():
     (finding,) = findings(visible, rows_of(visible, result, published()[1]))
     assert (finding.agree, finding.rows) == (12, 18)
     assert "published 50 ms" in finding.summary
-    assert finding.explanation.startswith("Where a write counts as answered when it is committed")
+    assert finding.explanation.startswith("If a write completes at commit")
     assert "17 of 18 agree" in finding.explanation
     unexplained = views(*conflicting("", 300.0), *conflicting("slow", 290.0))
     (finding,) = findings(visible, rows_of(visible, unexplained, published()[1]))
@@ -287,7 +287,7 @@ def test_the_scalability_text_reports_where_a_protocol_stops_scaling():
     message = {series.name: text for series, text in describe_scalability(visible, result)}
     assert message["Paxos"].startswith("does not scale: 0.40 times")
     assert message["KPaxos"].startswith("stops scaling at 5")
-    assert message["PigPaxos"].startswith("grows up to 9")
+    assert message["PigPaxos"].startswith("scales up to 9")
 
 
 def test_single_machine_throughput_is_cpu_bound_and_capped():
@@ -331,7 +331,7 @@ def test_a_study_runs_and_writes_a_self_contained_page(tmp_path, monkeypatch):
     # The same command has nothing left to do.
     again = CliRunner().invoke(study, [*arguments, "--into", "results"])
     assert again.exit_code == 0, again.output
-    assert "6 of them done before" in again.output
+    assert "6 of them already done" in again.output
 
 
 def test_the_figure_option_can_be_repeated():

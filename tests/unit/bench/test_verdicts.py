@@ -45,7 +45,7 @@ async def measured(tmp_path: Path, protocol: str, **experiment: Any) -> list[Run
             ],
         }
     )
-    progress: Any = SimpleNamespace(**dict.fromkeys(("planned", "begins", "ended", "says"), lambda *_: None))
+    progress: Any = SimpleNamespace(**dict.fromkeys(("planned", "started", "ended", "message"), lambda *_: None))
     await run_suite(suite, Settings(directory=tmp_path / "results", ceilings=False), progress)
     return read_results(tmp_path / "results").runs
 
@@ -158,7 +158,7 @@ def test_an_unchecked_run_has_its_own_exit_status():
     fine = RunVerdict(answer="ok", digests="agree")
     sentence, status = summarize(result_set(fine, RunVerdict(reason="no operation was recorded")))
     assert status == UNCHECKED
-    assert "Nothing is known of 1" in sentence
+    assert "1 could not be checked" in sentence
     assert "no operation was recorded" in sentence
     undecided = RunVerdict(reason="the budget ran out", operations=900, digests="agree")
     assert summarize(result_set(undecided))[1] == UNCHECKED
@@ -185,14 +185,14 @@ def test_a_fault_during_warm_up_is_flagged():
     early = FaultEvent(at_s=0.5, kind="kill", replica=1, detail="kill 1")
     run = run_result("x", "a", faults=[early, FaultEvent(at_s=2.0, kind="heal")])
     assert run.early_faults == [early]
-    assert "without what kill 1 did at 0.5 s, in the warm-up of 1 s" in gap_text(run)
+    assert "excluding kill 1 at 0.5 s, in the warm-up of 1 s" in gap_text(run)
 
 
 def test_late_faults_and_unfinished_stalls_are_flagged(tmp_path):
     late = FaultEvent(at_s=6.1, kind="kill", detail="kill leader")
     run = run_result("x", "a", faults=[late])
     assert run.late_faults == [late]
-    assert "without what kill leader did at 6.1 s, after the measured part" in gap_text(run)
+    assert "excluding kill leader at 6.1 s, after the measurement interval" in gap_text(run)
     down = msgspec.structs.replace(run.summary, gap_s=1.4, gap_open=True)
     run = run_result("x", "a", faults=[FaultEvent(at_s=4.6, kind="kill")], summary=down)
     assert "1,400 ms or more: the stall outlasted the measurement interval" in gap_text(run)
@@ -216,9 +216,9 @@ def test_a_generator_reports_whether_its_longest_gap_is_open():
 def test_no_durability_claim_is_made_beyond_the_checked_history():
     late = FaultEvent(at_s=3.0, kind="kill", replica=1)
     verdict = RunVerdict(answer="ok", sampled=0.5, digests="agree", until_s=2.0)
-    assert "not known" in gap_text(run_result("x", "a", faults=[late], verdict=verdict))
+    assert "data loss is unknown" in gap_text(run_result("x", "a", faults=[late], verdict=verdict))
     whole = msgspec.structs.replace(verdict, until_s=None)
-    assert "nothing acknowledged was lost" in gap_text(run_result("x", "a", faults=[late], verdict=whole))
+    assert "no acknowledged write was lost" in gap_text(run_result("x", "a", faults=[late], verdict=whole))
 
 
 # ------------------------------------------------------------------------------------------------- ratios
@@ -245,7 +245,7 @@ def test_no_ratio_is_given_after_a_violation(tmp_path):
     assert ratio_of(tmp_path / "x", one, wrong) == "–"
     [result] = against(tmp_path / "x", tmp_path / "x", "a", "b")
     assert result.throughput is None
-    assert "b: shown to be wrong" in result.differences
+    assert "b: consistency violation" in result.differences
 
 
 def against(first: Path, second: Path, *labels: str) -> list[Comparison]:

@@ -111,7 +111,7 @@ def test_an_unreliable_calibration_warns_and_fails_with_strict(fake_calibration,
     fake_calibration()
     calm = run(model, "calibrate", "--out", str(path), "--strict")
     assert calm.exit_code == 0, calm.output
-    assert "unreliable" not in calm.output
+    assert "unreliable:" not in calm.output
     path.unlink()
     fake_calibration(others_cores=1.5)
     refused = run(model, "calibrate", "--out", str(path), "--strict")

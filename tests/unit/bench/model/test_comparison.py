@@ -154,7 +154,7 @@ def test_the_error_page_lists_all_points_by_largest_error(directory, tmp_path):
     assert "Of 3 points 2 are predicted within 20%" in listed.sentence()
     page = write_page(listed, tmp_path / "deep" / "page.html").read_text()
     assert page.index("-50%") < page.index("-9%")
-    assert page.count("beyond 20 %") == 1
+    assert page.count("above 20 %") == 1
     report = write_report(result, Model(MACHINE)).read_text()
     assert "Model prediction error" in report
     assert listed.sentence() in report
