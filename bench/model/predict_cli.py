@@ -49,8 +49,8 @@ __all__ = ["predict"]
 @click.option("--batch-max", type=int, default=512, show_default=True, help="Maximum operations per command.")
 @click.option("--q2", type=int, default=None, help="FPaxos: phase-2 quorum.")
 @click.option("--zone-failures", type=int, default=0, show_default=True, help="WPaxos, VPaxos, WanKeeper: f_z.")
-@click.option("--conflict", type=float, default=None, help="The share of conflicting operations, 0 to 1.")
-@click.option("--locality", type=float, default=None, help="The share of local operations, 0 to 1.")
+@click.option("--conflict", type=float, default=None, help="The fraction of conflicting operations, 0 to 1.")
+@click.option("--locality", type=float, default=None, help="The fraction of local operations, 0 to 1.")
 @click.option("--write-share", type=float, default=None, help="The fraction of writes, 0 to 1.")
 @click.option(
     "--calibration",

@@ -270,7 +270,7 @@ def _finding(figure: StudyFigure, series: Series, rows: Sequence[Row]) -> Findin
     differing = [row for row in rows if not row.agrees()]
     agree = len(rows) - len(differing)
     worst = max(rows, key=Row.gap)
-    assert worst.ours is not None, "rows without a value of ours are none"
+    assert worst.ours is not None, "every row has a default result"
     text = f"{worst.format(worst.ours)}, published {worst.format(worst.published)}"
     if figure.network:
         text = text.replace("published", "model")

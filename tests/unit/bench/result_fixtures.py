@@ -166,7 +166,7 @@ def wide() -> list[RunResult]:
             Link(one="ohio", other="japan", declared_ms=155.5, achieved_ms=180.0, client=True),
         ],
         as_declared=False,
-        problems=["between clients in ohio and japan a round trip takes 180.0 ms, declared are 155.5 ms"],
+        problems=["between clients in ohio and japan a round trip takes 180.0 ms instead of 155.5 ms"],
     )
     return [
         run_result(

@@ -220,7 +220,7 @@ def test_the_page_flags_a_network_out_of_tolerance(tmp_path):
     run = msgspec.structs.replace(wide()[0], latencies=[])
     text = write_report(read_results(write_results(tmp_path, [run]))).read_text(encoding="utf-8")
     assert "deviate from the topology" in text
-    assert "a round trip takes 180.0 ms, declared are 155.5 ms" in text
+    assert "a round trip takes 180.0 ms instead of 155.5 ms" in text
 
 
 def test_results_without_runs_still_get_a_page(tmp_path):
@@ -479,7 +479,7 @@ def test_different_workloads_or_operation_kinds_are_not_compared():
     one, away = (msgspec.structs.replace(run, workload={"keys": 10, "preload": True}) for run in (one, away))
     assert incomparable(one, away) == ["preload region: leader vs farthest"]
     reading = [msgspec.structs.replace(entry, kind="read") for entry in one.latencies]
-    assert "kinds of operations" in incomparable(one, msgspec.structs.replace(one, latencies=reading))[0]
+    assert "operation kinds" in incomparable(one, msgspec.structs.replace(one, latencies=reading))[0]
 
 
 def test_compare_pairs_two_targets_of_one_directory(small):
