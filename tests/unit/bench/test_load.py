@@ -329,7 +329,8 @@ nothing = Recorder(stream, 0).finish(lambda *_: None)
 sys.stdin.readline()
 _report(Progress(state="ready"))
 sys.stdin.readline()
-measured = LatencyCollector(Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0), 1.0, open_loop=False).finish()
+window = Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0)
+measured = LatencyCollector(window, 1.0, open_loop=False).finish()
 measured.errors = {sys.argv[1]: 3}
 result = GeneratorResult(
     measured=measured, recording=nothing, loaded=nothing, cpu_user_s=1.0, cpu_system_s=0.0, memory_bytes=1 << 20
