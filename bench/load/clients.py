@@ -285,32 +285,21 @@ def _encode_range(operation: Get | Range, *, serializable: bool) -> Any:
 
 
 _RELATIONS = {"=": etcd.EQUAL, ">": etcd.GREATER, "<": etcd.LESS, "!=": etcd.NOT_EQUAL}
+_TARGETS = {
+    "version": (etcd.VERSION, "version"),
+    "create": (etcd.CREATE, "create_revision"),
+    "mod": (etcd.MOD, "mod_revision"),
+}
 
 
 def _encode_compare(condition: Compare) -> Any:
-    operand = condition.operand
-    match condition.target:
-        case "exists":
-            wanted = (condition.relation == "=") == bool(operand)
-            return etcd.Compare(
-                key=condition.key, target=etcd.VERSION, result=etcd.GREATER if wanted else etcd.EQUAL, version=0
-            )
-        case "version":
-            return etcd.Compare(
-                key=condition.key, target=etcd.VERSION, result=_RELATIONS[condition.relation], version=operand
-            )
-        case "create":
-            return etcd.Compare(
-                key=condition.key, target=etcd.CREATE, result=_RELATIONS[condition.relation], create_revision=operand
-            )
-        case "mod":
-            return etcd.Compare(
-                key=condition.key, target=etcd.MOD, result=_RELATIONS[condition.relation], mod_revision=operand
-            )
-        case _:
-            return etcd.Compare(
-                key=condition.key, target=etcd.VALUE, result=_RELATIONS[condition.relation], value=operand
-            )
+    if condition.target == "exists":
+        exists = (condition.relation == "=") == bool(condition.operand)
+        relation = etcd.GREATER if exists else etcd.EQUAL
+        return etcd.Compare(key=condition.key, target=etcd.VERSION, result=relation, version=0)
+    target, field = _TARGETS.get(condition.target, (etcd.VALUE, "value"))
+    operand = {field: condition.operand}
+    return etcd.Compare(key=condition.key, target=target, result=_RELATIONS[condition.relation], **operand)
 
 
 def _encode_nested(operation: Simple) -> Any:

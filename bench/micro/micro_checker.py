@@ -210,7 +210,7 @@ class _HistoryGenerator:
         self._begin(time, client)
 
 
-def measure(model: str, *, revisions: bool, conditional: float, operations: int, directory: Path) -> Cost:
+def measure(model: str, revisions: bool, conditional: float, operations: int, directory: Path) -> Cost:
     """Make, write, read and check one history."""
     history = make_history(operations=operations, model=model, revisions=revisions, conditional=conditional)
     path = directory / "history.jsonl"
@@ -244,16 +244,7 @@ def main() -> None:
     parser.add_argument("--json", action="store_true", help="print one JSON object a line")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
-        costs = [
-            measure(
-                model,
-                revisions=revisions,
-                conditional=conditional,
-                operations=options.operations,
-                directory=Path(directory),
-            )
-            for model, revisions, conditional in VARIANTS
-        ]
+        costs = [measure(*variant, options.operations, Path(directory)) for variant in VARIANTS]
     if options.json:
         for cost in costs:
             sys.stdout.write(json.dumps(msgspec.to_builtins(cost)) + "\n")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -90,39 +90,16 @@ def figures(out: Path, as_json: bool) -> None:
 @click.option("--value-bytes", type=int, default=100, show_default=True, help="Value size.")
 @click.option("--durable/--volatile", default=True, show_default=True, help="Are writes synced to disk?")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON; unanswered questions are an error.")
-def advise(  # noqa: PLR0917 - a click command takes its options in one list
-    consensus: bool | None,
-    wan: bool | None,
-    read_heavy: bool | None,
-    locality: bool | None,
-    dynamic: bool | None,
-    region_failure: bool | None,
-    topology: str | None,
-    replicas: int | None,
-    leader: str | None,
-    local: float | None,
-    conflict: float | None,
-    writes: float | None,
-    value_bytes: int,
-    durable: bool,
-    as_json: bool,
-) -> None:
+def advise(*, writes: float | None, as_json: bool, **options: Any) -> None:
     """Recommend a protocol with the decision tree of the SIGMOD 2019 study, and predict its performance.
 
     Prompts for answers that the flags leave open. Each assumption is printed with the option that overrides it.
     """
-    from .advice import Advice
+    from .advice import QUESTIONS, Advice
     from .advice import advise as follow
     from .advice_estimates import Requirements, estimate_advice
 
-    flags = {
-        "consensus": consensus,
-        "wan": wan,
-        "read-heavy": read_heavy,
-        "locality": locality,
-        "dynamic": dynamic,
-        "region-failure": region_failure,
-    }
+    flags = {name: options.pop(name.replace("-", "_")) for name in QUESTIONS}
     answers = {name: answer for name, answer in flags.items() if answer is not None}
     while not isinstance(result := follow(answers), Advice):
         if as_json or not sys.stdin.isatty():
@@ -131,16 +108,7 @@ def advise(  # noqa: PLR0917 - a click command takes its options in one list
             )
         answers[result.name] = click.confirm(result.text)
     try:
-        requirements = Requirements(
-            topology=topology,
-            replicas=replicas,
-            leader=leader,
-            local=local,
-            conflict=conflict,
-            write_share=writes,
-            value_bytes=value_bytes,
-            durable=durable,
-        )
+        requirements = Requirements(write_share=writes, **options)
         estimates = estimate_advice(result, requirements, answers)
     except (ModelError, ValueError) as error:
         raise click.ClickException(str(error)) from None

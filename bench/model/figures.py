@@ -90,36 +90,17 @@ def wan_curves(topology: Topology | None = None) -> Figure:
     network = topology or load_topology("wan5")
     regions = len(network.regions.names)
     series = []
-    for label, protocol, replicas, options in (
-        ("Paxos", "multipaxos", regions, {}),
-        ("FPaxos, q2 = 2", "fpaxos", regions, {"q2": 2}),
-        ("EPaxos, no conflict", "epaxos", regions, {}),
-        ("EPaxos, 30 % conflicts", "epaxos", regions, {"conflict": 0.3}),
-        ("WPaxos, f_z = 0, locality 0.7", "wpaxos", 3 * regions, {"locality": 0.7}),
-        ("WPaxos, f_z = 1, locality 0.7", "wpaxos", 3 * regions, {"locality": 0.7, "zone_failures": 1}),
-    ):
-        given = dict(options)
-        locality = given.pop("locality", None)
-        conflict = float(given.get("conflict", 0.0))
-        q2 = given.get("q2")
-        failures = int(given.get("zone_failures", 0))
-        times = network_latency.network_ms(
-            protocol,
-            network,
-            replicas,
-            q2=None if q2 is None else int(q2),
-            conflict=conflict,
-            locality=locality,
-            zone_failures=failures,
-        )
-        result = round_of(
-            protocol,
-            replicas,
-            q2=None if q2 is None else int(q2),
-            conflict=conflict,
-            zones=regions,
-            zone_failures=failures,
-        )
+    variants: list[tuple[str, str, int, float | None, dict[str, Any]]] = [
+        ("Paxos", "multipaxos", regions, None, {}),
+        ("FPaxos, q2 = 2", "fpaxos", regions, None, {"q2": 2}),
+        ("EPaxos, no conflict", "epaxos", regions, None, {}),
+        ("EPaxos, 30 % conflicts", "epaxos", regions, None, {"conflict": 0.3}),
+        ("WPaxos, f_z = 0, locality 0.7", "wpaxos", 3 * regions, 0.7, {}),
+        ("WPaxos, f_z = 1, locality 0.7", "wpaxos", 3 * regions, 0.7, {"zone_failures": 1}),
+    ]
+    for label, protocol, replicas, locality, options in variants:
+        times = network_latency.network_ms(protocol, network, replicas, locality=locality, **options)
+        result = round_of(protocol, replicas, zones=regions, **options)
         costs = STUDY_FIGURES
         if result.penalty:
             costs = msgspec.structs.replace(costs, penalty=2.0, message_bytes=110)

@@ -63,60 +63,28 @@ __all__ = ["predict"]
     "--plot", type=OutputPath(parents=True), default=None, help="Plot latency against throughput to this file."
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def predict(  # noqa: PLR0917 - a click command takes its options in one list
-    protocol: str,
-    replicas: int,
-    topology: str | None,
-    leader: str | None,
-    workload: str | None,
+def predict(
+    *,
     in_flight: str,
     rates: str | None,
-    durability: str,
-    batch_max: int,
-    q2: int | None,
-    zone_failures: int,
-    conflict: float | None,
-    locality: float | None,
-    write_share: float | None,
     calibration: Path | None,
     study: bool,
     plot: Path | None,
     as_json: bool,
+    **fields: Any,
 ) -> None:
     """Predict throughput and latency by region.
 
     By default this uses the Synod model with this machine's calibration (`synod model calibrate`); --study uses the
     model and constants of the SIGMOD 2019 study. A rate beyond capacity is an error that states the capacity.
     """
+    protocol, replicas, durability = fields["protocol"], fields["replicas"], fields["durability"]
     try:
         if study:
-            given = _StudyCase(
-                protocol=protocol,
-                replicas=replicas,
-                topology=topology,
-                leader=leader,
-                q2=q2,
-                zone_failures=zone_failures,
-                conflict=conflict or 0.0,
-                locality=locality,
-                write_share=1.0 if write_share is None else write_share,
-            )
-            _predict_study(given, rates, as_json, plot)
+            given = {name: fields[name] for name in _StudyCase.__struct_fields__ if fields[name] is not None}
+            _predict_study(_StudyCase(**given), rates, as_json, plot)
             return
-        deployment = _deployment(
-            protocol=protocol,
-            replicas=replicas,
-            topology=topology,
-            leader=leader,
-            workload=workload,
-            durability=durability,
-            batch_max=batch_max,
-            q2=q2,
-            zone_failures=zone_failures,
-            conflict=conflict,
-            locality=locality,
-            write_share=write_share,
-        )
+        deployment = _deployment(**fields)
         points = _predict_build(deployment, _calibration(calibration), in_flight, rates)
     except (ModelError, ValueError, LookupError) as error:
         raise click.ClickException(str(error)) from None
@@ -157,13 +125,13 @@ def predict(  # noqa: PLR0917 - a click command takes its options in one list
 class _StudyCase(msgspec.Struct, frozen=True, kw_only=True):
     protocol: str
     replicas: int
-    topology: str | None
-    leader: str | None
-    q2: int | None
+    topology: str | None = None
+    leader: str | None = None
+    q2: int | None = None
     zone_failures: int
-    conflict: float
-    locality: float | None
-    write_share: float
+    conflict: float = 0.0
+    locality: float | None = None
+    write_share: float = 1.0
 
 
 def _study_round(case: _StudyCase) -> tuple[Round, list[NetworkTime]]:

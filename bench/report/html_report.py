@@ -22,6 +22,7 @@ from bench.report.style import Palette, render
 from bench.report.templating import environment
 from bench.report.views import ExperimentView, PointView, Predictor, experiments_of
 from bench.results import PLOTS, REPORT, Network, ResultSet
+from bench.results.directory import write_atomically
 
 __all__ = ["environment", "write_report"]
 
@@ -62,9 +63,7 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
         )
     )
     path = folder.path / REPORT
-    staged = path.with_name(f".{REPORT}.tmp")
-    staged.write_text(text, encoding="utf-8")
-    staged.replace(path)
+    write_atomically(path, text.encode())
     return path
 
 

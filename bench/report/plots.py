@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Any, Final
 
 from matplotlib.lines import Line2D
@@ -114,20 +115,12 @@ def _name_ends(fig: Any, axes: Any, ends: Sequence[tuple[PointView, float, float
             )  # fmt: skip
 
 
-def _throughput(point: PointView) -> Estimate | None:
-    return point.throughput
-
-
-def _median(point: PointView) -> Estimate | None:
-    return point.p50
-
-
 def lines(view: ExperimentView, palette: Palette) -> Any:
     """Plot throughput and median latency along a numeric axis, with confidence bands."""
     with figure(WIDTH, 4.2, 1, 2) as (fig, grid):
         for axes, quantity, of in (
-            (grid[0][0], "throughput", _throughput),
-            (grid[0][1], "latency", _median),
+            (grid[0][0], "throughput", attrgetter("throughput")),
+            (grid[0][1], "latency", attrgetter("p50")),
         ):
             for label in view.labels:
                 draw_series(axes, [(p, measured) for p in view.of(label) if (measured := of(p)) is not None], palette)
@@ -151,8 +144,8 @@ def bars(view: ExperimentView, palette: Palette) -> Any:
     values = view.values
     with figure(WIDTH, 4.2, 1, 2) as (fig, grid):
         for axes, name, of in (
-            (grid[0][0], "throughput, operations/s", _throughput),
-            (grid[0][1], "median latency, ms", _median),
+            (grid[0][0], "throughput, operations/s", attrgetter("throughput")),
+            (grid[0][1], "median latency, ms", attrgetter("p50")),
         ):
             _grouped(axes, view, palette, values, of)
             axes.set_ylabel(name)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -41,54 +42,23 @@ class Model:
             points = [(point, predicted) for point in experiment.of(label) if (predicted := self.of(point)) is not None]
             if not points:
                 continue
+            series = partial(Prediction, experiment=experiment.name, label=label)
+            rates = tuple(predicted.throughput for _, predicted in points)
+            latencies = tuple(predicted.latency_ms for _, predicted in points)
             if experiment.axis in LOAD_AXES and experiment.numeric:
-                result.append(
-                    Prediction(
-                        experiment=experiment.name,
-                        label=label,
-                        x=tuple(predicted.throughput for _, predicted in points),
-                        y=tuple(predicted.latency_ms for _, predicted in points),
-                    )
-                )
+                result.append(series(x=rates, y=latencies))
             elif experiment.numeric:
                 x = tuple(float(point.value) for point, _ in points)
-                result.append(
-                    Prediction(
-                        experiment=experiment.name,
-                        label=label,
-                        x=x,
-                        y=tuple(predicted.latency_ms for _, predicted in points),
-                    )
-                )
-                result.append(
-                    Prediction(
-                        experiment=experiment.name,
-                        label=label,
-                        quantity="throughput",
-                        x=x,
-                        y=tuple(predicted.throughput for _, predicted in points),
-                    )
-                )
+                result += [series(x=x, y=latencies), series(quantity="throughput", x=x, y=rates)]
+                by_region = [{entry.region: entry.latency_ms for entry in predicted.regions} for _, predicted in points]
                 result.extend(
-                    Prediction(
-                        experiment=experiment.name,
-                        label=label,
-                        region=name,
-                        x=x,
-                        y=tuple(latency for _, predicted in points for latency in _latency_in(predicted, name)),
-                    )
+                    series(region=name, x=x, y=tuple(each[name] for each in by_region))
                     for name in experiment.region_names
-                    if all(_latency_in(predicted, name) for _, predicted in points)
+                    if all(name in each for each in by_region)
                 )
             regions = points[0][1].regions
             if len(points) == 1 and len(regions) > 1:
-                result.append(
-                    Prediction(
-                        experiment=experiment.name,
-                        label=label,
-                        regions={entry.region: entry.latency_ms for entry in regions},
-                    )
-                )
+                result.append(series(regions={entry.region: entry.latency_ms for entry in regions}))
         return result
 
     def notes(self) -> Sequence[str]:
@@ -150,11 +120,6 @@ class Model:
                 if len(predicted.regions) > 1 and entry.region in measured
             )
         return result
-
-
-def _latency_in(predicted: PredictedPoint, region: str) -> list[float]:
-    """Return a region's predicted latency as a list of zero or one element."""
-    return [entry.latency_ms for entry in predicted.regions if entry.region == region]
 
 
 def _deployment(run: RunResult) -> Deployment | None:

@@ -73,13 +73,13 @@ def read_manifest(folder: Path) -> Manifest:
 
 def write_manifest(folder: Path, manifest: Manifest) -> None:
     """Replace the manifest atomically."""
-    _write(folder / MANIFEST, msgspec.json.format(msgspec.json.encode(manifest), indent=2) + b"\n")
+    write_atomically(folder / MANIFEST, msgspec.json.format(msgspec.json.encode(manifest), indent=2) + b"\n")
 
 
 def write_run(folder: Path, run: RunResult) -> Path:
     """Write a run's file atomically, and return its path."""
     path = folder / RUNS / f"{run.id}.json"
-    _write(path, msgspec.json.encode(run) + b"\n")
+    write_atomically(path, msgspec.json.encode(run) + b"\n")
     return path
 
 
@@ -88,7 +88,7 @@ def history_path(folder: Path, run_id: str) -> Path:
     return folder / HISTORIES / f"{run_id}.jsonl"
 
 
-def _write(path: Path, data: bytes) -> None:
+def write_atomically(path: Path, data: bytes) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     staged = path.with_name(f".{path.name}.tmp")
     staged.write_bytes(data)

@@ -13,6 +13,7 @@ from bench.report.formatting import verdict_text
 from bench.report.templating import environment
 from bench.report.views import ExperimentView, PointView, experiments_of
 from bench.results import ResultSet
+from bench.results.directory import write_atomically
 from bench.study.comparison import Finding, Row, by_formula, findings, rows_of
 from bench.study.config import BASE, Series, StudyFigure, figures, published
 from bench.study.plots import figure_plots, model_plot
@@ -141,9 +142,7 @@ def write_page(
         )
     )
     path = result_set.path / PAGE
-    staged = path.with_name(f".{PAGE}.tmp")
-    staged.write_text(text, encoding="utf-8")
-    staged.replace(path)
+    write_atomically(path, text.encode())
     return path, sections
 
 
