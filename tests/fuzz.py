@@ -51,7 +51,7 @@ FRAMES_A_STREAM = 200
 CONCURRENT = 8
 CALL_TIMEOUT_S = 10.0
 
-FAILURES = ("failed on a frame", "raised in core", "raised by servicer", "Fatal", "failed")
+FAILURES = ("failed to handle a client frame", "raised in core", "raised by servicer", "Fatal", "failed")
 """What a replica says that did not stand an input. gRPC reports as raised what does not decode, which is no failure."""
 
 OPENINGS = (b"", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"GET /metrics HTTP/1.1\r\n", b"\x16\x03\x01")

@@ -23,7 +23,6 @@ from replica.client.transport.interface import Listener, StreamLost
 from replica.consensus.interface import Configuration, Member, ReplicaId
 from replica.kv.history import History
 from replica.kv.importer import IMPORTING
-from replica.kv.machine import StateMachine
 from replica.kv.operations import AnyOperation, Get, KeyValue, Put, ReadOperation
 from replica.kv.ranges import Scan
 from replica.kv.steps import Steps
@@ -101,8 +100,8 @@ class Store:
     @property
     def history(self) -> History:
         """All that this replica has applied, by revisions. Raises `Unsupported` where there is no such thing."""
-        machine = self.core.state.machine
-        if not isinstance(machine, StateMachine):
+        machine = self.core.state.ordered
+        if machine is None:
             raise Unsupported(
                 f"the protocol {self.core.config.protocol.name!r} orders commands by object, and this needs one order"
             )
@@ -112,14 +111,14 @@ class Store:
         """Raises `SynodError` when nobody can be served here."""
         if problem := self.core.availability.reason:
             raise Unavailable(problem)
-        if type(self.core.state.machine) is not StateMachine:
+        if self.core.state.ordered is None:
             _ = self.history
         self._check_import()
 
     def _check_import(self) -> None:
         """Refuse while an import is open, which may have begun after a read was admitted."""
-        machine = self.core.state.machine
-        if type(machine) is StateMachine and machine.importer.open:
+        machine = self.core.state.ordered
+        if machine is not None and machine.importer.open:
             raise Importing(IMPORTING)
 
     @property

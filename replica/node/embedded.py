@@ -51,17 +51,13 @@ MEMORY_LOG_POSITIONS_MAX: Final = 1024
 _LOG = logging.getLogger(__name__)
 
 
-# ---------------------------------------------------------------------------------------------------------- replicas
-
-
 class _StandardLogger:
     """Forwards an embedded replica's log to the standard library's logging, with ``info`` as ``debug``."""
 
     def debug(self, event: str, **fields: Any) -> None:
         _LOG.debug("%s %s", event, fields)
 
-    def info(self, event: str, **fields: Any) -> None:
-        _LOG.debug("%s %s", event, fields)
+    info = debug
 
     def warning(self, event: str, **fields: Any) -> None:
         _LOG.warning("%s %s", event, fields)
@@ -207,9 +203,6 @@ class FileReplica:
         reason = f"the state is damaged ({problem}): reopen the store to rebuild it from snapshot and log"
         self.disk.invalidate_state(reason)
         self.engine.fail(DataDamaged(reason))
-
-
-# ------------------------------------------------------------------------------------------------------------- ports
 
 
 class EmbeddedPort:

@@ -8,22 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = [
-    "EXIT_BAD_CONFIGURATION",
-    "EXIT_CANNOT_LISTEN",
-    "EXIT_DAMAGED",
-    "EXIT_FAILED",
-    "EXIT_IDENTITY",
-    "EXIT_NOT_A_MEMBER",
-    "BadDataDirectory",
-    "BadSecurity",
-    "CannotListen",
-    "DataDamaged",
-    "NodeFailure",
-    "NotAMember",
-    "WrongIdentity",
-]
-
 EXIT_FAILED: Final = 1
 EXIT_BAD_CONFIGURATION: Final = 2
 EXIT_CANNOT_LISTEN: Final = 3

@@ -6,7 +6,6 @@ Any error in the main loop or on the disk is fatal: `Replica.failed` completes, 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -75,10 +74,9 @@ GatewayFactory: TypeAlias = Callable[["Replica"], Gateway | None]
 def _load_tls(name: str, tls: TlsConfig) -> Security:
     if not tls.certificate:
         return PLAIN
+    files = TlsFiles(certificate=tls.certificate, key=tls.key, authority=tls.authority)
     try:
-        return Security(
-            credentials=Credentials(TlsFiles(certificate=tls.certificate, key=tls.key, authority=tls.authority))
-        )
+        return Security(credentials=Credentials(files))
     except (OSError, ValueError) as error:
         raise BadSecurity(f"security.{name}: {error}") from error
 
@@ -112,7 +110,7 @@ class Replica:
         self.snapshots = snapshots = Snapshotter(engine, disk)
         self.links: PeerLinks = PeerLinks(engine, disk)
         links = self.links
-        self.epochs = EpochSwitcher(engine, disk, snapshots, links, lambda each: self.fetcher.request(each))  # noqa: PLW0108
+        self.epochs = EpochSwitcher(engine, disk, snapshots, links, lambda r: self.fetcher.on_request(r))  # noqa: PLW0108
         self.fetcher: SnapshotFetcher = SnapshotFetcher(engine, disk, snapshots, links, self.epochs)
         self._joiner = Joiner(engine, disk, snapshots, links, epochs=self.epochs, fetcher=self.fetcher)
         self._quarantine: Quarantine = Quarantine(engine, disk)
@@ -213,6 +211,4 @@ class Replica:
         if not engine.is_leader() or len(engine.driver.configuration.members) == 1:
             return
         engine.loop.post(Yield())
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(HAND_OVER_S):
-                await engine.loop.until(lambda: not engine.is_leader())
+        await engine.loop.until_timeout(lambda: not engine.is_leader(), HAND_OVER_S)

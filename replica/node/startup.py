@@ -16,9 +16,10 @@ from replica.kv.history_origin import REVISION_GAP, origin_after
 from replica.kv.long_keys import LongKeyStore
 from replica.kv.restore import restore
 from replica.kv.store import Store
+from replica.storage import errors
 from replica.storage.data_directory import Identity, is_formatted, read_identity
 from replica.storage.disk.environment import is_exhausted, is_full
-from replica.storage.errors import CorruptStorage, DiskRolledBack, NotFormatted, StorageError, WrongReplica
+from replica.storage.errors import CorruptStorage, DiskRolledBack, NotFormatted, StorageError
 from replica.storage.recovery import Storage, format_storage, open_storage
 from replica.storage.snapshots.backup import BackupError, BackupReader
 
@@ -26,6 +27,17 @@ from .config import NodeConfig
 from .errors import BadDataDirectory, DataDamaged, NodeFailure, WrongIdentity
 
 __all__ = ["to_node_failure", "describe_differences", "open_data", "format_data_directory"]
+
+
+_MISMATCHES = (
+    errors.AlreadyFormatted,
+    errors.DirectoryInUse,
+    errors.NewerFormat,
+    errors.NotFormatted,
+    errors.WrongCluster,
+    errors.WrongProtocol,
+    errors.WrongReplica,
+)
 
 
 def format_data_directory(
@@ -131,12 +143,9 @@ def to_node_failure(error: StorageError) -> NodeFailure:
         return DataDamaged(str(error))
     if isinstance(error, DiskRolledBack):
         return WrongIdentity(str(error))
-    if isinstance(error, NotFormatted | WrongReplica) or type(error).__name__ in _PINNED:
+    if isinstance(error, _MISMATCHES):
         return BadDataDirectory(str(error))
     return NodeFailure(str(error))
-
-
-_PINNED = frozenset({"AlreadyFormatted", "WrongCluster", "WrongProtocol", "NewerFormat", "FolderInUse"})
 
 
 def _check_pinned(config: NodeConfig, pinned: Configuration) -> None:

@@ -8,14 +8,13 @@ Draining ends on request or with a restart.
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
-
-import grpc
+from typing import Final
 
 from replica.consensus.interface import Yield
 from replica.node.availability import Condition
 from replica.node.engine import Engine
 from replica.node.maintenance.housekeeping import Housekeeper
+from replica.rpc import RpcError, Status
 from replica.wire import typed as wire
 
 __all__ = ["drain"]
@@ -24,22 +23,22 @@ TRANSFER_TIMEOUT_S: Final = 5.0
 """How long to wait for another replica to become the leader."""
 
 
-async def drain(engine: Engine, housekeeper: Housekeeper, request: wire.DrainRequest, context: Any) -> wire.DrainReply:
+async def drain(engine: Engine, housekeeper: Housekeeper, request: wire.DrainRequest) -> wire.DrainReply:
     """Transfer leadership and close all client streams or, with ``request.undo``, resume service."""
     if not request.undo and Condition.DRAINED not in engine.availability:
         if len(engine.driver.configuration.members) == 1:
-            await context.abort(
-                grpc.StatusCode.FAILED_PRECONDITION,
+            raise RpcError(
+                Status.FAILED_PRECONDITION,
                 "this replica is the only member, so no other can serve its clients; nothing was changed",
             )
         try:
             async with asyncio.timeout(TRANSFER_TIMEOUT_S):
                 await _transfer_leadership(engine)
         except TimeoutError:
-            await context.abort(
-                grpc.StatusCode.FAILED_PRECONDITION,
+            raise RpcError(
+                Status.FAILED_PRECONDITION,
                 f"no other replica became the leader within {TRANSFER_TIMEOUT_S:g} s; this one was not drained",
-            )
+            ) from None
     if request.undo:
         engine.availability.clear(Condition.DRAINED)
     else:

@@ -7,9 +7,7 @@ asked to repeat it.
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from replica.consensus.interface import Configuration, ConfigurationError, Member, Options, ReplicaId
@@ -47,17 +45,15 @@ class ChangePlanner:
             active = (peer for peer, state in states.items() if state.heard or state.connected)
             return all(states[peer].heard and states[peer].connected and peer in handshakes for peer in active)
 
-        await self._wait(links_complete)
+        await engine.loop.until_timeout(links_complete, HANDSHAKE_TIMEOUT_S)
         inbound = {peer for peer, state in transport.peers().items() if state.heard}
         stale = {peer: each.connection for peer, each in handshakes.items() if peer in inbound and not each.admitted}
         if stale:
             transport.greet_again(frozenset(stale))
-            await self._wait(lambda: all(handshakes[peer].connection != before for peer, before in stale.items()))
-
-    async def _wait(self, condition: Callable[[], bool]) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
-                await self._engine.loop.until(condition)
+            await engine.loop.until_timeout(
+                lambda: all(handshakes[peer].connection != before for peer, before in stale.items()),
+                HANDSHAKE_TIMEOUT_S,
+            )
 
     def plan(self, request: wire.ReplaceMemberRequest) -> Sequence[Configuration]:
         """Return the configurations to go through; none if the members are already as requested.

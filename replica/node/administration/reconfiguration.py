@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final, NoReturn
-
-import grpc
+from typing import Any, Final
 
 from replica.consensus.interface import Configuration, ConfigurationError, Reason, Reconfigure, RejectRead
 from replica.consensus.membership import UnsafeChangeError
 from replica.node.cluster.links import PeerLinks
 from replica.node.engine import Engine
 from replica.node.persistence.replica_storage import ReplicaStorage
+from replica.rpc import RpcError, Status
 from replica.wire import typed as wire
 
 from .planning import ChangePlanner
 
-__all__ = ["Reconfigurer"]
+__all__ = ["Reconfigurer", "leader_hint"]
 
 RECONFIGURE_TIMEOUT_S: Final = 30.0
 """Time limit for a membership change, including the snapshot at the seal."""
@@ -25,6 +24,8 @@ CATCH_UP_TIMEOUT_S: Final = 300.0
 """Default time limit for a new member's catch-up."""
 
 CATCH_UP_MAX_S: Final = 86_400.0
+
+_SUPERSEDED: Final = "another membership change was decided first; this one was not made"
 
 
 class Reconfigurer:
@@ -35,59 +36,51 @@ class Reconfigurer:
         self._disk = disk
         self._planner = ChangePlanner(engine, disk, links)
 
-    async def replace(self, request: wire.ReplaceMemberRequest, context: Any) -> wire.ReplaceMemberReply:
+    async def replace(self, request: wire.ReplaceMemberRequest) -> wire.ReplaceMemberReply:
         """Execute the first step of the requested change; see `AdminService.ReplaceMember`."""
         engine = self._engine
         configuration = engine.driver.configuration
         if not engine.driver.capabilities.reconfiguration:
-            await context.abort(
-                grpc.StatusCode.UNIMPLEMENTED, f"protocol {configuration.protocol!r} cannot change its members"
-            )
+            raise RpcError(Status.UNIMPLEMENTED, f"protocol {configuration.protocol!r} cannot change its members")
         await self._planner.refresh_handshakes()
         try:
             plan = self._planner.plan(request)
         except UnsafeChangeError as error:
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{error}; nothing was changed")
-            raise
+            raise _not_changed(str(error)) from None
         except ConfigurationError as error:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"{error}; nothing was changed")
-            raise
+            raise RpcError(Status.INVALID_ARGUMENT, f"{error}; nothing was changed") from None
         if not plan:
             return wire.ReplaceMemberReply(epoch=configuration.epoch)
         following = plan[0]
         if request.add not in set(following.replicas) - set(configuration.replicas):
-            return await self._change(following, context)
+            return await self._change(following)
         with engine.learners.expecting(request.add):
-            await self._catch_up(request, configuration, context)
+            await self._catch_up(request, configuration)
             if problem := self._planner.check_quorum(following):
-                await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{problem}; nothing was changed")
-            reply = await self._change(following, context)
+                raise _not_changed(problem)
+            reply = await self._change(following)
             reply.unfinished = len(plan) > 1
             return reply
 
-    async def _catch_up(self, request: wire.ReplaceMemberRequest, configuration: Configuration, context: Any) -> None:
+    async def _catch_up(self, request: wire.ReplaceMemberRequest, configuration: Configuration) -> None:
         """Wait until the learner has nearly caught up. A failure here has changed nothing."""
         engine = self._engine
         limit = request.catch_up_s or CATCH_UP_TIMEOUT_S
         if not 0 < limit <= CATCH_UP_MAX_S:
-            await context.abort(
-                grpc.StatusCode.INVALID_ARGUMENT,
+            raise RpcError(
+                Status.INVALID_ARGUMENT,
                 f"catch_up_s: {limit:g} is not above 0 and at most {CATCH_UP_MAX_S:g}; nothing was changed",
             )
 
         has_leader = engine.driver.capabilities.routing == "leader"
 
         def superseded() -> bool:
-            leads = not has_leader or engine.is_leader()
-            return not leads or self._has_epoch_ended(configuration)
+            return (has_leader and not engine.is_leader()) or self._has_epoch_ended(configuration)
 
         if superseded():
-            await _abort_refused(engine, context, RejectRead(0, Reason.NOT_LEADER))
+            raise _rejection_error(engine, RejectRead(0, Reason.NOT_LEADER))
         caught_up = asyncio.ensure_future(engine.learners.wait_until_caught_up(request.add))
-        tasks: list[asyncio.Future[Any]] = [
-            caught_up,
-            asyncio.ensure_future(engine.loop.until(superseded)),
-        ]
+        tasks: list[asyncio.Future[Any]] = [caught_up, asyncio.ensure_future(engine.loop.until(superseded))]
         try:
             done, _ = await asyncio.wait(tasks, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -96,27 +89,22 @@ class Reconfigurer:
             await asyncio.gather(*tasks, return_exceptions=True)
         if caught_up in done:
             if rejection := caught_up.result():
-                await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{rejection}; nothing was changed")
+                raise _not_changed(rejection)
             return
         progress = engine.learners.describe_progress(request.add)
         if tasks[1] not in done:
-            await context.abort(
-                grpc.StatusCode.FAILED_PRECONDITION,
-                f"replica {request.add} did not catch up within {limit:g} s ({progress}); nothing was changed",
-            )
+            raise _not_changed(f"replica {request.add} did not catch up within {limit:g} s ({progress})")
         if problem := engine.availability.reason:
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{problem}; nothing was changed")
+            raise _not_changed(problem)
         if self._has_epoch_ended(configuration):
-            await context.abort(
-                grpc.StatusCode.ABORTED, "another membership change was decided first; this one was not made"
-            )
-        await _abort_refused(engine, context, RejectRead(0, Reason.NOT_LEADER))
+            raise RpcError(Status.ABORTED, _SUPERSEDED)
+        raise _rejection_error(engine, RejectRead(0, Reason.NOT_LEADER))
 
     def _has_epoch_ended(self, configuration: Configuration) -> bool:
         """Return True if the epoch of ``configuration`` is sealed or over."""
         return self._durable_configuration().epoch != configuration.epoch or self._engine.loop.sealed
 
-    async def _change(self, following: Configuration, context: Any) -> wire.ReplaceMemberReply:
+    async def _change(self, following: Configuration) -> wire.ReplaceMemberReply:
         """Propose ``following``, and wait until it is durable here."""
         engine = self._engine
         refusals: list[RejectRead] = []
@@ -128,29 +116,21 @@ class Reconfigurer:
 
         token = engine.loop.request(lambda token: Reconfigure(token, following), answered)
         try:
-            async with asyncio.timeout(RECONFIGURE_TIMEOUT_S):
-                await engine.loop.until(
-                    lambda: bool(refusals) or self._durable_configuration().epoch >= following.epoch
-                )
-            if refusals:
-                await _abort_refused(engine, context, refusals[0])
-        except TimeoutError:
-            await context.abort(
-                grpc.StatusCode.DEADLINE_EXCEEDED,
-                f"epoch {following.epoch} has not begun here within {RECONFIGURE_TIMEOUT_S} s; it may yet: check the "
-                "status before retrying",
+            finished = await engine.loop.until_timeout(
+                lambda: bool(refusals) or self._durable_configuration().epoch >= following.epoch, RECONFIGURE_TIMEOUT_S
             )
         finally:
             engine.loop.cancel_request(token)
+        if not finished:
+            message = f"epoch {following.epoch} has not begun here within {RECONFIGURE_TIMEOUT_S} s"
+            raise RpcError(Status.DEADLINE_EXCEEDED, f"{message}; it still may: check the status before retrying")
+        if refusals:
+            raise _rejection_error(engine, refusals[0])
         current = self._durable_configuration()
         if current.epoch < following.epoch:
-            await context.abort(
-                grpc.StatusCode.UNAVAILABLE, f"{engine.availability.reason}; the change may still take effect"
-            )
+            raise RpcError(Status.UNAVAILABLE, f"{engine.availability.reason}; the change may still take effect")
         if current.members != following.members:
-            await context.abort(
-                grpc.StatusCode.ABORTED, "another membership change was decided first; this one was not made"
-            )
+            raise RpcError(Status.ABORTED, _SUPERSEDED)
         return wire.ReplaceMemberReply(epoch=current.epoch)
 
     def _durable_configuration(self) -> Configuration:
@@ -160,14 +140,22 @@ class Reconfigurer:
         return manifest.configuration
 
 
-async def _abort_refused(engine: Engine, context: Any, refused: RejectRead) -> NoReturn:
-    leader, address = engine.leader(refused.hint)
-    hint = f"; ask the leader, replica {leader} at {address}" if leader else ""
+def leader_hint(engine: Engine, replica: int | None = None) -> str:
+    """Return a suffix for an error message that names ``replica`` or else the leader; empty if there is none."""
+    leader, address = engine.leader(replica)
+    return f"; ask the leader, replica {leader} at {address}" if leader else ""
+
+
+def _rejection_error(engine: Engine, refused: RejectRead) -> RpcError:
+    hint = leader_hint(engine, refused.hint)
     if not refused.definite:
-        await context.abort(
-            grpc.StatusCode.UNAVAILABLE,
+        return RpcError(
+            Status.UNAVAILABLE,
             f"this replica lost its leadership while the change was being decided; it may still take effect: check the "
             f"status before retrying{hint}",
         )
-    await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"the members were not changed: {refused.reason}{hint}")
-    raise AssertionError("abort always raises")
+    return RpcError(Status.FAILED_PRECONDITION, f"the members were not changed: {refused.reason}{hint}")
+
+
+def _not_changed(problem: str) -> RpcError:
+    return RpcError(Status.FAILED_PRECONDITION, f"{problem}; nothing was changed")

@@ -1,20 +1,23 @@
-"""The `Admin` gRPC service, which operators call on the client listener."""
+"""The `Admin` gRPC service, which operators call on the client listener.
+
+Each call that changes something writes an audit line at level ``info`` when it finishes, for example ``audit
+action=ReplaceMember by="token ops" request={"remove": 2, …} outcome=done``.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import functools
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, Final, cast
 
-import grpc
-import grpc.aio
+from google.protobuf.json_format import MessageToDict
 from prometheus_client import generate_latest
 
 from replica import __version__
 from replica.consensus.frontiers import reach
-from replica.consensus.interface import (
-    Yield,
-)
+from replica.consensus.interface import Yield
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.objects import ObjectDigest
 from replica.node.availability import Condition
@@ -27,13 +30,13 @@ from replica.node.maintenance.consistency_check import CheckFailed, ConsistencyC
 from replica.node.maintenance.housekeeping import Housekeeper
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.persistence.snapshots import Snapshotter
+from replica.rpc import RpcError, Status
 from replica.storage.disk.files import occupied_bytes
 from replica.transport import LinkFault
 from replica.wire import typed as wire
 
-from .audit import audited
 from .draining import drain
-from .reconfiguration import Reconfigurer
+from .reconfiguration import Reconfigurer, leader_hint
 
 __all__ = ["AdminService"]
 
@@ -50,6 +53,26 @@ MEASURE_TIMEOUT_S: Final = 10.0
 """Default number of round trips per peer, and default time limit for measuring them."""
 
 
+def _audited(method: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Coroutine[Any, Any, Any]]:
+    """Log every call of an `AdminService` method, with its caller and outcome."""
+
+    @functools.wraps(method)
+    async def call(self: AdminService, request: Any, context: Any) -> Any:
+        outcome = "ended early"
+        try:
+            reply = await method(self, request, context)
+            outcome = "done"
+        except Exception as error:
+            outcome = f"refused: {error.details() if isinstance(error, RpcError) else error}"
+            raise
+        finally:
+            by, fields = self._callers.name_of(context), MessageToDict(request, preserving_proto_field_name=True)
+            self._engine.log.info("audit", action=method.__name__, by=by, request=fields, outcome=outcome)
+        return reply
+
+    return call
+
+
 class AdminService(wire.AdminServicer):
     """Serves one replica. Errors are gRPC statuses whose message says what happened and what to do."""
 
@@ -64,22 +87,22 @@ class AdminService(wire.AdminServicer):
         housekeeper: Housekeeper,
         callers: Callers,
     ) -> None:
-        self.engine = engine
+        self._engine = engine
         self._disk = disk
         self._snapshots = snapshots
         self._links = links
         self._checker = checker
         self._housekeeper = housekeeper
         self._reconfigurer = Reconfigurer(engine, disk, links)
-        self.callers = callers
+        self._callers = callers
 
-    async def _require_member(self, context: Any) -> None:
-        if not self.engine.started:
-            await context.abort(grpc.StatusCode.UNAVAILABLE, self.engine.availability.reason)
+    def _require_member(self) -> None:
+        if not self._engine.started:
+            raise RpcError(Status.UNAVAILABLE, self._engine.availability.reason)
 
     async def Status(self, request: wire.StatusRequest, context: Any) -> wire.StatusReply:  # noqa: N802
         """Return the replica's status. Works in every state."""
-        engine = self.engine
+        engine = self._engine
         storage = self._disk.storage
         reply = wire.StatusReply(
             cluster=storage.identity.cluster,
@@ -137,29 +160,22 @@ class AdminService(wire.AdminServicer):
 
     async def Digest(self, request: wire.DigestRequest, context: Any) -> wire.DigestReply:  # noqa: N802
         """Return a digest of the state, once the requested position is applied."""
-        engine = self.engine
-        await self._require_member(context)
+        engine = self._engine
+        self._require_member()
         if not engine.state.has_snapshots:
-            await context.abort(
-                grpc.StatusCode.UNIMPLEMENTED,
+            raise RpcError(
+                Status.UNIMPLEMENTED,
                 "a replica's own registers may be stale, so their digest is meaningless: compare linearizable reads "
                 "of the keys instead",
             )
         timeout_s = request.timeout_s or DIGEST_TIMEOUT_S
-        try:
-            async with asyncio.timeout(timeout_s):
-                await engine.loop.until(lambda: engine.state.progress >= request.at_least)
-        except TimeoutError:
-            await context.abort(
-                grpc.StatusCode.DEADLINE_EXCEEDED,
-                f"position {request.at_least} was not applied within {timeout_s} s: this replica is at "
-                f"{engine.state.progress}",
-            )
+        if not await engine.loop.until_timeout(lambda: engine.state.progress >= request.at_least, timeout_s):
+            message = f"position {request.at_least} was not applied within {timeout_s} s"
+            raise RpcError(Status.DEADLINE_EXCEEDED, f"{message}: this replica is at {engine.state.progress}")
         try:
             digest = await self._snapshots.digest()
         except NodeFailure as error:
-            await context.abort(grpc.StatusCode.UNAVAILABLE, f"no digest: {error}")
-            raise
+            raise RpcError(Status.UNAVAILABLE, f"no digest: {error}") from None
         if isinstance(digest, ObjectDigest):
             # Equal counts may hide different positions, so include the hash of all applied positions.
             return wire.DigestReply(
@@ -171,20 +187,16 @@ class AdminService(wire.AdminServicer):
 
     async def Verify(self, request: wire.VerifyRequest, context: Any) -> wire.VerifyReply:  # noqa: N802
         """Run a consistency check of all members."""
-        await self._require_member(context)
+        self._require_member()
         timeout_s = request.timeout_s or VERIFY_TIMEOUT_S
 
         try:
             async with asyncio.timeout(timeout_s):
                 result, answers = await self._checker.check()
         except TimeoutError:
-            await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, f"the members took longer than {timeout_s:g} s")
-            raise
+            raise RpcError(Status.DEADLINE_EXCEEDED, f"the members took longer than {timeout_s:g} s") from None
         except CheckFailed as error:
-            leader, address = self.engine.leader()
-            hint = f"; ask the leader, replica {leader} at {address}" if leader else ""
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, f"{error}{hint}")
-            raise
+            raise RpcError(Status.FAILED_PRECONDITION, f"{error}{leader_hint(self._engine)}") from None
         reply = wire.VerifyReply(
             differ=bool(result.differing), finding=result.where, compared=result.compared, parts=result.parts
         )
@@ -202,27 +214,26 @@ class AdminService(wire.AdminServicer):
                 )
         return reply
 
-    @audited
+    @_audited
     async def TakeSnapshot(  # noqa: N802
         self, request: wire.TakeSnapshotRequest, context: Any
     ) -> wire.TakeSnapshotReply:
         """Take a snapshot and truncate the log; optionally defragment."""
-        await self._require_member(context)
-        snapshots, directory = self._snapshots, Path(self.engine.config.data)
+        self._require_member()
+        snapshots, directory = self._snapshots, Path(self._engine.config.data)
         before = await asyncio.to_thread(occupied_bytes, directory) if request.defragment else 0
         try:
             report = await (snapshots.defragment() if request.defragment else snapshots.take())
         except NodeFailure as error:
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
-            raise
+            raise RpcError(Status.FAILED_PRECONDITION, str(error)) from None
         return wire.TakeSnapshotReply(
             frontier=reach(report.frontier),
             bytes=report.bytes,
-            log_first=self.engine.driver.status().log_first,
+            log_first=self._engine.driver.status().log_first,
             freed_bytes=before - await asyncio.to_thread(occupied_bytes, directory) if request.defragment else 0,
         )
 
-    @audited
+    @_audited
     async def ReplaceMember(  # noqa: N802
         self, request: wire.ReplaceMemberRequest, context: Any
     ) -> wire.ReplaceMemberReply:
@@ -232,57 +243,47 @@ class AdminService(wire.AdminServicer):
         returns once the change is durable here. The other members follow by themselves, and the new one must still be
         admitted, so keep the removed member's disk until the new replica is ready.
         """
-        await self._require_member(context)
-        return await self._reconfigurer.replace(request, context)
+        self._require_member()
+        return await self._reconfigurer.replace(request)
 
-    @audited
+    @_audited
     async def Yield(self, request: wire.YieldRequest, context: Any) -> wire.YieldReply:  # noqa: N802
         """Transfer leadership, and return once this replica is not the leader."""
-        engine = self.engine
-        await self._require_member(context)
+        engine = self._engine
+        self._require_member()
         if request.successor and engine.driver.configuration.member(request.successor) is None:
-            await context.abort(
-                grpc.StatusCode.INVALID_ARGUMENT, f"successor: replica {request.successor} is not a member"
-            )
+            raise RpcError(Status.INVALID_ARGUMENT, f"successor: replica {request.successor} is not a member")
         if not engine.is_leader():
             return wire.YieldReply()
         engine.loop.post(Yield(request.successor or None))
-        try:
-            async with asyncio.timeout(YIELD_TIMEOUT_S):
-                await engine.loop.until(lambda: not engine.is_leader())
-        except TimeoutError:
-            await context.abort(
-                grpc.StatusCode.DEADLINE_EXCEEDED, f"no other replica became the leader within {YIELD_TIMEOUT_S} s"
-            )
+        if not await engine.loop.until_timeout(lambda: not engine.is_leader(), YIELD_TIMEOUT_S):
+            raise RpcError(Status.DEADLINE_EXCEEDED, f"no other replica became the leader within {YIELD_TIMEOUT_S} s")
         return wire.YieldReply()
 
-    @audited
+    @_audited
     async def Drain(self, request: wire.DrainRequest, context: Any) -> wire.DrainReply:  # noqa: N802
         """Drain the replica or, with ``undo``, resume service."""
-        await self._require_member(context)
-        return await drain(self.engine, self._housekeeper, request, context)
+        self._require_member()
+        return await drain(self._engine, self._housekeeper, request)
 
-    @audited
+    @_audited
     async def InjectFaults(  # noqa: N802
         self, request: wire.InjectFaultsRequest, context: Any
     ) -> wire.InjectFaultsReply:
         """Inject link and disk faults, for experiments."""
-        engine = self.engine
+        engine = self._engine
         if not engine.config.enable_fault_injection:
-            await context.abort(
-                grpc.StatusCode.PERMISSION_DENIED,
+            raise RpcError(
+                Status.PERMISSION_DENIED,
                 "this replica was started without enable_fault_injection; nothing was changed",
             )
         try:
             faults = {link.peer: _fault_of(link) for link in request.links}
             shapes = {link.peer: _fault_of(link) for link in request.shapes}
         except ValueError as error:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
-            raise
+            raise RpcError(Status.INVALID_ARGUMENT, str(error)) from None
         if not 0 <= request.sync_delay_ms < 60_000:
-            await context.abort(
-                grpc.StatusCode.INVALID_ARGUMENT, f"sync_delay_ms: {request.sync_delay_ms} is not from 0 to 60000"
-            )
+            raise RpcError(Status.INVALID_ARGUMENT, f"sync_delay_ms: {request.sync_delay_ms} is not from 0 to 60000")
         if request.reshape:
             self._links.transport.set_shapes(shapes)
             if not (faults or request.heal or request.sync_delay_ms or request.disk_full):
@@ -304,22 +305,19 @@ class AdminService(wire.AdminServicer):
         self, request: wire.MeasureLinksRequest, context: Any
     ) -> wire.MeasureLinksReply:
         """Measure the round-trip times to all peers."""
-        await self._require_member(context)
+        self._require_member()
         found = await self._links.transport.measure_round_trips(
             request.samples or MEASURE_SAMPLES, request.timeout_s or MEASURE_TIMEOUT_S
         )
-        return wire.MeasureLinksReply(
-            links=[
-                wire.LinkMeasurement(peer=peer, round_trip_ms=[1000 * sample for sample in samples])
-                for peer, samples in found.items()
-            ]
-        )
+        reply = wire.MeasureLinksReply()
+        for peer, samples in found.items():
+            reply.links.add(peer=peer, round_trip_ms=[1000 * sample for sample in samples])
+        return reply
 
     async def Metrics(self, request: wire.MetricsRequest, context: Any) -> wire.MetricsReply:  # noqa: N802
         """Return the current metrics in the Prometheus text format."""
-        engine = self.engine
         self._housekeeper.refresh_gauges()
-        return wire.MetricsReply(exposition=generate_latest(engine.metrics.registry).decode())
+        return wire.MetricsReply(exposition=generate_latest(self._engine.metrics.registry).decode())
 
 
 def _fault_of(link: wire.LinkFault) -> LinkFault:

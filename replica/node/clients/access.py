@@ -71,7 +71,7 @@ class TokenFileError(Exception):
 class AccessDenied(Exception):
     """Authentication failed or, if ``known``, an authenticated client lacks permission."""
 
-    def __init__(self, message: str, *, known: bool) -> None:
+    def __init__(self, message: str, *, known: bool = True) -> None:
         super().__init__(message)
         self.known = known
 
@@ -97,8 +97,7 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
         if self.role < role:
             raise AccessDenied(
                 f"{what} needs the role {role.name.lower()}, and the token {self.name!r} has the role "
-                f"{self.role.name.lower()}",
-                known=True,
+                f"{self.role.name.lower()}"
             )
 
     def check(self, operations: Iterable[kv.ClientOperation]) -> None:
@@ -112,42 +111,29 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
     def check_interval(self, first: bytes, last: bytes) -> None:
         """Raise `AccessDenied` unless all of ``[first, last)`` is within the token's prefixes."""
         if self.prefixes and not any(_within(first, last, prefix) for prefix in self.prefixes):
-            raise AccessDenied(
-                f"the interval from {first!r} to {last!r} is not within {self._scope()} of the token {self.name!r}",
-                known=True,
-            )
+            raise AccessDenied(f"the interval from {first!r} to {last!r} is not within {self._scope()}")
 
     def _check_keys(self, operation: Any) -> None:
         match operation:
             case kv.Transaction(conditions=conditions, then=then, otherwise=otherwise):
                 for each in (*conditions, *then, *otherwise):
                     self._check_keys(each)
-            case kv.Range(first=first, last=last) | kv.DeleteRange(first=first, last=last):
-                self.check_interval(first, last)
-            case kv.Unchanged(first=first, last=last):
-                self.check_interval(first, last)
+            case kv.Range() | kv.DeleteRange() | kv.Unchanged():
+                self.check_interval(operation.first, operation.last)
             case kv.RevokeLease() | kv.ListLeases():
-                raise AccessDenied(
-                    f"the keys of a lease may lie beyond {self._scope()} of the token {self.name!r}: let it expire",
-                    known=True,
-                )
+                raise AccessDenied(f"the keys of a lease may lie beyond {self._scope()}: let it expire")
             case kv.DescribeLease(names=True):
-                raise AccessDenied(
-                    f"a lease may have keys beyond {self._scope()} of the token {self.name!r}", known=True
-                )
+                raise AccessDenied(f"a lease may have keys beyond {self._scope()}")
             case kv.ImportOperationBase():
                 self.check_interval(b"", b"")
             case kv.LeaseOperationBase() | kv.Compact():
                 return
             case _:
                 if not any(operation.key.startswith(prefix) for prefix in self.prefixes):
-                    raise AccessDenied(
-                        f"the key {operation.key!r} is not within {self._scope()} of the token {self.name!r}",
-                        known=True,
-                    )
+                    raise AccessDenied(f"the key {operation.key!r} is not within {self._scope()}")
 
     def _scope(self) -> str:
-        return f"the prefixes {', '.join(map(repr, self.prefixes))}"
+        return f"the prefixes {', '.join(map(repr, self.prefixes))} of the token {self.name!r}"
 
 
 def required_role(operation: kv.ClientOperation) -> tuple[Role, str]:
@@ -175,17 +161,8 @@ def _within(first: bytes, last: bytes, prefix: bytes) -> bool:
     """Return True if all keys of ``[first, last)`` start with ``prefix``. An empty ``last`` is unbounded."""
     if not first.startswith(prefix):
         return False
-    end = _prefix_end(prefix)
+    end = kv.prefix_end(prefix)
     return not end or (bool(last) and last <= end)
-
-
-def _prefix_end(prefix: bytes) -> bytes:
-    """Return the first key after all that start with ``prefix``; empty if there is none."""
-    stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes([stem[-1] + 1]) if stem else b""
-
-
-# ----------------------------------------------------------------------------------------------------------- token file
 
 
 class _Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -283,10 +260,8 @@ def parse_tokens(text: str, path: Path) -> Mapping[str, Grant]:
     """Parse a token file into grants, keyed by token hash. Raises `TokenFileError`."""
     try:
         found = msgspec.convert(parse_toml(_join_surrogates(text), str(path)), _File)
-    except TextFileError as error:
+    except (TextFileError, msgspec.ValidationError) as error:
         raise TokenFileError(f"{path} is not a valid token file: {str(error).removeprefix(f'{path}: ')}") from None
-    except msgspec.ValidationError as error:
-        raise TokenFileError(f"{path} is not a valid token file: {error}") from None
     if len(found.tokens) > TOKENS_MAX:
         raise TokenFileError(f"{path} has {len(found.tokens)} tokens, more than {TOKENS_MAX}")
     grants: dict[str, Grant] = {}
@@ -316,7 +291,7 @@ def _expiry_time(path: Path, entry: _Entry) -> float | None:
 
 def _grant_of(path: Path, entry: _Entry) -> Grant:
     digest = entry.sha256.lower()
-    if len(digest) != 2 * hashlib.sha256().digest_size or not all(each in "0123456789abcdef" for each in digest):
+    if not re.fullmatch("[0-9a-f]{64}", digest):
         raise TokenFileError(f"{path}: sha256 of the token {entry.name!r} is not a SHA-256 in hexadecimal")
     try:
         role = Role[entry.role.upper()]
@@ -333,8 +308,6 @@ def _grant_of(path: Path, entry: _Entry) -> Grant:
         digest=digest,
     )
 
-
-# ------------------------------------------------------------------------------------------------- the admin service
 
 _ADMIN_PATH: Final = f"/{wire.ADMIN}/"
 

@@ -8,16 +8,15 @@ rejected before it is proposed. A batch larger than the bucket passes when the b
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any, Final
 
-from replica.kv import operations as kv
 from replica.rpc import Call
 from replica.transport.security import CertificateFields, common_name
 
-from .access import AccessDenied, Grant, Role, Tokens
+from .access import AccessDenied, Grant, Tokens
 
-__all__ = ["Caller", "Callers", "check_operations", "check_watch"]
+__all__ = ["Caller", "Callers"]
 
 
 UNARY_CALLERS_MAX: Final = 4096
@@ -110,19 +109,6 @@ class Callers:
             if len(self._unary_callers) > UNARY_CALLERS_MAX:
                 del self._unary_callers[next(iter(self._unary_callers))]
         return caller.take(1, self._clock(), self.rate)
-
-
-def check_operations(caller: Caller, operations: Iterable[kv.ClientOperation]) -> None:
-    """Raise `AccessDenied` unless the client may execute all ``operations``."""
-    if caller.grant is not None:
-        caller.grant.check(operations)
-
-
-def check_watch(caller: Caller, first: bytes, last: bytes) -> None:
-    """Raise `AccessDenied` unless the client may watch the interval."""
-    if caller.grant is not None:
-        caller.grant.allow(Role.READ, "watching")
-        caller.grant.check_interval(first, last)
 
 
 def _name(auth: CertificateFields, peer: str, grant: Grant | None) -> str:

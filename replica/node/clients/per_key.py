@@ -223,14 +223,13 @@ class PerKeySessions(Sessions):
             # A replica with this id may have issued the same session ids from another disk, or from a newer copy of
             # this one.
             message = "no session opened: no peer has recognized the disk of this replica yet"
-            self._reject_handshake(stream, wire.Rejection(code=wire.Code.UNAVAILABLE, definite=True, message=message))
+            self._reject_handshake(stream, wire.Code.UNAVAILABLE, message)
             return
         self._backend.per_key.session_ids.observe(self._backend.state.newest_session)
         try:
             session = self._backend.per_key.session_ids.next_id()
         except OverflowError as error:
-            message = f"no session opened: {error}"
-            self._reject_handshake(stream, wire.Rejection(code=wire.Code.INTERNAL, definite=True, message=message))
+            self._reject_handshake(stream, wire.Code.INTERNAL, f"no session opened: {error}")
             return
         self._bind(stream, session)
 

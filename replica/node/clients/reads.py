@@ -24,7 +24,6 @@ from replica.wire import typed as wire
 
 from .access import AccessDenied
 from .backend import Backend
-from .callers import check_operations
 from .descriptions import describe_operations
 from .legacy_pages import shorten_pages
 from .rejections import error_code, make_rejection
@@ -69,7 +68,7 @@ class Reads:
             consistency = read.consistency
             if stream.caller is not None and stream.caller.grant is not None:
                 try:
-                    check_operations(stream.caller, batches.validate_reads(read.operations, read.count))
+                    stream.caller.grant.check(batches.validate_reads(read.operations, read.count))
                 except AccessDenied as denied:
                     self.refuse(stream, read.id, denied.code, str(denied))
                     continue
@@ -132,8 +131,6 @@ class Reads:
                 self.answer_with(pending, outcome)
 
         self._backend.propose_detached(pending.operations, pending.count, done)
-
-    # -------------------------------------------------------------------------------------------------------- responses
 
     def prepare(self, pending: PendingRead, applied: int) -> None:
         """Speculatively compute the response to a waiting read, at position ``applied``."""
@@ -233,16 +230,13 @@ class Reads:
             stream.sliced_reads -= 1
             self.waiting -= 1
 
-    # ------------------------------------------------------------------------------------------------------- rejections
-
     def reject(self, pending: PendingRead, refused: RejectRead) -> None:
         """Report that the protocol rejected a read."""
         self._release(pending)
         if not pending.stream.ended:
             rejection = make_rejection(self._backend, refused.reason, True, refused.hint)
             rejection.read_id = pending.id
-            pending.stream.put_rejection(rejection)
-            pending.stream.wake()
+            pending.stream.reject(rejection)
 
     def refuse_pending(self, pending: PendingRead, code: wire.Code, message: str) -> None:
         """Reject a waiting read on the replica's own account."""
@@ -252,8 +246,7 @@ class Reads:
 
     def refuse(self, stream: ClientStream, id_: int, code: wire.Code, message: str) -> None:
         """Reject a read that has just arrived."""
-        stream.put_rejection(wire.Rejection(read_id=id_, code=code, definite=True, message=message))
-        stream.wake()
+        stream.reject(wire.Rejection(read_id=id_, code=code, definite=True, message=message))
 
     def _release(self, pending: PendingRead) -> None:
         pending.stream.reads -= 1

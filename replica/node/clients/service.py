@@ -101,12 +101,10 @@ class _StreamHandler:
         try:
             self._sessions.receive(stream, wire.ClientFrame.FromString(data))
         except DecodeError:
-            stream.put_closing(wire.Code.INVALID, "a frame could not be decoded")
-            stream.wake()
+            stream.close(wire.Code.INVALID, "a frame could not be decoded")
         except Exception as error:  # noqa: BLE001 - one bad frame must not stop the replica
             self._on_error(error)
-            stream.put_closing(wire.Code.INTERNAL, "the replica failed to handle a frame; see its log")
-            stream.wake()
+            stream.close(wire.Code.INTERNAL, "the replica failed to handle a frame; see its log")
 
     def half_closed(self) -> None:
         # Queued responses are still sent.

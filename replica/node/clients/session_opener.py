@@ -35,16 +35,11 @@ class _OpenRequest:
 class SessionOpener:
     """Opens the sessions of one replica."""
 
-    def __init__(
-        self,
-        backend: Backend,
-        bind: Callable[[ClientStream, int], None],
-        close: Callable[[ClientStream, wire.Code, str], None],
-    ) -> None:
-        """``bind`` assigns a session to a stream, and ``close`` ends a stream."""
+    def __init__(self, backend: Backend, bind: Callable[[ClientStream, int], None]) -> None:
+        """``bind`` assigns a session to a stream."""
         self._backend = backend
         self._bind = bind
-        self._close = close
+
         self._openings: dict[bytes, _OpenRequest] = {}
         """By nonce. A client that lost its stream before the welcome retries with the same nonce."""
 
@@ -56,27 +51,23 @@ class SessionOpener:
                 self._bind(stream, opening.session)
                 return
             # Still pending: the same nonce means the same client on a new stream.
-            stream.opening = True
             opening.stream, before = stream, opening.stream
-            before.opening = False
             if not before.ended:
-                self._close(before, wire.Code.UNAVAILABLE, "the session is being opened on another stream")
+                before.close(wire.Code.UNAVAILABLE, "the session is being opened on another stream")
             return
-        stream.opening = True
         opening = self._openings[nonce] = _OpenRequest(stream)
         if len(self._openings) > OPENINGS_MAX:
             del self._openings[next(iter(self._openings))]
 
         def opened(outcome: bytes | Reject) -> None:
             stream = opening.stream
-            stream.opening = False
             if isinstance(outcome, Reject):
                 if self._openings.get(nonce) is opening:
                     del self._openings[nonce]
                 if stream.ended:
                     return
                 stream.put_rejection(make_rejection(self._backend, outcome.reason, outcome.definite, outcome.hint))
-                self._close(stream, CODES[outcome.reason], f"no session opened: {MESSAGES[outcome.reason]}")
+                stream.close(CODES[outcome.reason], f"no session opened: {MESSAGES[outcome.reason]}")
                 return
             result = batches.decode_results(outcome, 1)[0]
             if isinstance(result, kv.SessionOpened):
@@ -85,7 +76,7 @@ class SessionOpener:
                 return
             if not isinstance(result, kv.SessionOpened):
                 message = result.message if isinstance(result, kv.Failed) else "unexpected answer"
-                self._close(stream, wire.Code.INTERNAL, f"no session opened: {message}")
+                stream.close(wire.Code.INTERNAL, f"no session opened: {message}")
                 return
             self._bind(stream, result.session)
 

@@ -41,9 +41,9 @@ from replica.node.telemetry.metrics import NodeMetrics
 from replica.rpc import Call
 from replica.wire import typed as wire
 
-from .access import AccessDenied
+from .access import AccessDenied, Role
 from .backend import Backend
-from .callers import Callers, check_watch
+from .callers import Callers
 from .reads import Reads
 from .session_opener import SessionOpener
 from .stream import ClientStream
@@ -87,7 +87,7 @@ class Sessions:
         self.by_session: dict[int, ClientStream] = {}
         """The streams that have a session. Read-only outside this class."""
         self._touched: set[ClientStream] = set()
-        self._opener = SessionOpener(backend, self._bind, self._close)
+        self._opener = SessionOpener(backend, self._bind)
         self.writes = self.writes_type(
             backend, limits, metrics, self.by_session, self._touched, batch_max=batch_max, callers=callers
         )
@@ -134,7 +134,7 @@ class Sessions:
             if stream.caller is not None and stream.caller.grant is not None and stream.handshake_done:
                 denied = self._recheck_token(stream)
                 if denied is not None and not stream.ended:
-                    self._close(stream, denied.code, str(denied))
+                    stream.close(denied.code, str(denied))
 
     def report_progress(self, now: float, *, applying: bool) -> None:
         """Send a keep-alive to clients that wait for a sliced read or, with ``applying``, for any request.
@@ -146,7 +146,6 @@ class Sessions:
                 stream.stalled_since = stream.stalled_since or now
                 if now - stream.stalled_since >= self._limits.read_timeout_s:
                     self._close_slow(stream, f"large responses unread for {self._limits.read_timeout_s:g} s")
-                    stream.wake()
             if stream.sliced_reads or (applying and (stream.reads or stream.in_flight)):
                 stream.put_progress()
                 stream.wake()
@@ -161,8 +160,7 @@ class Sessions:
     def close_all(self, code: wire.Code, message: str) -> None:
         """End all streams with an error."""
         for stream in list(self._streams):
-            stream.put_closing(code, message)
-            stream.wake()
+            stream.close(code, message)
 
     def flush(self) -> None:
         """Send the output of this iteration, and close streams that are too far behind."""
@@ -183,7 +181,7 @@ class Sessions:
             if not self._handshake(stream, frame):
                 return
         elif frame.HasField("hello"):
-            self._close(stream, wire.Code.INVALID, "a stream may send only one hello")
+            stream.close(wire.Code.INVALID, "a stream may send only one hello")
             return
         elif (denied := self._recheck_token(stream)) is not None:
             self._deny(stream, frame, denied)
@@ -200,56 +198,47 @@ class Sessions:
         if frame.goodbye:
             self._close_session(stream)
 
+    def _check_hello(self, stream: ClientStream, frame: wire.ClientFrame) -> tuple[wire.Code, str] | None:
+        """Return the error for a stream's first frame, or None to accept it."""
+        hello, caller, limits = frame.hello, stream.caller, self._limits
+        if not frame.HasField("hello"):
+            return wire.Code.INVALID, "the first frame of a stream must be a hello"
+        if hello.wire_version != wire.WIRE_VERSION:
+            return wire.Code.WIRE_VERSION, (
+                f"this replica speaks version {wire.WIRE_VERSION} of the client interface, the client speaks "
+                f"version {hello.wire_version}: use a client of the replica's release"
+            )
+        if hello.cluster and hello.cluster != self._cluster:
+            return wire.Code.WRONG_CLUSTER, (
+                f"this replica belongs to cluster {self._cluster!r}, the client to {hello.cluster!r}; a store that "
+                "was restored from a backup or recovered is a new cluster: reconnect to use it"
+            )
+        if hello.session and (problem := self._backend.state.check_session_origin(hello.session)):
+            return wire.Code.WRONG_CLUSTER, problem
+        if stream.denied is not None:
+            return stream.denied.code, str(stream.denied)
+        if caller is not None and caller.streams > limits.client_streams_max:
+            return (
+                wire.Code.OVERLOADED,
+                f"{caller.name} has {limits.client_streams_max} streams to this replica already",
+            )
+        if len(self._streams) > limits.sessions_attached_max:
+            return wire.Code.OVERLOADED, f"{limits.sessions_attached_max} clients are attached to this replica already"
+        if problem := self._backend.availability.reason:
+            return wire.Code.UNAVAILABLE, problem
+        # A session is small, and a client needs one to free space in a full store.
+        return self._backend.availability.refusal(removing=True) if hello.session == 0 and hello.nonce else None
+
     def _handshake(self, stream: ClientStream, frame: wire.ClientFrame) -> bool:
         hello = frame.hello
-        refusal: tuple[wire.Code, str] | None = None
-        if not frame.HasField("hello"):
-            refusal = wire.Code.INVALID, "the first frame of a stream must be a hello"
-        elif hello.wire_version != wire.WIRE_VERSION:
-            refusal = (
-                wire.Code.WIRE_VERSION,
-                (
-                    f"this replica speaks version {wire.WIRE_VERSION} of the client interface, the client speaks "
-                    f"version {hello.wire_version}: use a client of the replica's release"
-                ),
-            )
-        elif hello.cluster and hello.cluster != self._cluster:
-            refusal = (
-                wire.Code.WRONG_CLUSTER,
-                (
-                    f"this replica belongs to cluster {self._cluster!r}, the client to {hello.cluster!r}; a store that "
-                    "was restored from a backup or recovered is a new cluster: reconnect to use it"
-                ),
-            )
-        elif hello.session and (problem := self._backend.state.check_session_origin(hello.session)):
-            refusal = wire.Code.WRONG_CLUSTER, problem
-        elif stream.denied is not None:
-            refusal = stream.denied.code, str(stream.denied)
-        elif stream.caller is not None and stream.caller.streams > self._limits.client_streams_max:
-            refusal = (
-                wire.Code.OVERLOADED,
-                f"{stream.caller.name} has {self._limits.client_streams_max} streams to this replica already",
-            )
-        elif len(self._streams) > self._limits.sessions_attached_max:
-            refusal = (
-                wire.Code.OVERLOADED,
-                f"{self._limits.sessions_attached_max} clients are attached to this replica already",
-            )
-        elif problem := self._backend.availability.reason:
-            refusal = wire.Code.UNAVAILABLE, problem
-        elif hello.session == 0 and hello.nonce:
-            # A session is small, and a client needs one to free space in a full store.
-            refusal = self._backend.availability.refusal(removing=True)
-        if refusal is not None:
-            code, message = refusal
-            self._reject_handshake(stream, wire.Rejection(code=code, definite=True, message=message))
+        if (refusal := self._check_hello(stream, frame)) is not None:
+            self._reject_handshake(stream, *refusal)
             return False
         stream.handshake_done = True
-        stream.client = hello.client
         stream.long_keys = hello.long_keys
         if hello.session:
             if problem := self._check_session_id(hello.session):
-                self._close(stream, wire.Code.SESSION_UNKNOWN, problem)
+                stream.close(wire.Code.SESSION_UNKNOWN, problem)
                 return False
             self._bind(stream, hello.session)
         elif hello.nonce:
@@ -274,20 +263,20 @@ class Sessions:
             self.writes.refuse(stream, batch, denied.code, str(denied))
         for read in frame.reads:
             self.reads.refuse(stream, read.id, denied.code, str(denied))
-        self._close(stream, denied.code, str(denied))
+        stream.close(denied.code, str(denied))
 
     def _authorize_watch(self, stream: ClientStream, watch: wire.Watch) -> tuple[wire.Code, str] | None:
-        if stream.caller is not None:
+        if stream.caller is not None and (grant := stream.caller.grant) is not None:
             try:
-                check_watch(stream.caller, watch.first, watch.last)
+                grant.allow(Role.READ, "watching")
+                grant.check_interval(watch.first, watch.last)
             except AccessDenied as denied:
                 return denied.code, str(denied)
         return None
 
-    def _reject_handshake(self, stream: ClientStream, rejection: wire.Rejection) -> None:
-        stream.put_rejection(rejection)
+    def _reject_handshake(self, stream: ClientStream, code: wire.Code, message: str) -> None:
         stream.ended = True
-        stream.wake()
+        stream.reject(wire.Rejection(code=code, definite=True, message=message))
 
     def _open(self, stream: ClientStream, nonce: bytes) -> None:
         self._opener.open(stream, nonce)
@@ -302,7 +291,7 @@ class Sessions:
     def _bind(self, stream: ClientStream, session: int) -> None:
         other = self.by_session.get(session)
         if other is not None and other is not stream:
-            self._close(other, wire.Code.UNAVAILABLE, "the session was attached by another stream")
+            other.close(wire.Code.UNAVAILABLE, "the session was attached by another stream")
             self.writes.forget(other)
         stream.session = session
         self.by_session[session] = stream
@@ -324,11 +313,7 @@ class Sessions:
 
     # ----------------------------------------------------------------------------------------------- internal
 
-    def _close(self, stream: ClientStream, code: wire.Code, message: str) -> None:
-        stream.put_closing(code, message)
-        stream.wake()
-
     def _close_slow(self, stream: ClientStream, what: str) -> None:
         self._metrics.sessions_closed_slow += 1
         stream.drop_answers()
-        self._close(stream, wire.Code.OVERLOADED, f"the client left {what}")
+        stream.close(wire.Code.OVERLOADED, f"the client left {what}")

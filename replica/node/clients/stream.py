@@ -89,7 +89,6 @@ class ClientStream:
         "_waiter",
         "_welcome",
         "caller",
-        "client",
         "denied",
         "ended",
         "handshake_done",
@@ -99,7 +98,6 @@ class ClientStream:
         "watch_bytes",
         "_on_updates_taken",
         "on_wake",
-        "opening",
         "outgoing_bytes",
         "reads",
         "session",
@@ -119,11 +117,9 @@ class ClientStream:
         """The client's identity; None for in-process and peer streams."""
         self.denied: AccessDenied | None = None
         """Set if authentication failed, or the token is no longer valid."""
-        self.client = ""
         self.long_keys = False
         """The client pages correctly through keys of more than 250 bytes."""
         self.handshake_done = False
-        self.opening = False
         self.ended = False
         """No more frames are accepted, and no more responses are queued."""
         self.in_flight: dict[int, tuple[int, int]] = {}
@@ -161,7 +157,6 @@ class ClientStream:
         self._welcome = welcome
 
     def put_endpoints(self, endpoints: Sequence[wire.Endpoint]) -> None:
-        """Queue the endpoints of a new membership."""
         self._endpoints = endpoints
 
     def put_outcome(self, outcome: Outcome) -> None:
@@ -208,13 +203,20 @@ class ClientStream:
             self._drained = None
 
     def put_rejection(self, rejection: wire.Rejection) -> None:
+        """Queue a rejection, to be sent with the end of the stream."""
         self._rejections.append(rejection)
 
-    def put_closing(self, code: wire.Code, message: str) -> None:
+    def reject(self, rejection: wire.Rejection) -> None:
+        """Send a rejection."""
+        self._rejections.append(rejection)
+        self.wake()
+
+    def close(self, code: wire.Code, message: str) -> None:
         """End the stream with a final message. Responses that are already queued are still sent."""
         if not self.ended:
             self.ended = True
             self._closing = wire.Closing(code=code, message=message)
+        self.wake()
 
     def put_watch_update(self, update: WatchUpdate) -> None:
         self._watch_updates.append(update)

@@ -50,11 +50,9 @@ class WatchIndex:
         self._intervals: list[WatchGroup] = []
 
     def add(self, group: WatchGroup) -> None:
-        """Add a group to the index."""
         self._list_of(group.selection).append(group)
 
     def remove(self, group: WatchGroup) -> None:
-        """Remove a group from the index."""
         selection = group.selection
         found = self._list_of(selection)
         found.remove(group)

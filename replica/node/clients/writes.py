@@ -17,7 +17,7 @@ from replica.wire import typed as wire
 
 from .access import AccessDenied
 from .backend import Backend
-from .callers import Callers, check_operations
+from .callers import Callers
 from .rejections import error_code, frees_space, make_rejection
 from .stream import ClientStream
 
@@ -63,19 +63,11 @@ class Writes:
             elif not session:
                 self.refuse(stream, batch, wire.Code.INVALID, "the stream has no session yet")
             elif count > limits.run_operations_max:
-                self.refuse(
-                    stream,
-                    batch,
-                    wire.Code.TOO_LARGE,
-                    f"a batch has at most {limits.run_operations_max} operations, this one {count}",
-                )
+                message = f"a batch has at most {limits.run_operations_max} operations, this one {count}"
+                self.refuse(stream, batch, wire.Code.TOO_LARGE, message)
             elif stream.in_flight_operations + count > limits.session_operations_max:
-                self.refuse(
-                    stream,
-                    batch,
-                    wire.Code.OVERLOADED,
-                    f"{stream.in_flight_operations} operations of this session are in flight",
-                )
+                message = f"{stream.in_flight_operations} operations of this session are in flight"
+                self.refuse(stream, batch, wire.Code.OVERLOADED, message)
             elif (
                 self.in_flight_operations + count > limits.queued_operations_max
                 or self.in_flight_bytes + len(batch.operations) > limits.queued_bytes_max
@@ -87,12 +79,8 @@ class Writes:
                 and stream.caller is not None
                 and not self._callers.allow_writes(stream.caller, count)
             ):
-                self.refuse(
-                    stream,
-                    batch,
-                    wire.Code.OVERLOADED,
-                    f"{stream.caller.name} writes more than {self._callers.rate:g} operations a second",
-                )
+                message = f"{stream.caller.name} writes more than {self._callers.rate:g} operations a second"
+                self.refuse(stream, batch, wire.Code.OVERLOADED, message)
             else:
                 self._propose_batch(stream, batch)
 
@@ -104,7 +92,7 @@ class Writes:
         if stream.caller is None or stream.caller.grant is None:
             return False
         try:
-            check_operations(stream.caller, operations)
+            stream.caller.grant.check(operations)
         except AccessDenied as denied:
             self.refuse(stream, batch, denied.code, str(denied))
             return True
@@ -150,15 +138,9 @@ class Writes:
 
     def refuse(self, stream: ClientStream, batch: wire.Run, code: wire.Code, message: str) -> None:
         """Reject a batch definitely, without proposing it."""
-        self._metrics.operations_refused += batch.count
-        stream.put_rejection(
-            wire.Rejection(
-                first_sequence=batch.first_sequence, count=batch.count, code=code, definite=True, message=message
-            )
-        )
-        stream.wake()
-
-    # ----------------------------------------------------------------------------------------------- outgoing
+        first, count = batch.first_sequence, batch.count
+        self._metrics.operations_refused += count
+        stream.reject(wire.Rejection(first_sequence=first, count=count, code=code, definite=True, message=message))
 
     def answer(self, outcome: Outcome) -> None:
         """Queue the result of an applied command for its session's stream."""
@@ -184,23 +166,16 @@ class Writes:
         rejection = make_rejection(self._backend, refused.reason, refused.definite, refused.hint)
         rejection.first_sequence = command.sequence
         rejection.count = command.count
-        stream.put_rejection(rejection)
-        stream.wake()
+        stream.reject(rejection)
 
     def fail_in_flight(self, message: str) -> None:
         """Fail all in-flight commands with an unknown outcome: this replica will not answer them."""
         for stream in list(self._by_session.values()):
-            for sequence, (count, _) in stream.in_flight.items():
-                stream.put_rejection(
-                    wire.Rejection(
-                        first_sequence=sequence,
-                        count=count,
-                        code=wire.Code.UNAVAILABLE,
-                        definite=False,
-                        message=message,
-                    )
+            for first, (count, _) in stream.in_flight.items():
+                code = wire.Code.UNAVAILABLE
+                stream.reject(
+                    wire.Rejection(first_sequence=first, count=count, code=code, definite=False, message=message)
                 )
-                stream.wake()
             self.forget(stream)
 
     def _subtract(self, stream: ClientStream, count: int, size: int) -> None:

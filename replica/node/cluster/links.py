@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from replica.consensus.codec import Codec
-from replica.consensus.interface import Configuration, PeerReset, Put, ReplicaId, Send, Write
+from replica.consensus.interface import Admitted, Configuration, PeerReset, Put, ReplicaId, Send, Write
 from replica.consensus.membership import admissions_needed
 from replica.consensus.registry import find_protocol
 from replica.driver.manifest import META_TABLE
@@ -203,7 +203,7 @@ class PeerLinks:
     async def _admit(self) -> None:
         await self._commit(self._disk.storage.log.admission_writes())
         self._engine.log.info("admitted", by=sorted(self.admitted_by))
-        self._engine.loop.admit()
+        self._engine.loop.post(Admitted())
 
     def readiness_problem(self) -> str:
         """Return why linearizable commands cannot be served, here or through the leader; empty if they can."""

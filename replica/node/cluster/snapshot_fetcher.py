@@ -1,6 +1,4 @@
-"""Receiving side of state transfer: fetches and installs a peer's snapshot when the needed log entries are
-truncated.
-"""
+"""Receiving side of state transfer: fetches and installs a peer's snapshot when the log cannot catch a replica up."""
 
 from __future__ import annotations
 
@@ -12,7 +10,6 @@ from replica.consensus.interface import Frontier, Put, ReplicaId, SnapshotUnavai
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.layout import CorruptState
 from replica.kv.store import Store
-from replica.node.cluster.epochs import EpochSwitcher
 from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
 from replica.node.persistence.replica_storage import ReplicaStorage
@@ -21,6 +18,7 @@ from replica.storage.errors import CorruptSnapshot, StorageError, StorageFull, W
 from replica.storage.snapshots.transfer import SnapshotReceiver
 from replica.transport import SnapshotError, SnapshotRefused
 
+from .epochs import EpochSwitcher
 from .links import PeerLinks
 
 __all__ = ["SnapshotFetcher"]
@@ -44,7 +42,7 @@ class SnapshotFetcher:
         self._problems: dict[ReplicaId, str] = {}
         self._wanted_epoch = 0
 
-    def request(self, request: SnapshotWish) -> None:
+    def on_request(self, request: SnapshotWish) -> None:
         """Fetch the snapshot that the protocol requests, unless a fetch is running."""
         if not self._fetching:
             self._fetching = True

@@ -72,8 +72,7 @@ class SnapshotServer:
             raise
 
     async def _send(self, query: SnapshotQuery) -> SnapshotSource:
-        engine = self._engine
-        name = engine.driver.manifest.snapshot
+        name = self._engine.driver.manifest.snapshot
         return await asyncio.to_thread(send, self._disk.storage.snapshots, name, layout=query.layers)
 
     async def open_catch_up(self, query: SnapshotQuery) -> CatchUpSource:

@@ -6,10 +6,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from replica.consensus.interface import (
-    Configuration,
-    Member,
-)
+from replica.consensus.interface import Configuration, Member
 from replica.kv.operations import BATCH_OPERATIONS_MAX, SESSION_WINDOW
 
 Bytes: TypeAlias = int

@@ -8,9 +8,7 @@ from typing import Any
 
 import msgspec
 
-from replica.consensus.interface import (
-    ConfigurationError,
-)
+from replica.consensus.interface import ConfigurationError
 from replica.storage.data_directory import is_formatted
 from replica.textfiles import TextFileError, read_toml
 

@@ -10,11 +10,7 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.interface import (
-    ConfigurationError,
-    parse_options,
-    validate_configuration,
-)
+from replica.consensus.interface import ConfigurationError, parse_options, validate_configuration
 from replica.consensus.registry import find_protocol
 from replica.kv.operations import BATCH_OPERATIONS_MAX, OPERATION_BYTES_MAX, SESSION_WINDOW
 from replica.storage.data_directory import is_formatted

@@ -145,8 +145,6 @@ class LeaseExpiry:
         if ended:
             self._propose(ended)
 
-    # --------------------------------------------------------------------------------------------------- remaining time
-
     def annotate(self, result: AnyResult) -> AnyResult:
         """Add the remaining TTL, as this replica sees it, to a result that describes leases."""
         match result:

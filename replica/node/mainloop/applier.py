@@ -7,14 +7,7 @@ from collections.abc import Callable, Sequence
 from time import perf_counter
 from typing import TypeAlias
 
-from replica.consensus.interface import (
-    Answer,
-    Command,
-    Deliver,
-    Footprint,
-    Install,
-    Reject,
-)
+from replica.consensus.interface import Answer, Command, Deliver, Footprint, Install, Reject
 from replica.driver.protocol_driver import StepResult
 from replica.kv.machine import StateMachine
 from replica.kv.outcomes import Outcome

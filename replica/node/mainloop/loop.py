@@ -216,6 +216,14 @@ class MainLoop:
         self._waiters.append((condition, future))
         await future
 
+    async def until_timeout(self, condition: Callable[[], bool], timeout_s: float) -> bool:
+        """Like `until`, but return False if ``timeout_s`` passes first."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self.until(condition)
+            return True
+        return False
+
     def _check_waiters(self) -> None:
         remaining = []
         for condition, future in self._waiters:
@@ -242,10 +250,6 @@ class MainLoop:
     def switch(self, manifest: SnapshotManifest, *, installed: bool) -> None:
         """Pass a durable manifest to the protocol, or start the next epoch's protocol. The loop must be quiesced."""
         self._guard(lambda: self._dispatch(self._driver.switch(self._clock(), manifest, installed=installed)))
-
-    def admit(self) -> None:
-        """Notify the protocol, in the next iteration, that this replica's admission is durable."""
-        self.post(Admitted())
 
     def _guard(self, function: Callable[[], None]) -> None:
         """Call ``function`` unless the loop has halted. Any exception is fatal to the replica."""

@@ -48,7 +48,7 @@ from replica.transport import Unanswered
 
 from .quarantine import Quarantine
 
-__all__ = ["ConsistencyChecker", "CheckResult", "CheckFailed"]
+__all__ = ["CheckFailed", "CheckResult", "ConsistencyChecker", "summarize"]
 
 MARK_TIMEOUT_S: Final = 30.0
 """How long a replica waits for an announced mark to be applied."""
@@ -162,10 +162,9 @@ class ConsistencyChecker:
 
     async def check(self) -> tuple[CheckResult, dict[int, Fingerprint | str]]:
         """Compare all members. Return the result, and each one's fingerprint or error. Raises `CheckFailed`."""
-        engine = self._engine
         async with self._lock:
             began = time.monotonic()
-            members = engine.driver.configuration.replicas
+            members = self._engine.driver.configuration.replicas
             answers = await self._round(members, 0, 0)
             found = {each: answer for each, answer in answers.items() if isinstance(answer, Fingerprint)}
             difference = compare(found, len(members))
@@ -187,7 +186,7 @@ class ConsistencyChecker:
         """Narrow down where the states differ, and describe it."""
         one = found[difference.differing[0]]
         if not one.width:
-            return "in keys of which they have the same version"
+            return "in keys that have the same version"
         first, last = 0, min(each.revision for each in found.values())
         if len({each.revision for each in found.values()}) == 1:
             span = revision_range(one, difference.part)
@@ -260,8 +259,7 @@ class ConsistencyChecker:
 
     async def _send(self, member: int, request: Request) -> bytes:
         """Send a request to a member, which may be this replica. Raises `Unanswered`."""
-        engine = self._engine
-        if member == engine.config.replica:
+        if member == self._engine.config.replica:
             return await self._handle(request)
         timeout_s = FINGERPRINT_TIMEOUT_S if isinstance(request, Collect) else REQUEST_TIMEOUT_S
         return await self._links.transport.ask(member, _encode(request), timeout_s=timeout_s)

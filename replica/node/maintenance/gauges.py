@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import resource
+import sys
 import time
+from pathlib import Path
 
 from replica.consensus.frontiers import reach
 from replica.kv.features import SUPPORTED_LEVEL
@@ -10,7 +13,6 @@ from replica.node.availability import Condition
 from replica.node.cluster.links import PeerLinks
 from replica.node.engine import Engine
 from replica.node.persistence.replica_storage import ReplicaStorage
-from replica.node.telemetry.resources import resident_bytes
 
 from .consistency_check import ConsistencyChecker
 
@@ -64,7 +66,7 @@ def sample_gauges(
         "protocol_in_flight": status.in_flight,
         "groups_in_flight": disk.writer.in_flight,
         "cpu_seconds": time.process_time(),
-        "resident_bytes": resident_bytes(),
+        "resident_bytes": _resident_bytes(),
         "log_bytes_written": written.bytes,
         "log_syncs": written.commits,
         "peer_bytes_sent": sum(link.bytes for link in outbound),
@@ -79,3 +81,13 @@ def sample_gauges(
         "watch_bytes_untaken": engine.watches.unsent_bytes,
         "sync_inline": disk.writer.mode == "inline",
     }
+
+
+def _resident_bytes() -> int:
+    """Return the resident set size, or its peak on systems without ``/proc``."""
+    try:
+        pages = int(Path("/proc/self/statm").read_text().split()[1])
+    except (OSError, IndexError, ValueError):
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        return peak if sys.platform == "darwin" else peak * 1024
+    return pages * resource.getpagesize()

@@ -80,8 +80,6 @@ class Learners:
         self._rejected: dict[ReplicaId, str] = {}
         self._waiters: list[asyncio.Event] = []
 
-    # ------------------------------------------------------------------------------------------------ expected learners
-
     @contextlib.contextmanager
     def expecting(self, learner: ReplicaId) -> Iterator[None]:
         """Accept catch-up requests from ``learner`` inside the context."""
@@ -143,8 +141,6 @@ class Learners:
         if feed.sender.lag is None:
             return "it is still receiving or installing the snapshot"
         return f"it is {feed.sender.lag} positions behind"
-
-    # ------------------------------------------------------------------------------------------------------------ feeds
 
     def begin(self, learner: ReplicaId, start: int) -> LearnerFeed:
         """Start buffering for ``learner`` everything that is applied after ``start``. Aborts its previous feed."""

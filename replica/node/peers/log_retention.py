@@ -38,17 +38,14 @@ class OutgoingSnapshot:
 
     @property
     def total_bytes(self) -> int:
-        """See `replica.transport.SnapshotSource`."""
         assert self._source is not None
         return self._source.total_bytes
 
     def read(self, size: int, /) -> bytes:
-        """See `replica.transport.SnapshotSource`."""
         assert self._source is not None
         return self._source.read(size)
 
     def close(self) -> None:
-        """See `replica.transport.SnapshotSource`."""
         if self._source is not None:
             self._source.close()
         now = self._clock()

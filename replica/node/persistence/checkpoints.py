@@ -67,12 +67,11 @@ class Checkpointer:
     def applied(self, operations: int) -> None:
         """Count applied operations, and schedule a checkpoint or a snapshot if one is due."""
         self._uncommitted += operations
-        engine = self._engine
         jitter = self._jitter
         written = self._disk.writer.statistics.bytes
         if (
             self._uncommitted >= jitter * CHECKPOINT_OPERATIONS
-            or written - self._committed_bytes >= jitter * engine.config.storage.state_commit_bytes
+            or written - self._committed_bytes >= jitter * self._engine.config.storage.state_commit_bytes
         ):
             self._checkpoint_soon()
         elif self._timer is None:

@@ -83,8 +83,6 @@ class Snapshotter:
         """Bytes written to the log when the last snapshot was due; None before the first check."""
         self._jitter = random.uniform(JITTER_MIN, 1.0)
 
-    # ------------------------------------------------------------------------------------------------------- scheduling
-
     def _consider(self) -> tuple[float, float]:
         """Start a snapshot if one is due. Return when `Checkpointer` should call again."""
         engine = self._engine
@@ -154,8 +152,6 @@ class Snapshotter:
         # No further write may trigger the check: a full store accepts no puts.
         asyncio.get_running_loop().call_later(pause + TIMER_SLACK_S, self._consider)
         return pause
-
-    # ------------------------------------------------------------------------------------------------ taking a snapshot
 
     async def take(self, *, full_compaction: bool = False) -> SnapshotReport:
         """Snapshot the applied state, and let the protocol truncate its log.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import resource
 import signal
 import sys
 from collections.abc import Callable
@@ -16,7 +17,6 @@ from replica.node.config import NodeConfig, split_address
 from replica.node.errors import NodeFailure
 from replica.node.replica import GatewayFactory, Replica
 from replica.node.telemetry.logs import configure_standard_logging, make_logger
-from replica.node.telemetry.resources import raise_open_file_limit
 from replica.output import printable
 from replica.platforms import keep_freed_memory
 from replica.storage.log.writer import SWITCH_INTERVAL_S
@@ -34,7 +34,10 @@ GC_THRESHOLD: Final = 50_000
 
 def run(config: NodeConfig, reread: Callable[[], NodeConfig], make_gateway: GatewayFactory) -> int:
     """Run a replica until it is signalled or fails, and return the exit status. SIGHUP calls ``reread``."""
-    raise_open_file_limit()
+    # Each client and each data file needs a descriptor.
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with contextlib.suppress(ValueError, OSError):  # macOS rejects its own unlimited hard limit
+        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     # Objects created by imports live as long as the process, so exclude them from collections.
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 100)
@@ -97,28 +100,24 @@ def _announce(replica: Replica) -> None:
     config = replica.config
     if not config.log.announce:
         return
-    host, _ = split_address(config.listen.client)
-    peer_host, _ = split_address(config.listen.peer)
     words = [
-        f"listening replica={config.replica}",
-        f"cluster={config.cluster}",
-        f"client={_address(host, replica.client_port)}",
-        f"peer={_address(peer_host, replica.links.transport.port)}",
+        f"listening replica={config.replica} cluster={config.cluster}",
+        f"client={_with_port(config.listen.client, replica.client_port)}",
+        f"peer={_with_port(config.listen.peer, replica.links.transport.port)}",
     ]
     if replica.metrics_server is not None:
-        metrics_host, _ = split_address(config.listen.metrics)
-        words.append(f"metrics={_address(metrics_host, replica.metrics_server.port)}")
+        words.append(f"metrics={_with_port(config.listen.metrics, replica.metrics_server.port)}")
     _print_line(" ".join(words))
 
 
 async def _announce_ready(replica: Replica) -> None:
     await asyncio.shield(replica.housekeeper.first_ready)
-    if not replica.config.log.announce:
-        return
-    _print_line(f"ready replica={replica.config.replica}")
+    if replica.config.log.announce:
+        _print_line(f"ready replica={replica.config.replica}")
 
 
-def _address(host: str, port: int) -> str:
+def _with_port(address: str, port: int) -> str:
+    host, _ = split_address(address)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Any, Final, Protocol
@@ -78,7 +77,7 @@ class MetricsServer:
         host, port = split_address(address)
         try:
             self._server, self._thread = start_http_server(port, host, metrics.registry)
-        except (OSError, socket.gaierror) as error:
+        except OSError as error:
             raise CannotListen(f"listen.metrics: cannot listen on {address}: {error.strerror or error}") from error
         if probes is not None:
             self._server.set_app(_ProbingApp(metrics, probes))

@@ -173,7 +173,7 @@ def test_a_replica_whose_data_was_deleted_says_so_in_a_line_and_never_serves(clu
     shutil.rmtree(clusters.folder / "replica-3" / "data")
     entry.formatted, entry.joining = False, joining  # as if an operator passed --bootstrap or --join again
     cluster._supervisor.start(entry)
-    with pytest.raises(ClusterError, match=r"data folder was lost or wiped.*`synod member replace 3`"):
+    with pytest.raises(ClusterError, match=r"data directory was lost or wiped.*`synod member replace 3`"):
         cluster.wait_ready([3])
     assert not any("two processes" in line for peer in (1, 2) for line in cluster.log_tail(peer, 1000))
     assert cluster.replace(3) == 4

@@ -261,7 +261,7 @@ def test_a_replica_told_to_read_its_configuration_again_goes_on_and_says_what_ch
         assert next(line for line in lines if line["event"] == "compaction")["revision"] == 1
     with serving("--config", configuration) as (process, said):
         assert process.stderr is not None
-        warning = next(line for line in map(json.loads, process.stderr) if "read a secret" in line["event"])
+        warning = next(line for line in map(json.loads, process.stderr) if "a secret file is readable" in line["event"])
         assert (warning["file"], warning["mode"]) == (str(key), "0644")
 
 

@@ -254,8 +254,8 @@ async def test_a_wiped_disk_is_refused_under_its_old_id(tmp_path):
         failure = await failure_of(wiped)
         assert isinstance(failure, WrongIdentity)
         assert failure.exit_status == EXIT_IDENTITY
-        assert "does not come back under its id" in str(failure)
-        assert not wiped.storage.log.admitted
+        assert "cannot rejoin under this id" in str(failure)
+        assert not wiped.disk.storage.log.admitted
         async with await cluster.session() as session:
             assert await session.get(b"key") == b"value"
 

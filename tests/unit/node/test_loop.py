@@ -10,6 +10,7 @@ import pytest
 
 import replica.node.mainloop.loop
 from replica.consensus.interface import (
+    Admitted,
     Capabilities,
     Command,
     Configuration,
@@ -569,7 +570,7 @@ async def test_an_admission_during_quiescence_is_delivered_on_resume():
     fixture = LoopFixture()
     fixture.driver.voting = False
     await asyncio.wait_for(fixture.loop.quiesce(), 10)
-    fixture.loop.admit()
+    fixture.loop.post(Admitted())
     await run_callbacks()
     assert fixture.protocol.seen == []
     assert not fixture.driver.voting
@@ -583,7 +584,7 @@ async def test_an_admission_after_a_seal_counts_for_the_next_epoch():
     fixture = LoopFixture()
     fixture.driver.voting = False
     fixture.driver.sealed = Sealed(1, fixture.driver.configuration)
-    fixture.loop.admit()
+    fixture.loop.post(Admitted())
     await run_callbacks()
     assert fixture.protocol.seen == []
     assert fixture.driver.voting
