@@ -60,10 +60,10 @@ async def test_who_was_removed_is_sent_away_with_what_it_had_opened(tmp_path):
         await cluster.start()
         await cluster.ready()
         leader, (gone, *_) = await cluster.leader(), await cluster.followers()
-        async with gone.transport.channel(leader.config.replica, message_bytes_max=1 << 20) as channel:
+        async with gone.links.transport.channel(leader.config.replica, message_bytes_max=1 << 20) as channel:
             told = asyncio.Queue()
             stream = channel.open(
-                wire.method_path(wire.SESSION, "Attach"), Telling(told), metadata=gone.transport.introduction()
+                wire.method_path(wire.SESSION, "Attach"), Telling(told), metadata=gone.links.transport.introduction()
             )
             hello = wire.Hello(wire_version=wire.WIRE_VERSION, nonce=b"n" * 16, client="gateway")
             stream.send(wire.ClientFrame(hello=hello).SerializeToString())

@@ -427,7 +427,7 @@ async def test_tokens_say_what_a_client_may_do(tmp_path):
     )
     async with nodes(tmp_path, 1, **ALONE, security__tokens=str(tmp_path / "tokens.toml")) as cluster:
         await cluster.start()
-        await eventually(lambda: cluster.running[1].ready, "readiness")
+        await eventually(lambda: cluster.running[1].housekeeper.ready, "readiness")
         async with Channel(cluster.members[1][1]) as channel:
             with pytest.raises(RpcError, match="user name is empty"):
                 await get(channel, b"k")
@@ -450,7 +450,7 @@ async def test_a_stream_ends_when_its_token_is_withdrawn(tmp_path):
     tokens.write_text(f'[[tokens]]\nname = "reader"\nrole = "read"\nsha256 = "{digest}"\n')
     async with nodes(tmp_path, 1, **ALONE, security__tokens=str(tokens)) as cluster:
         await cluster.start()
-        await eventually(lambda: cluster.running[1].ready, "readiness")
+        await eventually(lambda: cluster.running[1].housekeeper.ready, "readiness")
         async with Channel(cluster.members[1][1]) as channel:
             watching = Watching(channel, metadata=(("token", "sesame"),))
             watching.ask(create_request=pb.WatchCreateRequest(key=b"k"))

@@ -37,7 +37,7 @@ def before_proposing(replica, monkeypatch, action):
             seen.append(action())
         propose(operations, count, done, system=system)
 
-    monkeypatch.setattr(replica.loop, "propose_detached", proposing)
+    monkeypatch.setattr(replica.engine.loop, "propose_detached", proposing)
     return seen
 
 
@@ -94,7 +94,7 @@ async def test_what_comes_between_two_epochs_is_answered_in_the_second(cluster, 
         await between.wait()
         await put(leader, value=b"lone")
 
-    monkeypatch.setattr(leader.loop, "quiesce", lingering)
+    monkeypatch.setattr(leader.engine.loop, "quiesce", lingering)
     monkeypatch.setattr(store, "put_for", lambda *args, **flags: (arrived.set(), put_for(*args, **flags)))
     await asyncio.gather(put_between(), change(leader, remove=followers[0].config.replica))
     before = (await put(leader, prev_kv=True)).prev_kv

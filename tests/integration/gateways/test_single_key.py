@@ -80,7 +80,7 @@ async def test_tokens_and_alarms_hold(tmp_path):
     reader, writer, admin = ({"metadata": (("token", role),)} for role in ("read", "write", "admin"))
     async with nodes(tmp_path, 1, **ALONE, security__tokens=str(tmp_path / "tokens.toml")) as cluster:
         await cluster.start()
-        await eventually(lambda: cluster.running[1].ready, "readiness")
+        await eventually(lambda: cluster.running[1].housekeeper.ready, "readiness")
         async with channel_to(cluster.running[1]) as channel:
             revision = (await swap(channel, b"mine/k", 0, b"v", **writer)).header.revision
             for forbidden in (

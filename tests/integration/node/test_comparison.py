@@ -143,7 +143,7 @@ async def test_orders_by_object_are_compared_key_by_key(tmp_path, protocol):
         )
 
         finding, answers = await node.checker.check()
-        assert not finding.apart
+        assert not finding.differing
         assert finding.compared == finding.parts
         assert {each.keys for each in answers.values()} == {50}
 
@@ -151,7 +151,7 @@ async def test_orders_by_object_are_compared_key_by_key(tmp_path, protocol):
         record = odd.engine.state.machine.change(b"key7")
         record.item = replace(record.item, value=b"value-!")
         finding, _ = await node.checker.check()
-        assert finding.outvoted == (3,)
+        assert finding.diverged == (3,)
         assert Condition.DAMAGED in odd.engine.availability
 
 
@@ -170,7 +170,7 @@ async def test_registers_are_compared_where_they_have_the_same_stamp(tmp_path):
 
         while not (finding := await found()):
             pass  # the last writes are on their way to one of them
-        assert not finding.apart
+        assert not finding.differing
 
         reader = odd.disk.storage.log.reader(odd.engine.driver.spec)
         register = reader.get(TABLE, b"key7")
@@ -200,7 +200,7 @@ async def test_replicas_that_are_being_written_to_are_never_said_to_differ(tmp_p
         try:
             for _ in range(5):
                 finding, answers = await asked.checker.check()
-                assert not finding.apart, finding
+                assert not finding.differing, finding
                 assert all(isinstance(each, Fingerprint) for each in answers.values()), answers
         finally:
             enough.set()

@@ -28,7 +28,7 @@ async def test_an_address_that_another_cluster_has_taken_over_stops_nobody_who_l
         async with nodes(tmp_path / "other", cluster="another") as other:
             other.members[3] = cluster.members[3]
             await other.start()
-            await other.ready()
+            await other.housekeeper.ready()
             for node in cluster.running.values():
                 await eventually(
                     lambda node=node: "WRONG_CLUSTER" in node.links.transport.peers()[3].problem, "nobody answers there"

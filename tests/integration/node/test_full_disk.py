@@ -57,7 +57,7 @@ async def test_a_follower_without_room_rests_and_then_makes_up_for_it(tmp_path: 
         await write(cluster, 20)
         assert state_of(follower).applied == standing
         assert follower.links.readiness_problem() == "the disk is full"
-        await eventually(lambda: not follower.ready, "its health tells")
+        await eventually(lambda: not follower.housekeeper.ready, "its health tells")
         follower.housekeeper.refresh_gauges()
         assert follower.engine.metrics.values()["resting"] == 1
         assert not follower.failed.done()

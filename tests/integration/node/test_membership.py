@@ -174,7 +174,7 @@ async def test_a_lesson_that_breaks_changes_nothing_and_is_begun_again(tmp_path:
             given = begin(learner, start)
             begun.append(given)
             if len(begun) == 1:
-                given.lesson.abort("the first is to break")
+                given.sender.abort("the first is to break")
             return given
 
         monkeypatch.setattr(teaching, "begin", begin_badly)
@@ -185,7 +185,7 @@ async def test_a_lesson_that_breaks_changes_nothing_and_is_begun_again(tmp_path:
         assert len(begun) >= 2
         await cluster.ready()
         await cluster.agree()
-        await eventually(lambda: not teaching.given, "the end of the lesson")
+        await eventually(lambda: not teaching.feeds, "the end of the lesson")
 
 
 async def test_a_leader_that_is_deposed_while_it_teaches_has_changed_nothing(tmp_path: Path, monkeypatch: Any) -> None:
@@ -217,7 +217,7 @@ async def test_a_refusal_of_what_a_replica_was_before_it_became_a_member_does_no
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         node = await cluster.leader()
-        node.notified(LinkRefused(2, RefusalCode.NOT_A_MEMBER, "replica 1 is not a member of epoch 0", 0))
+        node.host.notified(LinkRefused(2, RefusalCode.NOT_A_MEMBER, "replica 1 is not a member of epoch 0", 0))
         assert not node.failed.done()
-        node.notified(LinkRefused(2, RefusalCode.NOT_A_MEMBER, "replica 1 is not a member of epoch 2", 1))
+        node.host.notified(LinkRefused(2, RefusalCode.NOT_A_MEMBER, "replica 1 is not a member of epoch 2", 1))
         assert "epoch 2" in str(await node.failed)

@@ -152,7 +152,7 @@ async def test_what_follows_a_snapshot_is_still_there_when_it_has_been_sent(tmp_
                 await session.put(b"key%d" % number, b"another")
         released.set()
         await cluster.agree()
-        assert cluster.running[away.config.replica].metrics.snapshots_installed == 1
+        assert cluster.running[away.config.replica].engine.metrics.snapshots_installed == 1
 
 
 async def test_snapshots_are_taken_by_themselves(tmp_path):

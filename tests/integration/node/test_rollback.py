@@ -20,12 +20,13 @@ async def test_what_a_peer_was_told_outlives_that_peer_and_gives_an_older_copy_a
             await session.put(b"key", b"before")
             shutil.copytree(tmp_path / f"replica-{victim}", tmp_path / "copy")
             await session.put(b"key", b"after")
-            applied = followers[0].storage.log.last_promise
+            applied = followers[0].disk.storage.log.last_promise
         # Followers have nothing to say to each other but this, and write it down within a second or so.
         await eventually(
-            lambda: followers[1].storage.log.peers[victim].commits >= applied, "the witness has noted the last write"
+            lambda: followers[1].disk.storage.log.peers[victim].commits >= applied,
+            "the witness has noted the last write",
         )
-        remembered = followers[1].storage.log.peers[victim]
+        remembered = followers[1].disk.storage.log.peers[victim]
         await cluster.stop()
 
         shutil.rmtree(tmp_path / f"replica-{victim}")
@@ -38,7 +39,7 @@ async def test_what_a_peer_was_told_outlives_that_peer_and_gives_an_older_copy_a
         assert "rolled back" in str(failure)
         assert cluster.running[witness].links.disks.alarm(victim)
         assert remembered.starts == cluster.running[witness].disk.storage.log.peers[victim].starts
-        assert not back.ready
+        assert not back.housekeeper.ready
 
 
 async def test_the_folder_itself_is_welcome_again_after_a_copy_was_refused(tmp_path):

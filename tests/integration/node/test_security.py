@@ -90,14 +90,17 @@ async def test_a_replica_whose_certificate_names_another_is_not_let_in_and_not_c
         wrong = cluster.running[3]
         problem = await eventually(
             lambda: next(
-                (state.problem for state in wrong.transport.peers().values() if "CERTIFICATE" in state.problem), ""
+                (state.problem for state in wrong.links.transport.peers().values() if "CERTIFICATE" in state.problem),
+                "",
             ),
             "a refusal of the certificate",
         )
         assert "the certificate is that of replica-2" in problem
         right = cluster.running[1]
-        await eventually(lambda: "not accepted here" in right.transport.peers()[3].problem, "a refusal to connect")
-        assert 3 not in right.transport._inbound.arrived()
+        await eventually(
+            lambda: "not accepted here" in right.links.transport.peers()[3].problem, "a refusal to connect"
+        )
+        assert 3 not in right.links.transport._inbound.arrived()
 
 
 async def test_a_certificate_is_renewed_without_a_restart(tmp_path: Path) -> None:

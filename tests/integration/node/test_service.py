@@ -211,12 +211,12 @@ async def test_a_client_that_comes_again_while_its_session_is_being_opened_gets_
     leader = await cluster.leader()
     before = len(leader.engine.state.machine.sessions)
     held = []
-    propose = leader.propose_detached
+    propose = leader.engine.propose_detached
 
     def hold(*arguments, **options):
         held.append(lambda: propose(*arguments, **options))
 
-    monkeypatch.setattr(leader, "propose_detached", hold)
+    monkeypatch.setattr(leader.engine, "propose_detached", hold)
     nonce = b"an impatient client"
     asking = asyncio.create_task(attach(leader, nonce=nonce))
     await eventually(lambda: held, "the opening")

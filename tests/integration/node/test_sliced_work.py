@@ -90,7 +90,7 @@ async def test_a_replica_that_stops_in_the_middle_of_a_delete_applies_all_of_it_
             await fill(store, 3000)
         history, apply_slice = state_of(leader).history, leader.engine.loop.applier.apply_slice
         monkeypatch.setattr(leader.engine.loop.applier, "apply_slice", lambda: 0 if history.writing else apply_slice())
-        leader.propose_detached(batches.encode_operations([DeleteRange(b"", b"")]), 1, lambda _: None)
+        leader.engine.propose_detached(batches.encode_operations([DeleteRange(b"", b"")]), 1, lambda _: None)
         await eventually(lambda: history.writing, "the middle of the delete")
         leader.engine.loop.halt()
         await cluster.stop()
@@ -234,17 +234,17 @@ async def test_physical_compaction_returns_when_the_data_are_gone_and_defragment
         await fill(store, 2000, bytes(4000))
         await alone.snapshots.take()
         revision = (await store.delete_range("k/")).revision
-        before = alone.state_bytes()
+        before = alone.snapshots.state_bytes()
         request = pb.CompactionRequest(revision=revision + 1, physical=True)
         await call(channel, "KV/Compact", request, pb.CompactionResponse)
         assert state_of(alone).store.count(HISTORY) == 0
         await call(channel, "Maintenance/Defragment", pb.DefragmentRequest(), pb.DefragmentResponse)
-        assert alone.state_bytes() < before / 10
+        assert alone.snapshots.state_bytes() < before / 10
 
         await fill(store, 2000, bytes(4000))
         await store.compact((await store.delete_range("k/")).revision)
         await alone.snapshots.defragment()  # as `synod defrag`, at once after the compaction
-        assert alone.state_bytes() < before / 10
+        assert alone.snapshots.state_bytes() < before / 10
 
 
 async def test_the_request_that_overran_is_logged_by_its_keys(alone, monkeypatch):

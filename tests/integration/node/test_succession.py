@@ -113,7 +113,7 @@ async def test_a_member_that_slept_through_a_change_follows(tmp_path: Path, prot
         peer, client = free_addresses(2)
         await cluster.join(4, peer, client)
         await change(cluster.running[1], add=4, peer_address=peer, client_address=client)
-        await eventually(lambda: cluster.running[4].ready, "the newcomer serves")
+        await eventually(lambda: cluster.running[4].housekeeper.ready, "the newcomer serves")
         await write(cluster, b"meanwhile", 1, 3)
         await cluster.start(2)
         await cluster.ready()

@@ -127,7 +127,7 @@ async def test_a_replica_that_is_cut_off_says_what_it_lacks_and_not_a_leader(tmp
         await ready(cluster)
         await cluster.stop(1, 2)
         left = cluster.running[3]
-        await eventually(left.problem, "it has noticed")
+        await eventually(left.links.readiness_problem, "it has noticed")
         assert "too few members" in left.links.readiness_problem()
 
 
