@@ -350,7 +350,7 @@ async def test_who_asks_on_and_takes_no_answer_gets_no_other(tmp_path):
     async with nodes(tmp_path, 1, **ALONE) as cluster:
         await cluster.start()
         await cluster.ready()
-        connection, wire = cluster.running[1]._gateway.site()(), Wire()
+        connection, wire = cluster.running[1]._gateway.routes(), Wire()
         connection.connection_made(wire)
         connection.pause_writing()
         connection.data_received(b"GET /version HTTP/1.1\r\nhost: localhost\r\n\r\n" * 3)
@@ -366,7 +366,7 @@ async def test_a_client_that_vanishes_is_found_out(tmp_path):
     async with nodes(tmp_path, 1, **ALONE) as cluster:
         await cluster.start()
         await cluster.ready()
-        connection, wire = cluster.running[1]._gateway.site()(), Wire()
+        connection, wire = cluster.running[1]._gateway.routes(), Wire()
         with socket.socket() as wire.socket:
             connection.connection_made(wire)
             assert wire.socket.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
