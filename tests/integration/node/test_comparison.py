@@ -175,7 +175,7 @@ async def test_registers_are_compared_where_they_have_the_same_stamp(tmp_path):
         reader = odd.disk.storage.log.reader(odd.engine.driver.spec)
         register = reader.get(TABLE, b"key7")
         await odd.engine.loop.commit([Put(TABLE, b"key7", replace(register, record=register.record[:-1] + b"!"))])
-        assert (await found()).outvoted == (3,)
+        assert (await found()).diverged == (3,)
         assert Condition.DAMAGED in odd.engine.availability
 
 
