@@ -1,5 +1,5 @@
 #!/bin/sh
-# Check that the generated code imports, and a greeting survives a round trip, under the oldest and the newest releases
+# Check that the generated code imports, and a handshake survives a round trip, under the oldest and the newest releases
 # of grpcio and protobuf that the project allows. Builds two throw-away environments; needs the package index.
 #
 #   scripts/check_stub_compat.sh [PYTHON]     the interpreter to use (default: python3)

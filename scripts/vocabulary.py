@@ -7,6 +7,7 @@ in code, in backticks and as a whole string, but not as a word of a sentence.
 """
 
 import re
+import shlex
 import subprocess
 import sys
 import tokenize
@@ -53,7 +54,7 @@ SKIPPED = ("scripts/vocabulary.*", "*/_compat.py", "replica/wire/*/*", "tests/fo
 
 def fixed_names() -> list[tuple[str, list[str]]]:
     """Return each name that cannot change, with the path patterns in which it is accepted."""
-    lines = (line.partition("#")[0].split() for line in (ROOT / "scripts/vocabulary.txt").read_text().splitlines())
+    lines = (shlex.split(line, comments=True) for line in (ROOT / "scripts/vocabulary.txt").read_text().splitlines())
     return [(name, patterns or ["*"]) for name, *patterns in filter(None, lines)]
 
 

@@ -82,7 +82,7 @@ class Host:
             self.linked.add(event.peer)
             self.up.set()
 
-    async def greeted(self, _greeting: PeerHandshake, /) -> Verdict:
+    async def greeted(self, _handshake: PeerHandshake, /) -> Verdict:
         return Accept()
 
     async def open_snapshot(self, _query: SnapshotQuery, /) -> SnapshotSource:

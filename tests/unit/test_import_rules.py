@@ -42,9 +42,16 @@ ALLOWED = {
 }
 """What a pure package may import beside the rest of the standard library and itself."""
 
-EXEMPT = {"replica.consensus": {"registry.py": {"importlib", "importlib.metadata", "importlib.util"}}}
-"""Files of a pure package that may import more: the registry looks protocols up among the installed packages, which is
-what an entry point is for, and no protocol imports it (see below)."""
+EXEMPT = {
+    "replica.consensus": {
+        "registry.py": {"importlib", "importlib.metadata", "importlib.util"},
+        "planting.py": {"importlib"},
+        "handover/_compat.py": {"importlib"},
+    }
+}
+"""Files of a pure package that may import by name: the registry finds installed protocols (no protocol imports it, see
+below), `planting` loads overrides when a test asks for a bug, and `_compat` serves old module paths.
+"""
 
 
 def imports_of(source: str) -> Iterator[tuple[int, str]]:
