@@ -102,7 +102,7 @@ def _metrics(run: RunResult, entry: Latencies) -> Row:
 
 def as_csv(rows: list[Row]) -> str:
     """Format the rows as CSV with a header. Cells that a spreadsheet would evaluate get a leading apostrophe."""
-    from replica.datasets.detection.reading import as_text
+    from replica.datasets.detection.readers import as_text
 
     with io.StringIO(newline="") as text:
         writer = csv.writer(text)

@@ -5,7 +5,7 @@ import pytest
 from deploy import Cluster
 from replica.client import connect
 from replica.metadata import Metadata
-from tests.unit.datasets.detection.tables import labelled, orders, spoilt
+from tests.unit.datasets.detection.tables import labelled, orders, with_errors
 
 pytest.importorskip("pyarrow", reason="the extra `data` is not installed")
 
@@ -35,7 +35,7 @@ def test_lineage_leads_from_the_data_over_the_findings_to_a_model_without_the_wr
     from replica.datasets.inspection import Records, inspect, words
 
     clean = orders()
-    dirty = spoilt(clean)
+    dirty = with_errors(clean)
     with connect(",".join(cluster.endpoints), timeout_s=60) as store:
         md = Metadata(store)
         md.define_type("Model", properties={"rows": int})

@@ -97,10 +97,10 @@ def check(
             raise click.UsageError(f"{path} is read, and would be overwritten: write to another file")
     with _errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
         from replica.datasets.content.sources import file_name
-        from replica.datasets.detection.annotating import facts
-        from replica.datasets.detection.detecting import detect
-        from replica.datasets.detection.page import page
-        from replica.datasets.detection.reading import read_labels, read_table
+        from replica.datasets.detection.detector import detect
+        from replica.datasets.detection.lineage import annotation_properties
+        from replica.datasets.detection.readers import read_labels, read_table
+        from replica.datasets.detection.report import render_report
         from replica.textfiles import read_text
 
         report("reading the table", 0, 1)
@@ -117,7 +117,7 @@ def check(
         found = detect(read, known, read_text(constraints).splitlines() if constraints else None, progress=report)
         report("writing results", 0, 1)
         if html:
-            html.write_text(page(found, file_name(table)), encoding="utf-8")
+            html.write_text(render_report(found, file_name(table)), encoding="utf-8")
         if findings_path:
             _write(findings_path, ("row", "column", "value", "probability", "suggestion"), _rows(found.worst()))
         if questions_path:
@@ -129,7 +129,7 @@ def check(
     if dataset:
         _publish(found, dataset, findings_path, as_json=as_json, **connection)
     if as_json:
-        output = facts(found, limit)
+        output = annotation_properties(found, limit)
         output["cells"] = [
             {
                 "row": each.row + 1,
@@ -215,13 +215,13 @@ def evaluate(
         import msgspec
         import numpy as np
 
+        from replica.datasets.detection.error_injection import inject_errors
         from replica.datasets.detection.evaluation import Score, evaluate
-        from replica.datasets.detection.reading import read_table
-        from replica.datasets.detection.seeding import spoil
+        from replica.datasets.detection.readers import read_table
         from replica.textfiles import read_text
 
         right = read_table(clean or dirty, options)
-        wrong = read_table(dirty, options) if clean else spoil(right, kinds, rate, seed=0)
+        wrong = read_table(dirty, options) if clean else inject_errors(right, kinds, rate, seed=0)
         lines = read_text(constraints).splitlines() if constraints else None
         if not as_json:
             click.echo("rows  F1 mean  worst  precision  recall  seconds")
@@ -286,7 +286,7 @@ def _publish(found: Findings, dataset: str, file: Path | None, *, as_json: bool,
     from replica.cli.connection import open_store
     from replica.cli.exit_status import exit_on_error
     from replica.cli.local_store import with_local_default
-    from replica.datasets.detection.annotating import annotate
+    from replica.datasets.detection.lineage import annotate
 
     with exit_on_error(as_json=as_json), open_store(**with_local_default(connection)) as store:
         from replica.metadata import Metadata
@@ -306,7 +306,7 @@ def _rows(cells: Sequence[Finding]) -> list[tuple[str, ...]]:
 
 def _write(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Write CSV that is safe for spreadsheets: with a byte-order mark, and with no cell that is a formula."""
-    from replica.datasets.detection.reading import as_text
+    from replica.datasets.detection.readers import as_text
 
     with io.StringIO(newline="") as text:
         writer = csv.writer(text)

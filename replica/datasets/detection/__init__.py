@@ -14,12 +14,12 @@ Detection", SIGMOD 2019): learnt transformations, a policy for where they apply,
 from replica.extras import extra
 
 with extra("detection"):
-    from replica.datasets.detection.annotating import annotate, wrong_rows
     from replica.datasets.detection.dependencies import Dependency
-    from replica.datasets.detection.detecting import Detector, detect
+    from replica.datasets.detection.detector import Detector, detect
     from replica.datasets.detection.findings import Finding, Findings
     from replica.datasets.detection.labels import Labels
-    from replica.datasets.detection.reading import read_labels, read_table
+    from replica.datasets.detection.lineage import annotate, wrong_rows
+    from replica.datasets.detection.readers import read_labels, read_table
     from replica.datasets.detection.table import Table, TableError
 
 __all__ = ["detect", "Detector", "Findings", "Finding", "Dependency", "Labels", "Table", "TableError"]

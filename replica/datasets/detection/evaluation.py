@@ -13,7 +13,7 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.detecting import Detector
+from replica.datasets.detection.detector import Detector
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.table import Ints, Table, TableError
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from replica.datasets.detection.spellings import may_be_same
+from replica.datasets.detection.spreadsheets import may_be_same
 from replica.datasets.detection.table import Floats, Ints, Table, TableError, position, text
 
 YES: Final = frozenset({"yes", "y", "true", "1", "x", "wrong"})

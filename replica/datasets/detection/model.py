@@ -16,11 +16,11 @@ from typing import Any
 import numpy as np
 from scipy import sparse
 
-from replica.datasets.detection.errors import Example, Policy, any_error
+from replica.datasets.detection.augmentation import AugmentationPolicy, Example, random_error
+from replica.datasets.detection.error_rates import ErrorRates
 from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.profile import LETTER, NAMES, VALUE, Measured, Profile
-from replica.datasets.detection.rates import Rates
-from replica.datasets.detection.regression import Expected, calibrate, fit, probability
+from replica.datasets.detection.profile import LETTER, NAMES, VALUE, CellFeatures, Profile
+from replica.datasets.detection.regression import ExpectedRates, calibrate, fit, probability
 from replica.datasets.detection.table import Bits, Floats, Ints, Singles
 
 
@@ -106,7 +106,7 @@ class Model:
         made: list[tuple[int, int, str]] = []
         for _ in range(chosen.made_up):
             row, column = draw.randrange(table.rows), draw.randrange(len(table.columns))
-            value = any_error(table, row, column, draw)
+            value = random_error(table, row, column, draw)
             if value != table.value(row, column):
                 made.append((row, column, value))
         size = len(profile.cells.dense)
@@ -160,8 +160,8 @@ class Model:
             weights = kept.astype(float)
             weights[len(labels) :] *= chosen.patterned_evidence / max(kept[len(labels) :].sum(), 1)
             errors, labelled = self._counts(labels, known)
-            rates = Rates(errors, labelled)
-            expected = Expected(sample, groups, rates.expected, rates.strengths * chosen.expectation)
+            rates = ErrorRates(errors, labelled)
+            expected = ExpectedRates(sample, groups, rates.expected, rates.strengths * chosen.expectation)
             return fit(features, wrong, weights, mean=mean, precision=precision, expected=expected, start=start)
 
         coefficients = learn(np.ones(len(wrong), dtype=bool))
@@ -200,7 +200,7 @@ class Model:
         In a column where labels found no error, and errors keep to other columns, a few odd cells are probably right.
         """
         errors, labelled = self._counts(labels)
-        clean = np.where(errors > 0, 0, Rates(errors, labelled).clean)
+        clean = np.where(errors > 0, 0, ErrorRates(errors, labelled).clean)
         by_column = found.reshape(len(clean), -1)
         share = self._settings.alarms * clean / by_column.mean(axis=1)
         sifted: Floats = (by_column * np.maximum(1 - share, 0)[:, None]).ravel()
@@ -223,7 +223,7 @@ class Model:
                 examples.append(Example(column, right, table.value(row, column)))
         if not examples:
             return [], np.zeros(0, dtype=np.int64)
-        policy, draw = Policy(table, examples), Random(self._seed)
+        policy, draw = AugmentationPolicy(table, examples), Random(self._seed)
         drawn = [made for _ in range(self._settings.patterned) if (made := policy.draw(draw)) is not None]
         drawn.sort(key=lambda made: made[1])
         return [made[:3] for made in drawn], np.array([positions[made[3]] for made in drawn], dtype=np.int64)
@@ -240,7 +240,7 @@ class Model:
         return scores if tokens is None else scores + (cells.wide[:, tokens] @ coefficients[known:])[cells.kinds]
 
 
-def _part(measured: Measured, which: Ints | slice = slice(None)) -> tuple[Floats, Any]:
+def _part(measured: CellFeatures, which: Ints | slice = slice(None)) -> tuple[Floats, Any]:
     """The features of some cells."""
     return _expanded(measured.dense[which]), measured.wide[measured.kinds[which]]
 

@@ -42,7 +42,7 @@ class Relation:
     """From 0 to 1: how much closer together they are than all numbers of the column."""
 
 
-class Numbers:
+class NumericRelations:
     """The relations of a table."""
 
     def __init__(self, table: Table) -> None:

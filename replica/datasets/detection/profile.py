@@ -16,7 +16,7 @@ import numpy as np
 from scipy import sparse
 
 from replica.datasets.detection import constraints as rules
-from replica.datasets.detection import context, numbers, parts, values
+from replica.datasets.detection import context, numbers, substrings, values
 from replica.datasets.detection.context import Cells
 from replica.datasets.detection.progress import Progress, silent
 from replica.datasets.detection.table import Ints, Singles, Table
@@ -25,11 +25,11 @@ LETTER: Final = "letter "
 """Tokens that begin so are letters that stand out, the same ones in all columns."""
 VALUE: Final = " value "
 
-NAMES: Final = (*values.NAMES, *context.NAMES, *numbers.NAMES, *parts.NAMES, *rules.NAMES)
+NAMES: Final = (*values.NAMES, *context.NAMES, *numbers.NAMES, *substrings.NAMES, *rules.NAMES)
 
 
 @dataclass(frozen=True, slots=True)
-class Measured:
+class CellFeatures:
     """Measures of cells, by their columns' order.
 
     Attributes:
@@ -57,9 +57,9 @@ class Profile:
         self._usual = []
         for done, column in enumerate(table.columns):
             progress("profiling columns", done, len(table.columns))
-            self._usual.append(values.Usual(column))
-        self._numbers = numbers.Numbers(table)
-        self._parts = parts.relations(table)
+            self._usual.append(values.ColumnStatistics(column))
+        self._numbers = numbers.NumericRelations(table)
+        self._parts = substrings.relations(table)
         self._sources: dict[int, list[int]] = {}
         self.tokens: dict[str, int] = {}
         everything = np.arange(table.rows)
@@ -67,7 +67,7 @@ class Profile:
             [Cells(j, everything, column.codes) for j, column in enumerate(table.columns)], new=True, progress=progress
         )
 
-    def measure(self, cells: Iterable[tuple[int, int, str]]) -> Measured:
+    def measure(self, cells: Iterable[tuple[int, int, str]]) -> CellFeatures:
         """Measures of cells (row, column, value) as if the value stood there; the cells come sorted by column."""
         by_column: dict[int, list[tuple[int, str]]] = {}
         for row, column, value in cells:
@@ -81,7 +81,7 @@ class Profile:
             asked.append(Cells(column, np.array([row for row, _ in pairs]), np.array(codes), extra))
         return self._measure(asked)
 
-    def _measure(self, asked: Sequence[Cells], *, new: bool = False, progress: Progress = silent) -> Measured:
+    def _measure(self, asked: Sequence[Cells], *, new: bool = False, progress: Progress = silent) -> CellFeatures:
         dense: list[Any] = []
         kinds: list[Any] = []
         tokens: list[Any] = []
@@ -104,7 +104,7 @@ class Profile:
                         odd[i] = letters
             said, self._sources[cells.column] = context.measure(self.table, cells, self._sources.get(cells.column))
             broken = rules.measure(self.table, self.constraints, cells)
-            joined = parts.measure(self.table, self._parts, cells)
+            joined = substrings.measure(self.table, self._parts, cells)
             off = self._numbers.measure(cells)
             dense.append(np.column_stack([by_kind[kind], said, off, joined, broken]).astype(np.float32))
             own_tokens = [_tokens(cells.column, names[i // 2], odd[k]) for k, i in enumerate(used)]
@@ -122,7 +122,7 @@ class Profile:
         indices = np.fromiter((token for each in tokens for token in each), dtype=np.int64, count=pointers[-1])
         shape = len(tokens), len(self.tokens)
         wide = sparse.csr_matrix((np.ones(len(indices), np.float32), indices, pointers), shape=shape)
-        return Measured(np.concatenate(dense), np.concatenate(kinds), wide)
+        return CellFeatures(np.concatenate(dense), np.concatenate(kinds), wide)
 
 
 def _tokens(column: int, value: str, odd: str) -> tuple[str, ...]:

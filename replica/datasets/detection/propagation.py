@@ -15,10 +15,10 @@ import numpy as np
 from rapidfuzz.distance import Indel
 
 from replica.datasets.detection.labels import Labels
+from replica.datasets.detection.predictions import Predictions
 from replica.datasets.detection.repairs import Repair, Template, examples_needed, fields_of, repairs
 from replica.datasets.detection.table import Column, Floats, Table
 from replica.datasets.detection.values import CHARACTERS_MAX, form, is_missing, shape
-from replica.datasets.detection.verdicts import Verdicts
 
 MODEL_WEIGHT: Final = 0.25
 """How many labels the model's own probability is worth, beside the labels of like cells."""
@@ -35,7 +35,7 @@ Label = tuple[str, bool, str | None]
 """A labelled value, whether it is wrong, and the right value if it is known."""
 
 
-def propagate(table: Table, labels: Labels, verdicts: Verdicts) -> None:
+def propagate(table: Table, labels: Labels, predictions: Predictions) -> None:
     """Revise the verdicts of every column that has a labelled error."""
     columns = {}
     misplaced = False
@@ -43,17 +43,17 @@ def propagate(table: Table, labels: Labels, verdicts: Verdicts) -> None:
         mine = np.flatnonzero(labels.columns == place)
         said = [(table.value(labels.rows[i], place), bool(labels.wrong[i]), labels.right[i]) for i in mine]
         labelled = _LabelledColumn(table.columns[place], said)
-        columns[place] = labelled, verdicts.contextual[place, labels.rows[mine]].tolist()
+        columns[place] = labelled, predictions.contextual[place, labels.rows[mine]].tolist()
         supported = {
-            labelled.column.values[code] for code in np.unique(labelled.column.codes[verdicts.supported[place]])
+            labelled.column.values[code] for code in np.unique(labelled.column.codes[predictions.supported[place]])
         }
         misplaced |= any(
             wrong and labelled.well_formed(value, right) and (value in labelled.right or value in supported)
             for value, wrong, right in said
         )
     for place, (labelled, contextual) in columns.items():
-        _by_repair(labelled, place, verdicts)
-        _by_value(labelled, place, contextual, verdicts, misplaced=misplaced)
+        _by_repair(labelled, place, predictions)
+        _by_value(labelled, place, contextual, predictions, misplaced=misplaced)
 
 
 class _LabelledColumn:
@@ -128,7 +128,7 @@ def _reliable_repairs(labelled: _LabelledColumn) -> list[tuple[Repair, int, int,
     return found[:REPAIRS_MAX]
 
 
-def _by_repair(labelled: _LabelledColumn, place: int, verdicts: Verdicts) -> None:
+def _by_repair(labelled: _LabelledColumn, place: int, predictions: Predictions) -> None:
     column = labelled.column
     # For each distinct value: the wrong and right labels of the values like it, and its repaired value.
     hits, misses = np.zeros((2, len(column.values)))
@@ -149,19 +149,19 @@ def _by_repair(labelled: _LabelledColumn, place: int, verdicts: Verdicts) -> Non
                     hits[code], misses[code] = wrong, right
                 regular = form(result) in labelled.right_forms or 2 * len(labelled.right_forms) > len(labelled.right)
                 if known or (regular and examples_needed(repair) < np.inf):
-                    repaired[code] = verdicts.code(place, result)
+                    repaired[code] = predictions.code(place, result)
             elif known and _numbers(value) == _numbers(result):
-                repaired[code] = verdicts.code(place, result)
+                repaired[code] = predictions.code(place, result)
         # Values of the same form that the repair cannot be made on are judged by their own labels.
         spared = {column.values[code] for code in unfit}
         answers = [is_wrong for value, is_wrong, _ in labelled.said if value in spared]
         misses[unfit] = 0 if any(answers) else len(answers) + 1
-    _blend(verdicts, place, hits[column.codes], misses[column.codes])
-    verdicts.suggest(place, repaired[column.codes])
+    _blend(predictions, place, hits[column.codes], misses[column.codes])
+    predictions.suggest(place, repaired[column.codes])
 
 
 def _by_value(
-    labelled: _LabelledColumn, place: int, contextual: Sequence[bool], verdicts: Verdicts, *, misplaced: bool
+    labelled: _LabelledColumn, place: int, contextual: Sequence[bool], predictions: Predictions, *, misplaced: bool
 ) -> None:
     """Carry labels over to identical values; ``misplaced``: some errors are right values of other rows."""
     column = labelled.column
@@ -169,7 +169,7 @@ def _by_value(
     anywhere, corrupt = np.zeros((2, len(column.values)), dtype=bool)
     corrections: dict[int, set[str]] = {}
     for (value, wrong, right), explained in zip(labelled.said, contextual, strict=True):
-        code = verdicts.code(place, value)
+        code = predictions.code(place, value)
         (hits if wrong else misses)[code] += 1
         if wrong and right is not None:
             corrections.setdefault(code, set()).add(right)
@@ -178,24 +178,24 @@ def _by_value(
         anywhere[code] |= corrupt[code] or (wrong and not explained)
     wrong_codes = set(np.flatnonzero(hits))
     # A value that is right in one row and wrong in another says nothing by itself.
-    hits[[verdicts.code(place, value) for value in labelled.right if value in labelled.counts]] = 0
+    hits[[predictions.code(place, value) for value in labelled.right if value in labelled.counts]] = 0
     if misplaced or 2 * len(column.values) > len(column.codes):
         hits[(hits == 1) & ~corrupt] = 0
-    reach = anywhere[column.codes] | ~verdicts.supported[place]
+    reach = anywhere[column.codes] | ~predictions.supported[place]
     # Where a missing value was labelled right and never wrong, the column may have gaps.
     gaps = [code for code in np.flatnonzero(misses) if is_missing(column.values[code]) and code not in wrong_codes]
-    spared = np.isin(column.codes, gaps) & ~verdicts.contextual[place]
-    _blend(verdicts, place, hits[column.codes] * reach, misses[column.codes] * spared)
+    spared = np.isin(column.codes, gaps) & ~predictions.contextual[place]
+    _blend(predictions, place, hits[column.codes] * reach, misses[column.codes] * spared)
     suggested = np.full(len(column.values), -1)
     for code, values in corrections.items():
         value, right = column.values[code], min(values)
         # A placeholder stands for another value in each row, so one example does not give its right value.
         related = not is_missing(value) and (value[:1].lower() == right[:1].lower() or _similar(value, right))
         if len(values) == 1 and hits[code] and (related or hits[code] > 1 or labelled.right == {right}):
-            suggested[code] = verdicts.code(place, right)
-    verdicts.suggest(place, np.where(reach, suggested[column.codes], -1))
+            suggested[code] = predictions.code(place, right)
+    predictions.suggest(place, np.where(reach, suggested[column.codes], -1))
 
 
-def _blend(verdicts: Verdicts, place: int, hits: Floats, misses: Floats) -> None:
-    before = verdicts.probabilities[place]
-    verdicts.probabilities[place] = (hits + MODEL_WEIGHT * before) / (hits + misses + MODEL_WEIGHT)
+def _blend(predictions: Predictions, place: int, hits: Floats, misses: Floats) -> None:
+    before = predictions.probabilities[place]
+    predictions.probabilities[place] = (hits + MODEL_WEIGHT * before) / (hits + misses + MODEL_WEIGHT)

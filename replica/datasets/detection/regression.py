@@ -24,7 +24,7 @@ RELUCTANCE: Final = 0.02
 
 
 @dataclass(frozen=True, slots=True)
-class Expected:
+class ExpectedRates:
     """Unlabelled cells: `features`, the group of each, and for each group a rate and how many cells it is worth."""
 
     features: Any
@@ -40,7 +40,7 @@ def fit(
     *,
     mean: Floats,
     precision: Floats,
-    expected: Expected | None = None,
+    expected: ExpectedRates | None = None,
     start: Floats | None = None,
 ) -> Floats:
     """The most probable coefficients.

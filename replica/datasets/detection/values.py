@@ -72,7 +72,7 @@ def is_missing(value: str) -> bool:
     return value.strip().lower() in MISSING
 
 
-class Usual:
+class ColumnStatistics:
     """What is usual in a column, and how far a value is from it."""
 
     def __init__(self, column: Column) -> None:

@@ -18,10 +18,10 @@ from scipy.optimize import minimize
 
 from replica.datasets.detection.dependencies import DECLARED, Dependency, groups_of, present_codes
 from replica.datasets.detection.labels import Labels
+from replica.datasets.detection.predictions import Predictions
 from replica.datasets.detection.regression import probability
 from replica.datasets.detection.table import Floats, Ints, Table
 from replica.datasets.detection.values import form, is_missing
-from replica.datasets.detection.verdicts import Verdicts
 
 SHARPNESS: Final = 3.0
 """Before any label, a candidate's odds are this power of its count."""
@@ -35,7 +35,7 @@ MISSING: Final = 0.8
 """A missing value is an error less surely than an exception is, by this factor."""
 
 
-class Election:
+class GroupVote:
     """The candidates of every group of one dependency."""
 
     def __init__(self, table: Table, dependency: Dependency) -> None:
@@ -56,7 +56,7 @@ class Election:
         # The last entry stands for rows without a group.
         self._votes = np.bincount(self.groups[self._voters], minlength=self.groups.max() + 2)
 
-    def apply(self, labels: Labels, verdicts: Verdicts) -> Dependency:
+    def apply(self, labels: Labels, predictions: Predictions) -> Dependency:
         """Revise the verdicts of the column, and return the dependency with the confidence that the labels leave."""
         place, dependency = self.dependency.column, self.dependency
         if not len(self._voters):
@@ -64,7 +64,7 @@ class Election:
         misfiled = labels.rows[np.isin(labels.columns, dependency.key) & (labels.wrong > 0)]
         mine = np.flatnonzero((labels.columns == place) & ~np.isin(labels.rows, misfiled))
         known = self._known(labels, mine)
-        chances = self._chances(known, verdicts.prior[place])
+        chances = self._chances(known, predictions.prior[place])
         leading = self._leading(chances)
         confidence, for_missing = self._confidence(labels, mine)
         if confidence > 0.5:
@@ -72,20 +72,20 @@ class Election:
             wrong = np.where(self._choice >= 0, 1 - chances[self._choice], 1.0)
             proposed = np.where((leading >= 0) & (chances[leading] > 0.5) & (others > 0), self._value[leading], -1)
             truth = np.full(len(self._votes), -1)
-            truth[list(known)] = [verdicts.code(place, value) for value in known.values()]
+            truth[list(known)] = [predictions.code(place, value) for value in known.values()]
             decided = truth[self.groups] >= 0
             proposed = np.where(decided, truth[self.groups], proposed)
             wrong = np.where(decided, proposed != self._column.codes, wrong)
             weight = np.where(self._missing, for_missing, confidence) * np.where(decided, 1, others / (others + 0.5))
-            weight *= np.where(decided | self._missing, 1, self._blame(labels, mine, leading, verdicts))
+            weight *= np.where(decided | self._missing, 1, self._blame(labels, mine, leading, predictions))
 
-            before = verdicts.probabilities[place]
+            before = predictions.probabilities[place]
             revised = weight * wrong + (1 - weight) * before
             # Only labels can show that a majority is right even where it looks odd.
-            verdicts.probabilities[place] = revised if known and dependency.noisy else np.maximum(revised, before)
-            verdicts.suggest(place, proposed)
-            verdicts.supported[place] = (wrong < 0.5) & (others > 1)
-            verdicts.contextual[place] = others > 1
+            predictions.probabilities[place] = revised if known and dependency.noisy else np.maximum(revised, before)
+            predictions.suggest(place, proposed)
+            predictions.supported[place] = (wrong < 0.5) & (others > 1)
+            predictions.contextual[place] = others > 1
         return dataclasses.replace(dependency, confidence=confidence)
 
     def _leading(self, scores: Floats | Ints) -> Ints:
@@ -95,11 +95,11 @@ class Election:
         winner[self._group[order]] = order
         return winner[self.groups]
 
-    def _blame(self, labels: Labels, mine: Ints, leading: Ints, verdicts: Verdicts) -> Floats:
+    def _blame(self, labels: Labels, mine: Ints, leading: Ints, predictions: Predictions) -> Floats:
         """Return for each row how far an exception in it is the fault of the cell."""
         # If the value wins in another group, the key may be what is wrong.
         elsewhere = np.isin(self._column.codes, self._value[leading[leading >= 0]]) & (self._choice != leading)
-        blame = 1 - elsewhere * verdicts.prior[list(self.dependency.key)].max(axis=0)
+        blame = 1 - elsewhere * predictions.prior[list(self.dependency.key)].max(axis=0)
         if self.dependency.noisy:
             return np.asarray(blame)
         # Where exceptions are rare, those that recur, or that a label calls right, are left to the model.

@@ -11,6 +11,7 @@ The README beside this file tells the rest. Needs the extra ``inspection``.
 from replica.extras import extra
 
 with extra("inspection"):
+    from replica.datasets.inspection.cache import Cache
     from replica.datasets.inspection.errors import (
         InspectionError,
         MissingLibrary,
@@ -34,13 +35,12 @@ with extra("inspection"):
         words,
     )
     from replica.datasets.inspection.inspection import inspect
-    from replica.datasets.inspection.linear import LinearProbe
+    from replica.datasets.inspection.linear_probes import LinearProbe
     from replica.datasets.inspection.measures import Correlation, Jaccard, MeanDifference, MutualInformation
     from replica.datasets.inspection.models import Model, onnx_model, sklearn_model, torch_model
     from replica.datasets.inspection.probes import LogisticProbe
     from replica.datasets.inspection.records import Records
-    from replica.datasets.inspection.sheets import Finding, Sheet
-    from replica.datasets.inspection.shelf import Cache
+    from replica.datasets.inspection.score_matrix import Finding, Sheet
     from replica.datasets.inspection.tokens import Tokenizer
     from replica.datasets.inspection.top_examples import Example
     from replica.datasets.inspection.verification import Verification, verify

@@ -9,7 +9,16 @@ import numpy as np
 
 from replica.datasets.inspection.errors import WrongLabels, WrongShape
 from replica.datasets.inspection.hypotheses import Hypotheses
-from replica.datasets.inspection.records import RAGGED, TOKENS, Array, Block, Grid, aligned, rows_each, shown
+from replica.datasets.inspection.records import (
+    RAGGED,
+    TOKENS,
+    Array,
+    Block,
+    Grid,
+    align_to_grid,
+    describe_grid,
+    rows_per_record,
+)
 from replica.datasets.inspection.tokens import Overlap, Pool, Tokenizer, Tokens
 
 TRIALS: Final = 32
@@ -21,14 +30,14 @@ AGREEMENT: Final = 0.75
 
 
 def token_rows(
-    answer: Any, tokens: Sequence[Tokens], whose: str, *, pool: Pool | None, left_padded: bool
+    answer: Any, tokens: Sequence[Tokens], source_name: str, *, pool: Pool | None, left_padded: bool
 ) -> tuple[Array, Grid]:
     """Turn a layer's output into one row per token or word, without padding and special tokens."""
     parts = [np.asarray(each) for each in answer] if isinstance(answer, list | tuple) else list(np.asarray(answer))
     dimensions = {part.ndim for part in parts}
     if len(parts) != len(tokens) or dimensions not in ({1}, {2}):
         raise WrongShape(
-            f"{whose} returned {len(parts)} arrays of shape {parts[0].shape if parts else ()} for {len(tokens)} "
+            f"{source_name} returned {len(parts)} arrays of shape {parts[0].shape if parts else ()} for {len(tokens)} "
             "records; with a tokenizer a layer is (records, tokens, units) or (records, units)"
         )
     if dimensions == {1}:
@@ -38,7 +47,7 @@ def token_rows(
     for part, each in zip(parts, tokens, strict=True):
         if len(part) < each.count or (len(part) > each.count and not padded):
             raise WrongShape(
-                f"{whose} returned {len(part)} positions for a record of {each.count} tokens (special tokens "
+                f"{source_name} returned {len(part)} positions for a record of {each.count} tokens (special tokens "
                 "included): give the model's own tokenizer, with Tokenizer(..., max_tokens=) if the model truncates"
             )
         rows.append(_pooled(part[each.positions + (len(part) - each.count if left_padded else 0)], each.starts, pool))
@@ -64,7 +73,9 @@ def aligned_labels(
 ) -> tuple[Array, Array]:
     """Return the labels of all hypotheses for the rows of a layer, and the number of rows of each record."""
     if grid != (TOKENS,) or tokenizer is None:
-        return np.hstack([aligned(values, theirs, grid, block) for values, theirs in labels]), rows_each(block, grid)
+        return np.hstack([align_to_grid(values, theirs, grid, block) for values, theirs in labels]), rows_per_record(
+            block, grid
+        )
     tokens = tokenizer(block.records)
     parts = [
         _token_labels(each, values, theirs, block, tokens, overlap=tokenizer.overlap)
@@ -83,7 +94,7 @@ def _token_labels(
     if grid == ():
         return np.repeat(labels, [len(each.spans) for each in tokens], axis=0)
     if grid != (RAGGED,) or block.lengths is None:
-        raise WrongShape(f"the labels are {shown(grid)}; tokens need labels per record, character or word")
+        raise WrongShape(f"the labels are {describe_grid(grid)}; tokens need labels per record, character or word")
     begins = np.cumsum(block.lengths) - block.lengths
     start, end = np.concatenate([each.spans + begin for each, begin in zip(tokens, begins, strict=True)]).T
     # Every second segment of the reduction is a token; one more row makes the last end a valid index.

@@ -12,9 +12,9 @@ import msgspec
 import numpy as np
 
 from replica.datasets.inspection.errors import InspectionError
-from replica.datasets.inspection.page import LINES, page
 from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.sheets import Finding, Sheet
+from replica.datasets.inspection.report import LINES, render_report
+from replica.datasets.inspection.score_matrix import Finding, Sheet
 from replica.datasets.inspection.top_examples import Example
 
 FORMAT: Final = 1
@@ -147,7 +147,7 @@ class Findings:
         """A page for the browser: the strongest pairs, their top examples, probes, and a heat map of each layer."""
         read = f"{self.records:,} of {self.records_all:,} records were read"
         strongest = {each: self.strongest(LINES, each) for each in self.measures}
-        return page(
+        return render_report(
             title, read, self.hypotheses, self.sheets, strongest, examples=self.examples, confidence=self.confidence
         )
 

@@ -12,7 +12,7 @@ from typing import Any, Literal, TypeAlias
 import numpy as np
 
 from replica.datasets.inspection.errors import InspectionError, UnknownLayer, WrongShape
-from replica.datasets.inspection.layers import library, resolve
+from replica.datasets.inspection.layers import import_library, resolve
 from replica.datasets.inspection.records import Array
 
 Behaviour: TypeAlias = Literal["activation", "gradient", "saliency", "gradient x activation"]
@@ -26,7 +26,7 @@ class HookedModule:
     """A module and the layers to inspect. A layer that runs several times becomes ``name#1``, ``name#2``, and so on."""
 
     def __init__(self, module: Any, layers: Iterable[str] | Mapping[str, str]) -> None:
-        self._torch = library("torch", "PyTorch")
+        self._torch = import_library("torch", "PyTorch")
         self._module = module
         modules = dict(module.named_modules(remove_duplicate=False))
         self.layers = resolve(layers, modules, type(module).__name__)

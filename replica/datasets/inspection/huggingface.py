@@ -13,7 +13,7 @@ from typing import Any, Final, Literal
 
 from replica.datasets.inspection.errors import InspectionError, UnknownLayer
 from replica.datasets.inspection.hooks import Behaviour, Target
-from replica.datasets.inspection.layers import library
+from replica.datasets.inspection.layers import import_library
 from replica.datasets.inspection.models import Model, onnx_model, torch_model
 from replica.datasets.inspection.tokens import Overlap, Pool, Tokenizer
 
@@ -79,7 +79,7 @@ def huggingface_model(
             f"{repository.name} has no onnx/model.onnx with a tokenizer.json; "
             "for a PyTorch model: pip install torch transformers"
         )
-    source = library("tokenizers").Tokenizer.from_file(str(vocabulary))
+    source = import_library("tokenizers").Tokenizer.from_file(str(vocabulary))
     # The file may carry a truncation from training, which would drop the ends of texts silently.
     source.no_truncation()
     named = _named(wanted, _onnx_blocks(path), repository.name)
@@ -97,7 +97,7 @@ class _Repository:
         """Return the local path of the first of these files that exists, downloading it if necessary."""
         if Path(self.name).is_dir():
             return next((path for file in files if (path := Path(self.name, file)).is_file()), None)
-        hub, errors = library("huggingface_hub"), library("huggingface_hub.errors")
+        hub, errors = import_library("huggingface_hub"), import_library("huggingface_hub.errors")
         for file in files:
             try:
                 return Path(hub.hf_hub_download(self.name, file, revision=self.revision))
@@ -114,8 +114,8 @@ class _Repository:
 
 
 def _load_torch(repository: _Repository) -> tuple[Any, Any]:
-    library("torch", "PyTorch")
-    transformers = library("transformers")
+    import_library("torch", "PyTorch")
+    transformers = import_library("transformers")
     options = {"revision": repository.revision, "trust_remote_code": False}
     try:
         config = transformers.AutoConfig.from_pretrained(repository.name, **options)
@@ -137,13 +137,13 @@ def _torch_blocks(module: Any) -> list[str]:
 
 
 def _onnx_blocks(path: Path) -> list[str]:
-    nodes = library("onnx").load(path, load_external_data=False).graph.node
+    nodes = import_library("onnx").load(path, load_external_data=False).graph.node
     # Nodes are in execution order, so the last node of a block computes its output.
     last = {int(match[1]): node.output[0] for node in nodes if (match := _BLOCK.search(node.name))}
     return [last[number] for number in sorted(last)]
 
 
-def _named(wanted: list[int | str], blocks: list[str], whose: str) -> dict[str, str]:
+def _named(wanted: list[int | str], blocks: list[str], source_name: str) -> dict[str, str]:
     found = {}
     for layer in wanted:
         if isinstance(layer, str):
@@ -152,7 +152,7 @@ def _named(wanted: list[int | str], blocks: list[str], whose: str) -> dict[str, 
             found[f"layer {layer % len(blocks)}"] = blocks[layer]
         else:
             raise UnknownLayer(
-                f"{whose} has {len(blocks)} numbered transformer blocks, and no block {layer}; a name also works",
+                f"{source_name} has {len(blocks)} numbered transformer blocks, and no block {layer}; a name also works",
                 blocks,
             )
     return found

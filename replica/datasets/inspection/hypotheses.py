@@ -49,37 +49,39 @@ class Hypotheses:
             tokenized: a model has a tokenizer, so labels that are padded to some other width may be meant per token.
         """
         answer = self.function(block)
-        whose = f"the hypothesis {self.names[0]!r}"
+        source_name = f"the hypothesis {self.names[0]!r}"
         if self.single:
             ragged = isinstance(answer, list | tuple) and bool(answer) and np.ndim(answer[0]) > 0
             answer = [np.asarray(each)[..., None] for each in answer] if ragged else np.asarray(answer)[..., None]
-        rows, grid = rows_of(answer, block, whose)
+        rows, grid = rows_of(answer, block, source_name)
         padded = tokenized and getattr(answer, "ndim", 0) == 3 and block.lengths is not None
         if padded and answer.shape[1] not in {max(map(len, block.records)), block.longest}:
             raise WrongShape(
-                f"{whose} returned {answer.shape[1]} labels per record, which may be meant per token or per "
+                f"{source_name} returned {answer.shape[1]} labels per record, which may be meant per token or per "
                 "character: return a list with one label per character (or per word of a list) for each record"
             )
         if self.kind == "categorical":
-            return self._one_hot(rows[:, 0], whose), grid
+            return self._one_hot(rows[:, 0], source_name), grid
         if rows.shape[1] != len(self.names):
-            raise WrongShape(f"{whose} answered {rows.shape[1]} labels for {len(self.names)} names")
+            raise WrongShape(f"{source_name} answered {rows.shape[1]} labels for {len(self.names)} names")
         if self.kind == "numeric":
             if rows.dtype.kind not in "biuf" or not np.isfinite(rows).all():
-                raise WrongLabels(f"{whose} returned labels that are not finite numbers; leave such records out")
+                raise WrongLabels(f"{source_name} returned labels that are not finite numbers; leave such records out")
             return rows.astype(float), grid
         if rows.dtype != np.bool_ and not ((rows == 0) | (rows == 1)).all():
-            raise WrongLabels(f"{whose} answered labels other than 0 and 1; use categorical() or numeric() for it")
+            raise WrongLabels(
+                f"{source_name} answered labels other than 0 and 1; use categorical() or numeric() for it"
+            )
         return rows.astype(np.uint8), grid
 
-    def _one_hot(self, labels: Array, whose: str) -> Array:
+    def _one_hot(self, labels: Array, source_name: str) -> Array:
         # NumPy turns classes of mixed types into text.
         columns = {key: column for column, each in enumerate(self.classes, 1) for key in (str(each), each)}
         found = np.zeros((len(labels), len(self.names)), np.uint8)
         try:
             found[np.arange(len(labels)), [columns[each] for each in labels.tolist()]] = 1
         except KeyError as error:
-            raise WrongLabels(f"{whose} returned {error}, which is not among {self.classes!r:.200}") from None
+            raise WrongLabels(f"{source_name} returned {error}, which is not among {self.classes!r:.200}") from None
         return found
 
 

@@ -25,18 +25,18 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from replica.datasets.inspection.alignment import aligned_labels
+from replica.datasets.inspection.cache import ArrayStore, Cache, MemoryStore, TemporaryFileStore
 from replica.datasets.inspection.errors import InspectionError, WrongShape
 from replica.datasets.inspection.findings import Findings
 from replica.datasets.inspection.hypotheses import Columns, Hypotheses, as_hypotheses
-from replica.datasets.inspection.linear import LinearProbe
+from replica.datasets.inspection.linear_probes import LinearProbe
 from replica.datasets.inspection.measures import MEASURES
 from replica.datasets.inspection.models import Model, as_models
 from replica.datasets.inspection.probes import LogisticProbe
 from replica.datasets.inspection.records import TOKENS, Array, Block, Grid, Records
-from replica.datasets.inspection.resampling import Looks, discoveries
+from replica.datasets.inspection.resampling import AnalysisSchedule, discoveries
+from replica.datasets.inspection.score_matrix import Sheet
 from replica.datasets.inspection.scoring import AnyMeasure, LayerScores, applies
-from replica.datasets.inspection.sheets import Sheet
-from replica.datasets.inspection.shelf import Cache, Files, Memory, Shelf
 from replica.datasets.inspection.top_examples import TopRecords
 
 BLOCK_RECORDS: Final = 512
@@ -116,7 +116,7 @@ def inspect(
 
     def run() -> Findings:
         kept = Cache(cache) if isinstance(cache, str | os.PathLike) else cache
-        spool: Shelf = Files() if streaming else Memory()
+        spool: ArrayStore = TemporaryFileStore() if streaming else MemoryStore()
         return inspection.run(_Source(inspection, kept, spool, streaming=streaming), early=early)
 
     if metadata is None:
@@ -124,11 +124,11 @@ def inspect(
         if output is not None:
             findings.save(output)
         return findings
-    from replica.datasets.inspection.recording import recorded
+    from replica.datasets.inspection.lineage import run_as_execution
 
     if output is None:
         raise InspectionError("the store keeps where findings are, not their bytes: say where to write them (output=)")
-    return recorded(run, metadata, records, given, output=output, context=context)
+    return run_as_execution(run, metadata, records, given, output=output, context=context)
 
 
 def _measures(given: Any, columns: Columns) -> list[AnyMeasure]:
@@ -161,7 +161,7 @@ def _measures(given: Any, columns: Columns) -> list[AnyMeasure]:
 class _Source:
     """Where labels and activations of a block come from: the cache, or else the hypotheses and models."""
 
-    def __init__(self, inspection: _Inspection, cache: Cache | None, spool: Shelf, *, streaming: bool) -> None:
+    def __init__(self, inspection: _Inspection, cache: Cache | None, spool: ArrayStore, *, streaming: bool) -> None:
         self._of = inspection
         self._cache = cache
         self._spool = spool
@@ -199,7 +199,7 @@ class _Source:
         return self._kept(shelf, f"{number} {block.number}", lambda: model.activations(block))
 
     @staticmethod
-    def _kept(shelf: Shelf | None, name: str, make: Any) -> Layers:
+    def _kept(shelf: ArrayStore | None, name: str, make: Any) -> Layers:
         """What is on the shelf, or is made and put there: a table of contents last, so that it stands for all."""
         if shelf is not None and (contents := shelf.get(name)) is not None:
             listed = json.loads(contents.tobytes())
@@ -242,14 +242,14 @@ class _Inspection:
     def run(self, source: _Source, *, early: bool) -> Findings:
         """Read until every score is sure enough, or everything is read."""
         blocks = -(-len(self.records) // self.block_records)
-        looks = Looks.doubling(blocks, FIRST_BLOCKS if early else blocks, self.confidence)
+        schedule = AnalysisSchedule.doubling(blocks, FIRST_BLOCKS if early else blocks, self.confidence)
         read = 0
         for block, activations in source.blocks():
             self._add(source, block, activations)
             read += len(block)
-            if block.number + 1 in looks.after:
+            if block.number + 1 in schedule.after:
                 for layer in self.layers.values():
-                    layer.look(looks, read, len(self.records))
+                    layer.look(schedule, read, len(self.records))
                 if all(layer.done for layer in self.layers.values()):
                     break
         findings = self._findings(read)

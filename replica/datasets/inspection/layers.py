@@ -13,7 +13,7 @@ NAMES_SHOWN: Final = 8
 """Layer names in an error message."""
 
 
-def resolve(layers: Iterable[str] | Mapping[str, str], there: Iterable[str], whose: str) -> dict[str, str]:
+def resolve(layers: Iterable[str] | Mapping[str, str], there: Iterable[str], source_name: str) -> dict[str, str]:
     """Map the names that findings use to the model's own names; they are the same unless ``layers`` is a mapping.
 
     Raises:
@@ -25,7 +25,9 @@ def resolve(layers: Iterable[str] | Mapping[str, str], there: Iterable[str], who
     unknown = [str(layer) for layer in wanted.values() if layer not in names]
     if wanted and not unknown:
         return wanted
-    problem = f"{whose} has no layers {unknown[:NAMES_SHOWN]!r:.400}" if wanted else f"name a layer of {whose}"
+    problem = (
+        f"{source_name} has no layers {unknown[:NAMES_SHOWN]!r:.400}" if wanted else f"name a layer of {source_name}"
+    )
     if len(names) <= NAMES_SHOWN:
         raise UnknownLayer(f"{problem}; it has {names}", names)
     closest = difflib.get_close_matches(unknown[0], names, NAMES_SHOWN, 0) if unknown else names[-NAMES_SHOWN:]
@@ -34,7 +36,7 @@ def resolve(layers: Iterable[str] | Mapping[str, str], there: Iterable[str], who
     )
 
 
-def library(module: str, what: str | None = None) -> Any:
+def import_library(module: str, what: str | None = None) -> Any:
     """Import an optional library, or say how to install it."""
     try:
         return importlib.import_module(module)

@@ -20,7 +20,7 @@ import numpy as np
 
 from replica.datasets.inspection.errors import InspectionError
 from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.resampling import BUCKETS, RECORDS_MIN, Looks, edges, jackknife
+from replica.datasets.inspection.resampling import BUCKETS, RECORDS_MIN, AnalysisSchedule, bucket_edges, jackknife
 
 COLUMNS_AT_ONCE: Final = 16
 """Hypotheses whose scores are computed together: their buckets times units are held several times over."""
@@ -31,7 +31,7 @@ SUMS_BYTES_MAX: Final = 4 << 30
 SINGLE_RANGE: Final = 1e9
 """Units that vary by more than this, or by less than its inverse, are rescaled and summed in double precision."""
 
-See: TypeAlias = Callable[[Array], Array]
+Transform: TypeAlias = Callable[[Array], Array]
 """From activations (rows, units) to (rows, units × columns a unit)."""
 
 
@@ -41,7 +41,7 @@ class View(Protocol):
     def columns(self) -> int:
         """How many numbers a unit."""
 
-    def learn(self, sample: Array) -> See:
+    def learn(self, sample: Array) -> Transform:
         """What to do with activations, given those of the first block."""
 
 
@@ -53,7 +53,7 @@ class Activation:
         """See `View`."""
         return 1
 
-    def learn(self, sample: Array) -> See:
+    def learn(self, sample: Array) -> Transform:
         """See `View`."""
         spread = np.ptp(sample, axis=0).astype(float)
         if ((spread > 1 / SINGLE_RANGE) & (spread < SINGLE_RANGE)).all():
@@ -66,7 +66,7 @@ class Activation:
 
 
 @dataclass(frozen=True, slots=True)
-class Above:
+class QuantileThreshold:
     """Whether the activation is above a quantile of its unit."""
 
     quantile: float
@@ -75,14 +75,14 @@ class Above:
         """See `View`."""
         return 1
 
-    def learn(self, sample: Array) -> See:
+    def learn(self, sample: Array) -> Transform:
         """See `View`."""
         threshold = np.quantile(sample, self.quantile, axis=0).astype(sample.dtype)
         return lambda rows: (rows > threshold).astype(np.float32)
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class QuantileBins:
     """In which of so many equally frequent parts of its unit's range the activation is."""
 
     count: int
@@ -91,7 +91,7 @@ class Parts:
         """See `View`."""
         return self.count
 
-    def learn(self, sample: Array) -> See:
+    def learn(self, sample: Array) -> Transform:
         """See `View`."""
         borders = np.quantile(sample, np.arange(1, self.count) / self.count, axis=0).astype(sample.dtype)
 
@@ -236,7 +236,7 @@ class Jaccard(_Plain):
     @property
     def view(self) -> View:
         """See `Measure`."""
-        return Above(self.quantile)
+        return QuantileThreshold(self.quantile)
 
     def score(self, of: Totals) -> Array:
         """See `Measure`."""
@@ -258,7 +258,7 @@ class MutualInformation:
     @property
     def view(self) -> View:
         """See `Measure`."""
-        return Parts(self.parts)
+        return QuantileBins(self.parts)
 
     def score(self, of: Totals) -> Array:
         """See `Measure`."""
@@ -295,7 +295,7 @@ class Sums:
     def __init__(self, view: View, units: int, hypotheses: int) -> None:
         self.view = view
         self.units = units
-        self._see: See | None = None
+        self._see: Transform | None = None
         columns = units * view.columns()
         needed = 8 * BUCKETS * columns * hypotheses
         if needed > SUMS_BYTES_MAX:
@@ -310,12 +310,12 @@ class Sums:
         self.label_square = np.zeros((BUCKETS, hypotheses))
         self.both = np.zeros((BUCKETS, columns, hypotheses))
 
-    def add(self, activations: Array, labels: Array, lengths: Array, open_: Array) -> None:
-        """The rows of another block; ``lengths`` are its records', ``open_`` the hypotheses to go on with."""
+    def add(self, activations: Array, labels: Array, lengths: Array, pending: Array) -> None:
+        """The rows of another block; ``lengths`` are its records', ``pending`` the hypotheses to go on with."""
         if self._see is None:
             self._see = self.view.learn(activations)
-        every = len(open_) == self.label.shape[1]
-        borders = edges(lengths)
+        every = len(pending) == self.label.shape[1]
+        borders = bucket_edges(lengths)
         for bucket, (begin, end) in enumerate(itertools.pairwise(borders)):
             if begin == end:
                 continue
@@ -324,23 +324,23 @@ class Sums:
             self.rows[bucket] += end - begin
             self.unit[bucket] += seen.sum(axis=0)
             self.square[bucket] += np.einsum("ij,ij->j", seen, seen)
-            self.label_square[bucket, open_] += np.einsum("ij,ij->j", given, given)
+            self.label_square[bucket, pending] += np.einsum("ij,ij->j", given, given)
             if every:
                 self.label[bucket] += given.sum(axis=0)
                 self.both[bucket] += seen.T @ given
             else:
-                self.label[bucket, open_] += given.sum(axis=0)
-                self.both[bucket][:, open_] += seen.T @ given
+                self.label[bucket, pending] += given.sum(axis=0)
+                self.both[bucket][:, pending] += seen.T @ given
 
-    def scores(self, measure: Measure, looks: Looks, seldom: Array, chosen: Array) -> Scores:
-        """The scores of the chosen hypotheses; of those that are ``seldom`` given the interval is all that can be."""
+    def scores(self, measure: Measure, schedule: AnalysisSchedule, seldom: Array, chosen: Array) -> Scores:
+        """The scores of the chosen hypotheses; of those that are ``is_rare`` given the interval is all that can be."""
         found = [
-            self._some(measure, looks, seldom[some], some)
+            self._some(measure, schedule, seldom[some], some)
             for some in np.array_split(chosen, max(1, -(-len(chosen) // COLUMNS_AT_ONCE)))
         ]
         return Scores(*(np.concatenate([getattr(each, name) for each in found], axis=1) for name in Scores.__slots__))
 
-    def _some(self, measure: Measure, looks: Looks, seldom: Array, chosen: Array) -> Scores:
+    def _some(self, measure: Measure, schedule: AnalysisSchedule, seldom: Array, chosen: Array) -> Scores:
         columns = self.view.columns()
         shape = (BUCKETS, self.units, columns)
         filled = self.rows > 0
@@ -355,22 +355,22 @@ class Sums:
         estimate = jackknife(lambda *each: measure.straight(measure.score(Totals(*each))), filled, *sums)
         whole = Totals(*(each.sum(axis=0) for each in sums))
         score = measure.score(whole)
-        half = estimate.half(looks.error)
+        half = estimate.half(schedule.error)
         least, most = measure.range
         # Without any dependence, unit and label vary together by nothing, whatever else the measure looks at.
         together = jackknife(_together, filled, *sums)
         together = dataclasses.replace(together, error=np.fmax(together.error, _error_apart(sums)))
-        chance = np.minimum(1.0, together.chance().min(axis=1) * columns * len(looks.after))
+        chance = np.minimum(1.0, together.chance().min(axis=1) * columns * len(schedule.after))
         # What may be chance is no surer on the measure's scale: its distance from independence is as many errors long.
         apart = measure.straight(measure.score(whole._replace(both=whole.unit * whole.label / whole.rows)))
         with np.errstate(divide="ignore", invalid="ignore"):
             errors = np.abs(together.score / together.error).max(axis=1)
-            least_half = np.abs(estimate.score - apart) / errors * estimate.reach(looks.error)
-        half = np.where(chance > 1 - looks.confidence, np.fmax(half, least_half), half)
+            least_half = np.abs(estimate.score - apart) / errors * estimate.reach(schedule.error)
+        half = np.where(chance > 1 - schedule.confidence, np.fmax(half, least_half), half)
         low = measure.back(estimate.score - estimate.bias - half)
         high = measure.back(estimate.score - estimate.bias + half)
         if measure.from_none:
-            low = np.where(chance > 1 - looks.confidence, least, low)
+            low = np.where(chance > 1 - schedule.confidence, least, low)
         # The correction of the bias may push an interval beyond the score itself.
         low, high = np.fmax(np.fmin(low, score), least), np.fmin(np.fmax(high, score), most)
         low, high = np.where(seldom, least, low), np.where(seldom, most, high)
@@ -405,7 +405,7 @@ def _error_apart(of: Totals) -> Array:
     return error
 
 
-def seldom(given: Array, spared: Array) -> Array:
+def is_rare(given: Array, spared: Array) -> Array:
     """Which hypotheses hold, or do not hold, in too few records to tell an interval."""
     return np.minimum(given, spared) < RECORDS_MIN
 

@@ -24,9 +24,9 @@ import numpy as np
 
 from replica.datasets.inspection.alignment import require_symbol_positions, token_rows
 from replica.datasets.inspection.errors import InspectionError, WrongShape
-from replica.datasets.inspection.graphs import Graph
 from replica.datasets.inspection.hooks import Behaviour, HookedModule, Target
-from replica.datasets.inspection.layers import library
+from replica.datasets.inspection.layers import import_library
+from replica.datasets.inspection.onnx_graph import Graph
 from replica.datasets.inspection.records import Array, Block, Grid, digest, rows_of
 from replica.datasets.inspection.tokens import Pool, Tokenizer, Tokens
 
@@ -74,8 +74,12 @@ class Model:
             if parts and list(parts) != list(map(str, layers)):
                 raise WrongShape(f"the model {self.name!r} returned different layers for different records")
             for layer, values in layers.items():
-                whose = f"the model {self.name!r}, layer {layer!r},"
-                rows = rows_of(values, block, whose) if tokens is None else self.token_rows(values, tokens, whose)
+                source_name = f"the model {self.name!r}, layer {layer!r},"
+                rows = (
+                    rows_of(values, block, source_name)
+                    if tokens is None
+                    else self.token_rows(values, tokens, source_name)
+                )
                 parts.setdefault(str(layer), []).append(rows)
             if tokens is None and block.number == 0:
                 require_symbol_positions(self.extract, block, layers, self.name)
@@ -103,10 +107,10 @@ class Model:
                 start, width = index, each.count
         yield slice(start, None), tokens[start:]
 
-    def token_rows(self, values: Any, tokens: Sequence[Tokens], whose: str) -> tuple[Array, Grid]:
+    def token_rows(self, values: Any, tokens: Sequence[Tokens], source_name: str) -> tuple[Array, Grid]:
         """Turn the output for a batch into one row per token or word."""
         left_padded = self.tokenizer.padding_side == "left" and not self.tokenizes
-        return token_rows(values, tokens, whose, pool=self.tokenizer.pool, left_padded=left_padded)
+        return token_rows(values, tokens, source_name, pool=self.tokenizer.pool, left_padded=left_padded)
 
 
 def _compact(rows: Array) -> Array:
@@ -177,7 +181,7 @@ def torch_model(
         raise InspectionError(f"behaviour is one of {get_args(Behaviour)}, not {behaviour!r}")
     if behaviour == "activation" and target is not None:
         raise InspectionError("a target is what gradients are taken of: also give behaviour='gradient'")
-    torch = library("torch", "PyTorch")
+    torch = import_library("torch", "PyTorch")
     hooked, tokens = HookedModule(module, layers), Tokenizer.of(tokenizer, pool)
     state = hashlib.sha256(repr(module).encode())
     for key, tensor in module.state_dict().items():

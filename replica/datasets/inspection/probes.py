@@ -23,14 +23,14 @@ from replica.datasets.inspection.hypotheses import Columns
 from replica.datasets.inspection.measures import Scores
 from replica.datasets.inspection.records import Array
 from replica.datasets.inspection.regression import Penalty, train
-from replica.datasets.inspection.resampling import BUCKETS, RECORDS_MIN, Looks, edges, jackknife
+from replica.datasets.inspection.resampling import BUCKETS, RECORDS_MIN, AnalysisSchedule, bucket_edges, jackknife
 
 TRAINING_SHARE: Final = 0.8
 """Of each block's records, the first ones; their order is random."""
 
 _PARTS: Final = Scores.__slots__
 
-Part: TypeAlias = tuple[Array, Array, Array]
+BlockData: TypeAlias = tuple[Array, Array, Array]
 """Activations and labels of a block's rows, and how many rows each record has."""
 
 
@@ -146,11 +146,11 @@ class _Answers:
         """Those of a block."""
         records = training_records(len(lengths))
         cut = int(lengths[:records].sum())
-        _count(self.seen, said[:cut], given[:cut], edges(lengths[:records]))
+        _count(self.seen, said[:cut], given[:cut], bucket_edges(lengths[:records]))
         if cut == len(said):
             return
         said, given, lengths = said[cut:], given[cut:], lengths[records:]
-        _count(self.new, said, given, edges(lengths))
+        _count(self.new, said, given, bucket_edges(lengths))
         begins = np.cumsum(lengths) - lengths
         self.records += len(lengths)
         self.wrong += np.logical_or.reduceat(said != given, begins).sum(axis=0)
@@ -194,7 +194,7 @@ def _count(counts: Array, answers: Array, given: Array, borders: Array) -> None:
         counts[:, bucket] += np.stack([hits, yes - hits, label - hits, end - begin - yes - label + hits])
 
 
-class Probing:
+class LogisticProbeTrainer:
     """The probes of one group of units, for all hypotheses."""
 
     def __init__(self, probe: LogisticProbe, units: Array, width: int, columns: Columns, *, merged: bool) -> None:
@@ -211,19 +211,19 @@ class Probing:
     def _of(self, activations: Array) -> Array:
         return activations if self._every else activations[:, self.units]
 
-    def learn(self, parts: Sequence[Part], open_: Array, share: float) -> None:
+    def learn(self, parts: Sequence[BlockData], pending: Array, share: float) -> None:
         """Train on the first records of each block; ``share`` says how much of all the data has been read."""
         cuts = [int(lengths[: training_records(len(lengths))].sum()) for _, _, lengths in parts]
         count = sum(cuts)
         # A categorical hypothesis is predicted by the probes of its classes, one against the rest.
-        open_ = np.unique(np.concatenate([self._classes.get(column, [column]) for column in open_]))
+        pending = np.unique(np.concatenate([self._classes.get(column, [column]) for column in pending]))
 
         def rows() -> Iterable[tuple[Array, Array]]:
             for cut, (activations, labels, _) in zip(cuts, parts, strict=True):
                 if cut:
                     yield self._of(activations[:cut]), labels[:cut]
 
-        for group in [open_] if self.merged else open_[:, None]:
+        for group in [pending] if self.merged else pending[:, None]:
             # The penalty is what it will be once everything is read, so that all looks are about the same probe.
             found = train(
                 rows,
@@ -237,12 +237,14 @@ class Probing:
             self.coefficients[:, group], self.intercepts[group] = found.coefficients, found.intercepts
             self.converged[group] = found.converged
 
-    def judge(self, parts: Sequence[Part], open_: Array, looks: Looks, *, complete: bool) -> dict[str, Scores]:
+    def judge(
+        self, parts: Sequence[BlockData], pending: Array, schedule: AnalysisSchedule, *, complete: bool
+    ) -> dict[str, Scores]:
         """Scores of the probe, and then of both guesses, (1, hypotheses) each."""
-        binary = np.array([column for column in open_ if column not in self._classes], np.intp)
+        binary = np.array([column for column in pending if column not in self._classes], np.intp)
         groups = [(binary, binary, False)] if len(binary) else []
-        groups += [(np.array([column]), self._classes[column], True) for column in open_ if column in self._classes]
-        found = [self._judge(parts, each, looks, complete=complete, exclusive=one) for _, each, one in groups]
+        groups += [(np.array([column]), self._classes[column], True) for column in pending if column in self._classes]
+        found = [self._judge(parts, each, schedule, complete=complete, exclusive=one) for _, each, one in groups]
         order = np.argsort(np.concatenate([columns for columns, _, _ in groups]))
         return {
             name: Scores(*(np.hstack([getattr(each[name], part) for each in found])[:, order] for part in _PARTS))
@@ -250,16 +252,16 @@ class Probing:
         }
 
     def _judge(
-        self, parts: Sequence[Part], open_: Array, looks: Looks, *, complete: bool, exclusive: bool
+        self, parts: Sequence[BlockData], pending: Array, schedule: AnalysisSchedule, *, complete: bool, exclusive: bool
     ) -> dict[str, Scores]:
         """Score yes/no hypotheses, or (``exclusive``) the classes of one categorical hypothesis together."""
-        answers = self._answers(parts, open_, exclusive=exclusive)
+        answers = self._answers(parts, pending, exclusive=exclusive)
         judge = _over_classes(self.probe.judgement) if exclusive else JUDGEMENTS[self.probe.judgement]
         guesses = {f"{name}{self.probe.suffix}": each for name, each in answers.guesses(exclusive=exclusive).items()}
         filled = answers.new.sum(axis=(0, 2)) > 0
-        mine = self._scores(judge, filled, answers.new, looks)
+        mine = self._scores(judge, filled, answers.new, schedule)
         if self.probe.judgement == "accuracy":
-            possible = answers.errors_possible(looks.error)
+            possible = answers.errors_possible(schedule.error)
             mine.low[:] = np.fmin(mine.low, 1 - (possible.max() if exclusive else possible))
         else:
             few = np.fmin(answers.given, answers.spared) < RECORDS_MIN
@@ -277,27 +279,27 @@ class Probing:
                 *answers.new,
                 *counts,
             )
-            chance = np.where(ahead.score > 0, ahead.chance() / 2, 1.0) * len(looks.after)
+            chance = np.where(ahead.score > 0, ahead.chance() / 2, 1.0) * len(schedule.after)
             mine.chance[:] = np.fmax(mine.chance, np.fmin(chance, 1.0))
         return {self.probe.name: mine} | {
-            name: self._scores(judge, filled, counts, looks) for name, counts in guesses.items()
+            name: self._scores(judge, filled, counts, schedule) for name, counts in guesses.items()
         }
 
-    def _answers(self, parts: Sequence[Part], open_: Array, *, exclusive: bool) -> _Answers:
+    def _answers(self, parts: Sequence[BlockData], pending: Array, *, exclusive: bool) -> _Answers:
         """What the probes say of every record."""
-        coefficients = self.coefficients[:, open_].astype(np.float32)
-        intercepts = self.intercepts[open_].astype(np.float32)
-        found = _Answers(len(open_))
+        coefficients = self.coefficients[:, pending].astype(np.float32)
+        intercepts = self.intercepts[pending].astype(np.float32)
+        found = _Answers(len(pending))
         for activations, labels, lengths in parts:
             margins = self._of(activations) @ coefficients + intercepts
-            said = np.arange(len(open_)) == margins.argmax(axis=1)[:, None] if exclusive else margins > 0
-            found.add(said, labels[:, open_].astype(np.bool_), lengths)
+            said = np.arange(len(pending)) == margins.argmax(axis=1)[:, None] if exclusive else margins > 0
+            found.add(said, labels[:, pending].astype(np.bool_), lengths)
         return found
 
     @staticmethod
-    def _scores(judge: Callable[..., Array], filled: Array, counts: Array, looks: Looks) -> Scores:
+    def _scores(judge: Callable[..., Array], filled: Array, counts: Array, schedule: AnalysisSchedule) -> Scores:
         estimate = jackknife(judge, filled, *counts)
-        half = estimate.half(looks.error)
+        half = estimate.half(schedule.error)
         low, high = np.fmax(estimate.score - half, 0), np.fmin(estimate.score + half, 1)
         unknown = np.isnan(half)
         low, high = np.where(unknown, 0.0, low), np.where(unknown, 1.0, high)

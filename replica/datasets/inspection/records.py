@@ -118,7 +118,7 @@ def digest(values: Any) -> str:
     return found.hexdigest()
 
 
-def rows_of(answer: Any, block: Block, whose: str) -> tuple[Array, Grid]:
+def rows_of(answer: Any, block: Block, source_name: str) -> tuple[Array, Grid]:
     """What a function answered for a block as (rows, columns), and how the rows of a record lie.
 
     ``answer`` is (records, columns), (records, symbols, columns), (records, height, width, columns), or a list with an
@@ -127,28 +127,28 @@ def rows_of(answer: Any, block: Block, whose: str) -> tuple[Array, Grid]:
     if isinstance(answer, list | tuple):
         parts = [np.asarray(each) for each in answer]
         if block.lengths is None and len({part.shape for part in parts}) == 1:
-            return rows_of(np.stack(parts), block, whose)
+            return rows_of(np.stack(parts), block, source_name)
         found = [len(part) if part.ndim == 2 else -1 for part in parts]
         if block.lengths is None or found != block.lengths.tolist():
             raise WrongShape(
-                f"{whose} answered a list that is not one array (symbols, …) for each record, symbol by symbol{_HINT}"
+                f"{source_name} answered a list that is not one array (symbols, …) for each record, symbol by symbol{_HINT}"
             )
         return np.concatenate(parts), (RAGGED,)
     values = np.asarray(answer)
     if not 2 <= values.ndim <= 4 or len(values) != len(block):
         raise WrongShape(
-            f"{whose} answered an array of shape {values.shape} for {len(block)} records; "
+            f"{source_name} answered an array of shape {values.shape} for {len(block)} records; "
             "its first dimension is to be the records, and at most two are to be their symbols"
         )
     if values.ndim == 3 and block.lengths is not None:
         longest = int(block.lengths.max())
         if values.shape[1] < longest:
-            raise WrongShape(f"{whose} answered for {values.shape[1]} symbols, and a record has {longest}{_HINT}")
+            raise WrongShape(f"{source_name} answered for {values.shape[1]} symbols, and a record has {longest}{_HINT}")
         return values[np.arange(values.shape[1]) < block.lengths[:, None]], (RAGGED,)
     return values.reshape(-1, values.shape[-1]), values.shape[1:-1]
 
 
-def rows_each(block: Block, grid: Grid) -> Array:
+def rows_per_record(block: Block, grid: Grid) -> Array:
     """How many rows each record of the block has."""
     if grid == (RAGGED,):
         assert block.lengths is not None
@@ -156,7 +156,7 @@ def rows_each(block: Block, grid: Grid) -> Array:
     return np.full(len(block), int(np.prod(grid, dtype=np.intp)), np.intp)
 
 
-def aligned(labels: Array, theirs: Grid, wanted: Grid, block: Block) -> Array:
+def align_to_grid(labels: Array, theirs: Grid, wanted: Grid, block: Block) -> Array:
     """Rows of labels, laid as the rows of a layer are.
 
     The label of a record holds for each of its symbols. A mask is read at the middle of each of the layer's cells.
@@ -164,19 +164,19 @@ def aligned(labels: Array, theirs: Grid, wanted: Grid, block: Block) -> Array:
     if theirs == wanted:
         return labels
     if theirs == ():
-        return np.repeat(labels, rows_each(block, wanted), axis=0)
+        return np.repeat(labels, rows_per_record(block, wanted), axis=0)
     if len(theirs) == len(wanted) == 2:
         down, across = (
             ((np.arange(new) + 0.5) * old / new).astype(np.intp) for old, new in zip(theirs, wanted, strict=True)
         )
         return labels.reshape(len(block), *theirs, -1)[:, down][:, :, across].reshape(-1, labels.shape[1])
     raise WrongShape(
-        f"the labels lie as {shown(theirs)} and the layer's activations as {shown(wanted)}: "
+        f"the labels lie as {describe_grid(theirs)} and the layer's activations as {describe_grid(wanted)}: "
         "give labels one a record, or inspect a layer that answers for each symbol"
     )
 
 
-def shown(grid: Grid) -> str:
+def describe_grid(grid: Grid) -> str:
     """For people."""
     if grid == ():
         return "one a record"

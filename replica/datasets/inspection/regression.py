@@ -200,26 +200,26 @@ def train(
     point = np.zeros((units + 1, len(wanted)))
     converged = np.zeros(len(wanted), np.bool_)
     # What follows is about the columns that are still on their way, in their order.
-    open_ = np.arange(len(wanted))
+    pending = np.arange(len(wanted))
     here = point.copy()
     past = _Past(*here.shape)
-    loss, slope, spread = losses(here, open_)
+    loss, slope, spread = losses(here, pending)
     steep = losses.steepest(here, slope)
     direction = -scale.divide(steep, spread, ridge)
-    stride = np.ones(len(open_))
+    stride = np.ones(len(pending))
     passes = 1
     while True:
         done = np.abs(steep).max(axis=0) <= tolerance
         # A stride that has become nothing: the numbers are not precise enough to get any further.
         stuck = stride < STRIDE_MIN
         if (done | stuck).any():
-            point[:, open_] = here
-            converged[open_[done]] = True
+            point[:, pending] = here
+            converged[pending[done]] = True
             kept = ~(done | stuck)
-            open_, loss, spread, stride = open_[kept], loss[kept], spread[kept], stride[kept]
+            pending, loss, spread, stride = pending[kept], loss[kept], spread[kept], stride[kept]
             here, slope, steep, direction = here[:, kept], slope[:, kept], steep[:, kept], direction[:, kept]
             past.keep(kept)
-        if not len(open_) or passes >= PASSES_MAX:
+        if not len(pending) or passes >= PASSES_MAX:
             break
         if lasso:
             # Only weights that the penalty lets go move, and one that would change its sign stops at zero.
@@ -229,7 +229,7 @@ def train(
             sign = np.where(here[:-1] != 0, np.sign(here[:-1]), -np.sign(steep[:-1]))
             trial[:-1] = np.where(np.sign(trial[:-1]) == sign, trial[:-1], 0.0)
         moved = trial - here
-        found, new, uncertain = losses(trial, open_)
+        found, new, uncertain = losses(trial, pending)
         passes += 1
         promised = (steep * moved).sum(axis=0)
         # Near the end the losses' digits no longer tell which is smaller; the slope at the end of the step still does
@@ -246,5 +246,5 @@ def train(
         # A column whose step was too long tries a shorter one the same way, while the others go on.
         turned = past.direction(steep, functools.partial(scale.divide, spread=spread, penalty=ridge))
         direction = np.where(better, turned, direction)
-    point[:, open_] = here
+    point[:, pending] = here
     return Weights(point[:-1], point[-1], converged, passes)

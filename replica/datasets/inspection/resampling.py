@@ -28,14 +28,14 @@ RECORDS_MIN: Final = 30
 
 
 @dataclass(frozen=True, slots=True)
-class Looks:
+class AnalysisSchedule:
     """After how many blocks the scores are looked at, and how sure each look has to be."""
 
     after: tuple[int, ...]
     confidence: float
 
     @classmethod
-    def doubling(cls, blocks: int, first: int, confidence: float) -> Looks:
+    def doubling(cls, blocks: int, first: int, confidence: float) -> AnalysisSchedule:
         """After ``first`` blocks, twice as many, and so on until all."""
         after = []
         count = first
@@ -50,7 +50,7 @@ class Looks:
         return (1 - self.confidence) / len(self.after)
 
 
-def edges(lengths: Array, buckets: int = BUCKETS) -> Array:
+def bucket_edges(lengths: Array, buckets: int = BUCKETS) -> Array:
     """Where the rows of each bucket begin, and where the last ones end: whole records, as evenly as they go."""
     records = np.arange(buckets + 1) * len(lengths) // buckets
     borders: Array = np.concatenate([[0], np.cumsum(lengths)])[records]
@@ -120,7 +120,7 @@ def discoveries(chances: Array, rate: float) -> Array:
     return found
 
 
-def hopeless(records: Array, read: int, all_: int, error: float) -> Array:
+def too_rare_to_wait_for(records: Array, read: int, all_: int, error: float) -> Array:
     """Of what was seen in so few records that all of them will hardly have `RECORDS_MIN`: waiting for it is in vain.
 
     How many there may be is the upper bound of Poisson's distribution for how many there were.

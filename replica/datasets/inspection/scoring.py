@@ -9,11 +9,11 @@ from typing import TypeAlias
 import numpy as np
 
 from replica.datasets.inspection.hypotheses import Columns
-from replica.datasets.inspection.linear import LinearProbe, LinearProbing
-from replica.datasets.inspection.measures import Measure, Scores, Sums, View, seldom
-from replica.datasets.inspection.probes import LogisticProbe, Part, Probing, group_columns
+from replica.datasets.inspection.linear_probes import LinearProbe, LinearProbeTrainer
+from replica.datasets.inspection.measures import Measure, Scores, Sums, View, is_rare
+from replica.datasets.inspection.probes import BlockData, LogisticProbe, LogisticProbeTrainer, group_columns
 from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.resampling import Looks, hopeless
+from replica.datasets.inspection.resampling import AnalysisSchedule, too_rare_to_wait_for
 
 AnyMeasure: TypeAlias = Measure | LogisticProbe | LinearProbe
 
@@ -29,9 +29,9 @@ class MeasureScores:
 
     measure: AnyMeasure
     group: str
-    open_: Array
+    pending: Array
     view: View | None = None
-    probing: Probing | LinearProbing | None = None
+    probing: LogisticProbeTrainer | LinearProbeTrainer | None = None
     sheets: dict[str, Scores] = field(default_factory=dict)
 
     @property
@@ -49,7 +49,7 @@ class MeasureScores:
         """New scores of the chosen hypotheses; those whose intervals are narrow are done."""
         for name, scores in found.items():
             whole = self.sheets.setdefault(
-                name, Scores(*(np.full((len(scores.score), len(self.open_)), np.nan) for _ in Scores.__slots__))
+                name, Scores(*(np.full((len(scores.score), len(self.pending)), np.nan) for _ in Scores.__slots__))
             )
             for each in Scores.__slots__:
                 getattr(whole, each)[:, chosen] = getattr(scores, each)
@@ -58,7 +58,7 @@ class MeasureScores:
         narrow = scores.high - scores.low <= 2 * precision
         # A unit that never changes has no score, and more records are not what it lacks.
         still = np.isnan(scores.score) & ~rare[chosen]
-        self.open_[chosen[(narrow | still).all(axis=0)]] = False
+        self.pending[chosen[(narrow | still).all(axis=0)]] = False
 
 
 class LayerScores:
@@ -70,15 +70,15 @@ class LayerScores:
         self.units = units
         self.sums: dict[View, Sums] = {}
         self.asked: list[MeasureScores] = []
-        self.parts: list[Part] = []
+        self.parts: list[BlockData] = []
         self.given, self.spared = np.zeros(count), np.zeros(count)
         for measure in measures:
             if isinstance(measure, LogisticProbe | LinearProbe):
                 for group, chosen in group_columns(measure.groups, units).items():
                     probing = (
-                        Probing(measure, chosen, units, columns, merged=merged)
+                        LogisticProbeTrainer(measure, chosen, units, columns, merged=merged)
                         if isinstance(measure, LogisticProbe)
-                        else LinearProbing(measure, chosen, count)
+                        else LinearProbeTrainer(measure, chosen, count)
                     )
                     self.asked.append(MeasureScores(measure, group, applies(measure, columns), probing=probing))
             else:
@@ -95,30 +95,32 @@ class LayerScores:
         for column, classes in self.columns.classes.items():
             self.given[column] = self.spared[column] = np.sort(self.given[classes])[-2]
         for view, sums in self.sums.items():
-            wanted = [each.open_ for each in self.asked if each.view == view]
-            if (open_ := np.flatnonzero(np.logical_or.reduce(wanted))).size:
-                sums.add(activations, labels if len(open_) == labels.shape[1] else labels[:, open_], lengths, open_)
-        if any(each.probing is not None and each.open_.any() for each in self.asked):
+            wanted = [each.pending for each in self.asked if each.view == view]
+            if (pending := np.flatnonzero(np.logical_or.reduce(wanted))).size:
+                sums.add(
+                    activations, labels if len(pending) == labels.shape[1] else labels[:, pending], lengths, pending
+                )
+        if any(each.probing is not None and each.pending.any() for each in self.asked):
             self.parts.append((activations, labels, lengths))
 
-    def look(self, looks: Looks, read: int, every: int) -> None:
+    def look(self, schedule: AnalysisSchedule, read: int, every: int) -> None:
         """Score what is open."""
-        rare = seldom(self.given, self.spared)
-        lost = hopeless(np.minimum(self.given, self.spared), read, every, looks.error)
+        rare = is_rare(self.given, self.spared)
+        lost = too_rare_to_wait_for(np.minimum(self.given, self.spared), read, every, schedule.error)
         for each in self.asked:
-            if not (chosen := np.flatnonzero(each.open_)).size:
+            if not (chosen := np.flatnonzero(each.pending)).size:
                 continue
             measure = each.measure
             if each.probing is not None:
                 each.probing.learn(self.parts, chosen, read / every)
-                found = each.probing.judge(self.parts, chosen, looks, complete=read == every)
+                found = each.probing.judge(self.parts, chosen, schedule, complete=read == every)
             else:
                 assert not isinstance(measure, LogisticProbe | LinearProbe)
-                found = {measure.name: self.sums[measure.view].scores(measure, looks, rare, chosen)}
+                found = {measure.name: self.sums[measure.view].scores(measure, schedule, rare, chosen)}
             each.take(found, chosen, measure.precision, rare)
-            each.open_ &= ~lost
+            each.pending &= ~lost
 
     @property
     def done(self) -> bool:
         """Every interval is narrow enough."""
-        return not any(each.open_.any() for each in self.asked)
+        return not any(each.pending.any() for each in self.asked)

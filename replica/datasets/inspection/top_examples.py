@@ -8,7 +8,7 @@ from typing import Final
 import numpy as np
 
 from replica.datasets.inspection.records import RAGGED, TOKENS, Array, Grid, Records
-from replica.datasets.inspection.sheets import Finding
+from replica.datasets.inspection.score_matrix import Finding
 from replica.datasets.inspection.tokens import Tokenizer
 
 EXAMPLES: Final = 3

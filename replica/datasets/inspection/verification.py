@@ -19,8 +19,8 @@ from replica.datasets.inspection.errors import InspectionError, WrongShape
 from replica.datasets.inspection.hypotheses import as_hypotheses
 from replica.datasets.inspection.layers import resolve
 from replica.datasets.inspection.models import Model
-from replica.datasets.inspection.records import TOKENS, Array, Block, Grid, Records, rows_each, rows_of
-from replica.datasets.inspection.sheets import Finding
+from replica.datasets.inspection.records import TOKENS, Array, Block, Grid, Records, rows_of, rows_per_record
+from replica.datasets.inspection.score_matrix import Finding
 
 Replacement: TypeAlias = Literal["mean", "zero"]
 
@@ -126,11 +126,11 @@ def verify(
 
         def output_rows(ablated: Array) -> Iterable[tuple[Array, Grid]]:
             for output, (_, tokens) in zip(outputs(ablated), batches, strict=True):
-                shaped, whose = output[:, None] if output.ndim == 1 else output, f"the output of {model.name!r}"
+                shaped, source_name = output[:, None] if output.ndim == 1 else output, f"the output of {model.name!r}"
                 if tokens is not None:
-                    yield model.token_rows(shaped, tokens, whose)
+                    yield model.token_rows(shaped, tokens, source_name)
                 else:
-                    yield rows_of(shaped.reshape(len(shaped), -1) if shaped.ndim > 3 else shaped, block, whose)
+                    yield rows_of(shaped.reshape(len(shaped), -1) if shaped.ndim > 3 else shaped, block, source_name)
 
         intact = list(output_rows(chosen[:0]))
         contrast = None
@@ -190,7 +190,7 @@ def _contrast(hypotheses: Any, wanted: set[str], model: Model, grid: Grid, block
         labels, theirs = each.labels(block, tokenized=grid == (TOKENS,))
         if grid == () and theirs != ():
             # The output is per record: it counts if the hypothesis holds anywhere in the record.
-            lengths = rows_each(block, theirs)
+            lengths = rows_per_record(block, theirs)
             labels, theirs = np.maximum.reduceat(labels, np.cumsum(lengths) - lengths), ()
         rows, _ = aligned_labels([each], [(labels, theirs)], model.tokenizer, grid, block)
         found.append(rows[:, [not wanted or name in wanted for name in each.names]])

@@ -39,7 +39,7 @@ def orders(rows: int = 240, seed: int = 1) -> dict[str, list[str]]:
     return columns
 
 
-def spoilt(clean: dict[str, list[str]], every: int = 23) -> dict[str, list[str]]:
+def with_errors(clean: dict[str, list[str]], every: int = 23) -> dict[str, list[str]]:
     """The same with an error in every so many cells: a letter doubled, or a weight with its unit."""
     dirty = {name: list(cells) for name, cells in clean.items()}
     cells = [(name, row) for row in range(len(clean["order"])) for name in clean if name != "order"]

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from replica.datasets.detection import Table, context, parts
+from replica.datasets.detection import Table, context, substrings
 from replica.datasets.detection.context import Cells
 from tests.unit.datasets.detection.tables import orders
 
@@ -43,8 +43,8 @@ def test_a_column_that_is_part_of_another_is_found_and_chance_is_not():
             "note": ["by mail"] * 120,
         }
     )
-    (found,) = parts.relations(table)
+    (found,) = substrings.relations(table)
     assert (table.names[found[0]], table.names[found[1]]) == ("mail", "city")
-    measured = parts.measure(table, [found], cells(table, "mail", row7="7@graz.example"))
+    measured = substrings.measure(table, [found], cells(table, "mail", row7="7@graz.example"))
     assert measured[7].tolist() == [0, found[2]]
     assert measured[8].tolist() == [1, 0]

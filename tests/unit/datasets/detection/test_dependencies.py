@@ -8,7 +8,7 @@ import pytest
 from replica.datasets.detection import Table, detect
 from replica.datasets.detection.dependencies import discover
 from replica.datasets.detection.evaluation import evaluate
-from replica.datasets.detection.page import page
+from replica.datasets.detection.report import render_report
 from tests.unit.datasets.detection.tables import labelled, orders
 
 
@@ -111,8 +111,8 @@ def test_a_declared_dependency_suggests_values_and_the_page_shows_them_as_text()
     table = {"key": ["a"] * 30 + ["b"] * 30, "name": ["<i>one</i>"] * 29 + ["two"] * 31}
     found = detect(table, constraints=["key -> name"])
     assert [(each.row, each.suggestion) for each in found.worst() if each.column == "name"] == [(29, "<i>one</i>")]
-    assert "<ins>→ &lt;i&gt;one&lt;/i&gt;</ins>" in page(found, "table")
-    assert "key -&gt; name" in page(found, "table")
+    assert "<ins>→ &lt;i&gt;one&lt;/i&gt;</ins>" in render_report(found, "table")
+    assert "key -&gt; name" in render_report(found, "table")
 
 
 def test_the_names_of_columns_do_not_matter():

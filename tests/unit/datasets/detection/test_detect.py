@@ -4,10 +4,10 @@ import numpy as np
 import pytest
 
 from replica.datasets.detection import Detector, TableError, detect
-from tests.unit.datasets.detection.tables import labelled, orders, spoilt
+from tests.unit.datasets.detection.tables import labelled, orders, with_errors
 
 CLEAN = orders()
-DIRTY = spoilt(CLEAN)
+DIRTY = with_errors(CLEAN)
 WRONG = np.array([[a != b for a, b in zip(DIRTY[name], CLEAN[name], strict=True)] for name in CLEAN]).T
 
 

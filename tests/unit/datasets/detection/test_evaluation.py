@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 
 from replica.datasets.detection import Table, TableError
-from replica.datasets.detection.detecting import Detector
+from replica.datasets.detection.detector import Detector
+from replica.datasets.detection.error_injection import KINDS, inject_errors
 from replica.datasets.detection.evaluation import evaluate, labels_of
-from replica.datasets.detection.seeding import KINDS, spoil
 from tests.unit.datasets.detection.tables import orders
 
 CLEAN = Table.of(orders())
@@ -20,13 +20,13 @@ def different(table):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_about_as_many_errors_are_made_as_asked_for(kind):
-    assert different(spoil(CLEAN, [kind], 0.05, seed=1)).mean() == pytest.approx(0.05, abs=0.01)
+    assert different(inject_errors(CLEAN, [kind], 0.05, seed=1)).mean() == pytest.approx(0.05, abs=0.01)
 
 
 def test_missing_cells_are_empty_and_exchanged_ones_stay_in_their_column():
-    emptied = spoil(CLEAN, ["missing"], 0.05, seed=1)
+    emptied = inject_errors(CLEAN, ["missing"], 0.05, seed=1)
     assert {emptied.value(row, column) for row, column in zip(*different(emptied).nonzero(), strict=True)} == {""}
-    swapped = spoil(CLEAN, ["swaps"], 0.05, seed=1)
+    swapped = inject_errors(CLEAN, ["swaps"], 0.05, seed=1)
     for before, after in zip(CLEAN.columns, swapped.columns, strict=True):
         assert dict(zip(before.values, before.counts, strict=True)) == dict(
             zip(after.values, after.counts, strict=True)
@@ -34,14 +34,14 @@ def test_missing_cells_are_empty_and_exchanged_ones_stay_in_their_column():
 
 
 def test_scores_come_by_number_of_rows_and_draw():
-    dirty = spoil(CLEAN, ["typos"], 0.05, seed=1)
+    dirty = inject_errors(CLEAN, ["typos"], 0.05, seed=1)
     scores = list(evaluate(dirty, CLEAN, rows=[30, 10], draws=1))
     assert [(each.rows, each.draw) for each in scores] == [(30, 0), (10, 0)]
     assert all(each.f1 > 0.7 for each in scores)
 
 
 def test_the_detector_asks_for_rows_that_it_doubts_and_for_none_twice():
-    dirty = spoil(CLEAN, KINDS, 0.03, seed=1)
+    dirty = inject_errors(CLEAN, KINDS, 0.03, seed=1)
     wrong = different(dirty)
     detector = Detector(dirty)
     first = detector.detect().rows(8)

@@ -6,7 +6,7 @@ import numpy as np
 
 from replica.datasets.detection import detect
 from replica.datasets.detection.context import Cells
-from replica.datasets.detection.numbers import Numbers
+from replica.datasets.detection.numbers import NumericRelations
 from replica.datasets.detection.table import Table
 
 
@@ -25,7 +25,7 @@ def places(rows=600):
 def off(table, column):
     held = Table.of(table)
     number = held.names.index(column)
-    return Numbers(held).measure(Cells(number, np.arange(held.rows), held.columns[number].codes))[:, 0]
+    return NumericRelations(held).measure(Cells(number, np.arange(held.rows), held.columns[number].codes))[:, 0]
 
 
 def test_a_number_from_elsewhere_is_blamed_and_not_its_province():

@@ -3,11 +3,11 @@
 import pytest
 
 from replica.datasets.detection.table import Column
-from replica.datasets.detection.values import NAMES, Usual, form, shape
+from replica.datasets.detection.values import NAMES, ColumnStatistics, form, shape
 
 
 def measures(cells, *values, own=0):
-    dense, odd = Usual(Column.of("c", cells)).measure(values, own)
+    dense, odd = ColumnStatistics(Column.of("c", cells)).measure(values, own)
     return [dict(zip(NAMES, row, strict=True)) for row in dense.tolist()], odd
 
 

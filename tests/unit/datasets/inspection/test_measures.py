@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from replica.datasets.inspection import InspectionError, Jaccard, MeanDifference, Records, inspect, ngrams
-from replica.datasets.inspection.measures import Above, Parts, Sums
+from replica.datasets.inspection.measures import QuantileBins, QuantileThreshold, Sums
 
 from .conftest import texts
 
@@ -48,7 +48,7 @@ def test_the_difference_of_means_is_in_standard_deviations(letters, plain):
 def test_jaccard_compares_the_most_active_symbols_with_the_labelled(letters, plain):
     metrics = pytest.importorskip("sklearn.metrics")
     first, activations, labels = plain
-    active = Above(0.9).learn(first)(activations)
+    active = QuantileThreshold(0.9).learn(first)(activations)
     wanted = [[metrics.jaccard_score(label, unit) for label in labels.T] for unit in active.T]
     np.testing.assert_allclose(scores(letters, Jaccard(quantile=0.9)), wanted, atol=1e-9)
 
@@ -56,14 +56,14 @@ def test_jaccard_compares_the_most_active_symbols_with_the_labelled(letters, pla
 def test_mutual_information_is_that_of_the_parts_of_a_units_range(letters, plain):
     metrics = pytest.importorskip("sklearn.metrics")
     first, activations, labels = plain
-    parts = Parts(8).learn(first)(activations).reshape(len(activations), 6, 8).argmax(axis=2)
+    parts = QuantileBins(8).learn(first)(activations).reshape(len(activations), 6, 8).argmax(axis=2)
     wanted = [[metrics.mutual_info_score(label, unit) / np.log(2) for label in labels.T] for unit in parts.T]
     np.testing.assert_allclose(scores(letters, "mutual information"), wanted, atol=1e-9)
 
 
 def test_more_pairs_than_sums_can_hold_are_refused_at_once():
     with pytest.raises(InspectionError, match="ask about fewer hypotheses or layers at a time"):
-        Sums(Parts(8), 100_000, 1000)
+        Sums(QuantileBins(8), 100_000, 1000)
 
 
 def test_a_unit_that_never_changes_has_no_score_and_holds_nothing_up():

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from replica.datasets.inspection import Records, WrongShape, inspect, masks, words
-from replica.datasets.inspection.records import aligned, rows_of
+from replica.datasets.inspection.records import align_to_grid, rows_of
 
 
 def test_blocks_hold_every_record_once_in_an_order_that_the_seed_decides():
@@ -30,7 +30,7 @@ def test_a_mask_is_read_at_the_middle_of_each_cell():
     mask = np.zeros((1, 4, 4, 1), np.uint8)
     mask[0, 1, 3] = 1
     rows, theirs = rows_of(mask, block, "it")
-    assert aligned(rows, theirs, (2, 2), block)[:, 0].tolist() == [0, 1, 0, 0]
+    assert align_to_grid(rows, theirs, (2, 2), block)[:, 0].tolist() == [0, 1, 0, 0]
 
 
 def test_a_convolution_is_held_against_masks():

@@ -4,7 +4,13 @@ import numpy as np
 
 from replica.datasets.inspection import Correlation, annotated, inspect
 from replica.datasets.inspection.measures import Sums
-from replica.datasets.inspection.resampling import Looks, discoveries, edges, hopeless, jackknife
+from replica.datasets.inspection.resampling import (
+    AnalysisSchedule,
+    bucket_edges,
+    discoveries,
+    jackknife,
+    too_rare_to_wait_for,
+)
 
 SYMBOLS = 10
 SLOPES = np.linspace(-2, 2, 40)
@@ -24,7 +30,7 @@ def drawn(chance, records):
 def missed(seed, *, mixed):
     """Whose true correlation was outside its interval at one of the looks."""
     chance = np.random.default_rng(seed)
-    looks = Looks.doubling(8, 1, 0.95)
+    schedule = AnalysisSchedule.doubling(8, 1, 0.95)
     sums = Sums(Correlation().view, len(SLOPES), 1)
     found = np.zeros(len(SLOPES), np.bool_)
     for block in range(1, 9):
@@ -35,8 +41,8 @@ def missed(seed, *, mixed):
             order = chance.permutation(len(units))
             units, labels, lengths = units[order], labels[order], np.ones(len(units), int)
         sums.add(units, labels, lengths, np.arange(1))
-        if block in looks.after:
-            scores = sums.scores(Correlation(), looks, np.zeros(1, np.bool_), np.arange(1))
+        if block in schedule.after:
+            scores = sums.scores(Correlation(), schedule, np.zeros(1, np.bool_), np.arange(1))
             found |= (scores.low[:, 0] > TRUTH) | (scores.high[:, 0] < TRUTH)
     return found
 
@@ -93,15 +99,15 @@ def test_the_jackknife_of_a_mean_is_its_standard_error():
 
 def test_buckets_never_part_a_record():
     lengths = np.random.default_rng(0).integers(1, 9, 100)
-    borders = edges(lengths)
+    borders = bucket_edges(lengths)
     assert set(borders) <= {0, *np.cumsum(lengths)}
     assert borders[-1] == lengths.sum()
 
 
 def test_looks_share_the_error_that_is_allowed():
-    looks = Looks.doubling(59, 2, 0.95)
-    assert looks.after == (2, 4, 8, 16, 32, 59)
-    assert looks.error * len(looks.after) == 1 - 0.95
+    schedule = AnalysisSchedule.doubling(59, 2, 0.95)
+    assert schedule.after == (2, 4, 8, 16, 32, 59)
+    assert schedule.error * len(schedule.after) == 1 - 0.95
 
 
 def test_nothing_is_discovered_among_many_chances():
@@ -110,5 +116,5 @@ def test_nothing_is_discovered_among_many_chances():
 
 
 def test_what_is_too_rare_in_all_records_is_not_waited_for():
-    assert hopeless(np.array([0, 0, 40]), 1000, 3000, 0.01).tolist() == [True, True, False]
-    assert not hopeless(np.array([0, 20]), 1000, 30_000, 0.01).any()
+    assert too_rare_to_wait_for(np.array([0, 0, 40]), 1000, 3000, 0.01).tolist() == [True, True, False]
+    assert not too_rare_to_wait_for(np.array([0, 20]), 1000, 30_000, 0.01).any()

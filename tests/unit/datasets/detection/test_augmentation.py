@@ -5,7 +5,7 @@ import random
 import pytest
 
 from replica.datasets.detection import Table
-from replica.datasets.detection.errors import Change, Example, Policy, learn
+from replica.datasets.detection.augmentation import AugmentationPolicy, Example, Transformation, learn
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def test_any_pair_can_be_learnt_and_any_value_changed():
 
 def test_what_was_seen_in_one_column_alone_stays_there():
     table = Table.of({"size": ["1", "2", "3", "4"], "city": ["Oslo", "Rome", "Bern", "Graz"]})
-    policy = Policy(table, [Example(0, each, f"{each} cm") for each in ("1", "2", "3", "4")])
+    policy = AugmentationPolicy(table, [Example(0, each, f"{each} cm") for each in ("1", "2", "3", "4")])
     drawn = [made for _ in range(200) if (made := policy.draw(random.Random(_)))]
     inside = [value for _, column, value, _ in drawn if column == 0]
     assert len(inside) > 0.8 * len(drawn)
@@ -60,11 +60,11 @@ def test_what_was_seen_in_one_column_alone_stays_there():
 
 def test_what_was_seen_in_several_columns_goes_to_all():
     table = Table.of({name: ["aaa", "bbb", "ccc", "ddd"] for name in "pqrs"})
-    policy = Policy(table, [Example(0, "abc", "axc"), Example(1, "abd", "axd")])
+    policy = AugmentationPolicy(table, [Example(0, "abc", "axc"), Example(1, "abd", "axd")])
     columns = {made[1] for seed in range(200) if (made := policy.draw(random.Random(seed)))}
     assert columns == {0, 1, 2, 3}
 
 
 def test_a_change_that_cannot_be_done_leaves_the_value():
-    assert Change("cut end", " IT").apply("Oslo", random.Random(0)) == "Oslo"
-    assert Change("one", "x").apply("", random.Random(0)) == ""
+    assert Transformation("cut end", " IT").apply("Oslo", random.Random(0)) == "Oslo"
+    assert Transformation("one", "x").apply("", random.Random(0)) == ""

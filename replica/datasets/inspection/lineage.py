@@ -28,7 +28,7 @@ STRONGEST: Final = 10
 """Pairs of a measure that the store itself keeps."""
 
 
-def recorded(
+def run_as_execution(
     run: Callable[[], Findings],
     metadata: Metadata,
     records: Records,

@@ -5,7 +5,7 @@ import pytest
 from replica.client import connect
 from replica.datasets.detection import annotate, detect, wrong_rows
 from replica.metadata import Metadata, WrongState
-from tests.unit.datasets.detection.tables import labelled, orders, spoilt
+from tests.unit.datasets.detection.tables import labelled, orders, with_errors
 
 
 @pytest.fixture
@@ -16,7 +16,7 @@ def md():
 
 def test_lineage_leads_from_the_data_over_the_findings_to_a_model(md):
     clean = orders()
-    dirty = spoilt(clean)
+    dirty = with_errors(clean)
     found = detect(dirty, labelled(dirty, clean, range(10)))
     data = md.publish(md.draft("dataset", "orders", uri="file:orders.csv"))
     note = annotate(md, data, found)

@@ -5,7 +5,7 @@ import re
 import numpy as np
 
 from replica.datasets.detection import Findings, Table
-from replica.datasets.detection.page import page
+from replica.datasets.detection.report import render_report
 
 EVIL = "<script>alert(1)</script>"
 
@@ -16,7 +16,7 @@ def findings(table, probabilities):
 
 def test_text_of_the_table_stays_text():
     table = Table.of({EVIL: [EVIL, "plain"], "b": ["{{ 7 * 7 }}", "\u202egnp.exe"]})
-    shown = page(findings(table, [[0.9, 0.2], [0.1, 0.8]]), EVIL)
+    shown = render_report(findings(table, [[0.9, 0.2], [0.1, 0.8]]), EVIL)
     assert "<script" not in shown
     assert "&lt;script&gt;" in shown
     assert "{{ 7 * 7 }}" in shown
@@ -25,7 +25,7 @@ def test_text_of_the_table_stays_text():
 
 def test_wrong_cells_are_marked_in_their_rows_the_surest_first():
     table = Table.of({"city": ["Wien", "Wiem", "Bern"], "size": ["", "2", "3"]})
-    shown = page(findings(table, [[0.1, 0.6], [0.97, 0.1], [0.1, 0.1]]), "table.csv")
+    shown = render_report(findings(table, [[0.1, 0.6], [0.97, 0.1], [0.1, 0.1]]), "table.csv")
     assert re.findall(r'<th class="number" scope="row">(\d)</th>', shown) == ["2", "1"]
     assert re.findall(r"<mark>(.*?)</mark> <small>(\d+) %", shown) == [
         ("Wiem", "97"),
@@ -34,6 +34,6 @@ def test_wrong_cells_are_marked_in_their_rows_the_surest_first():
 
 
 def test_a_table_without_findings_says_so():
-    shown = page(findings(Table.of({"a": ["1"]}), [[0.1]]), "table.csv")
+    shown = render_report(findings(Table.of({"a": ["1"]}), [[0.1]]), "table.csv")
     assert "0 of 1 cells" in shown
     assert "<mark>" not in shown

@@ -26,7 +26,7 @@ TRIES: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class Transformation:
     """A way to spoil a value: `kind`, and the characters that it puts or takes."""
 
     kind: str
@@ -69,38 +69,38 @@ class Change:
         return value
 
 
-def learn(right: str, wrong: str) -> list[Change]:
+def learn(right: str, wrong: str) -> list[Transformation]:
     """The changes that turn the right value into the wrong one; empty where one stands in the other's place."""
     right, wrong = right[:CHARACTERS_MAX], wrong[:CHARACTERS_MAX]
     if is_missing(wrong) or is_missing(right):
-        return [Change("whole", wrong)]
+        return [Transformation("whole", wrong)]
     if right.lower() == wrong.lower():
         kind = next((kind for kind in ("upper", "lower", "title") if getattr(right, kind)() == wrong), "")
         if kind:
-            return [Change(kind)]
+            return [Transformation(kind)]
     if wrong.startswith(right):
-        return [Change("end", wrong[len(right) :])]
+        return [Transformation("end", wrong[len(right) :])]
     if wrong.endswith(right):
-        return [Change("begin", wrong[: -len(right)])]
+        return [Transformation("begin", wrong[: -len(right)])]
     if right.startswith(wrong):
-        return [Change("cut end", right[len(wrong) :])]
+        return [Transformation("cut end", right[len(wrong) :])]
     if right.endswith(wrong):
-        return [Change("cut begin", right[: -len(wrong)])]
+        return [Transformation("cut begin", right[: -len(wrong)])]
     if Levenshtein.normalized_similarity(right, wrong) < LIKE and len(right) > 2:
         return []
-    found: list[Change] = []
+    found: list[Transformation] = []
     steps = Levenshtein.opcodes(right, wrong)
     if sum(step.tag in {"insert", "delete"} for step in steps) > STEPS_MAX:
-        return [Change("whole", wrong)]
+        return [Transformation("whole", wrong)]
     for step in steps:
         old, new = right[step.src_start : step.src_end], wrong[step.dest_start : step.dest_end]
         if step.tag == "replace":
             for a, b in zip(old, new, strict=True):
-                found.append(Change("each" if right.count(a) > 1 and a not in wrong else "one", b))
+                found.append(Transformation("each" if right.count(a) > 1 and a not in wrong else "one", b))
         elif step.tag == "insert":
-            found.append(Change("put", new))
+            found.append(Transformation("put", new))
         elif step.tag == "delete":
-            found.append(Change("drop") if len(old) == 1 else Change("cut", old))
+            found.append(Transformation("drop") if len(old) == 1 else Transformation("cut", old))
     return found
 
 
@@ -109,15 +109,15 @@ ANY: Final = ("one", "put", "drop", "turn", "swap", "swap", "missing", "foreign"
 
 
 FORMS: Final = (
-    *(Change(kind) for kind in ("upper", "lower", "title")),
-    *(Change("end", ending) for ending in (" ", ".", ".0", "%")),
-    *(Change("begin", beginning) for beginning in (" ", "0")),
-    *(Change("cut", sign) for sign in (" ", "-")),
+    *(Transformation(kind) for kind in ("upper", "lower", "title")),
+    *(Transformation("end", ending) for ending in (" ", ".", ".0", "%")),
+    *(Transformation("begin", beginning) for beginning in (" ", "0")),
+    *(Transformation("cut", sign) for sign in (" ", "-")),
 )
 """Other ways to write a value."""
 
 
-def any_error(table: Table, row: int, column: int, draw: Random) -> str:
+def random_error(table: Table, row: int, column: int, draw: Random) -> str:
     """An error such as any table may have, in place of the value of a cell."""
     value = table.value(row, column)
     kind = draw.choice(ANY)
@@ -131,7 +131,7 @@ def any_error(table: Table, row: int, column: int, draw: Random) -> str:
         return draw.choice(FORMS).apply(value, draw)
     other = table.value(draw.randrange(table.rows), column) or "e"
     letter = draw.choice([draw.choice(other), draw.choice("abcdefghijklmnopqrstuvwxyz0123456789")])
-    return Change(kind, letter).apply(value, draw)
+    return Transformation(kind, letter).apply(value, draw)
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,13 +143,13 @@ class Example:
     wrong: str
 
 
-class Policy:
+class AugmentationPolicy:
     """Draws errors such as were seen, where they may be expected."""
 
     def __init__(self, table: Table, examples: Sequence[Example]) -> None:
         self._table = table
         self._examples = [(each, learn(each.right, each.wrong)) for each in examples]
-        columns: dict[tuple[Change, ...] | None, Counter[int]] = {}
+        columns: dict[tuple[Transformation, ...] | None, Counter[int]] = {}
         for example, changes in self._examples:
             columns.setdefault(self._key(changes), Counter())[example.column] += 1
         # seen twice: in the same column or in another?
@@ -161,7 +161,7 @@ class Policy:
             self._stays[key] = (same + 1) / (pairs + 2) if len(seen) > 1 else 1 - 0.5 / total
 
     @staticmethod
-    def _key(changes: list[Change]) -> tuple[Change, ...] | None:
+    def _key(changes: list[Transformation]) -> tuple[Transformation, ...] | None:
         return tuple(sorted(set(changes), key=repr))[:1] if changes else None
 
     def draw(self, draw: Random) -> tuple[int, int, str, int] | None:

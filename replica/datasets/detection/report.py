@@ -21,7 +21,7 @@ TEXT_MAX: Final = 500
 """What follows in a longer cell is cut off."""
 
 
-def page(findings: Findings, title: str) -> str:
+def render_report(findings: Findings, title: str) -> str:
     """The page as HTML; rows are counted from 1."""
     table, wrong = findings.table, findings.wrong
     worst = np.where(wrong, findings.probabilities, 0.0).max(axis=1)

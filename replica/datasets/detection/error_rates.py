@@ -20,7 +20,7 @@ CLEAN: Final = 0.01
 SIZES: Final = np.geomspace(0.3, 100, 16)
 
 
-class Rates:
+class ErrorRates:
     """The rates of errors of a table's columns.
 
     Args:

@@ -14,12 +14,12 @@ from replica.datasets.detection.dependencies import discover
 from replica.datasets.detection.findings import Findings
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.model import Model
+from replica.datasets.detection.predictions import Predictions
 from replica.datasets.detection.profile import Profile
 from replica.datasets.detection.progress import Progress, silent
 from replica.datasets.detection.propagation import propagate
 from replica.datasets.detection.table import Table
-from replica.datasets.detection.verdicts import Verdicts
-from replica.datasets.detection.voting import Election
+from replica.datasets.detection.voting import GroupVote
 
 THRESHOLD = 0.5
 """From this probability on a cell counts as wrong: probabilities are calibrated."""
@@ -48,23 +48,23 @@ class Detector:
         shape = len(table.columns), table.rows
         self._progress("scoring cells", 0, 1)
         with threadpool_limits(limits=1, user_api="blas"):
-            verdicts = Verdicts(table, self._model.judge(labels).reshape(shape))
+            predictions = Predictions(table, self._model.judge(labels).reshape(shape))
             dependencies = []
             for done, each in enumerate(self._dependencies):
                 self._progress("checking dependencies", done, len(self._dependencies))
-                dependencies.append(Election(table, each).apply(labels, verdicts))
+                dependencies.append(GroupVote(table, each).apply(labels, predictions))
         self._progress("applying labels", 0, 1)
-        propagate(table, labels, verdicts)
-        verdicts.overrule(labels)
+        propagate(table, labels, predictions)
+        predictions.overrule(labels)
         labelled = np.zeros(shape, dtype=bool)
         labelled[labels.columns, labels.rows] = True
         return Findings(
             table,
-            verdicts.probabilities.T.copy(),
+            predictions.probabilities.T.copy(),
             THRESHOLD,
             labelled.T.copy(),
             dependencies=tuple(each for each in dependencies if each.confidence > THRESHOLD),
-            suggested={column: (verdicts.values(column), codes) for column, codes in verdicts.suggested.items()},
+            suggested={column: (predictions.values(column), codes) for column, codes in predictions.suggested.items()},
         )
 
 

@@ -2,21 +2,21 @@
 
 import numpy as np
 
-from replica.datasets.detection.rates import Rates
+from replica.datasets.detection.error_rates import ErrorRates
 from replica.datasets.detection.regression import calibrate, fit, probability
 
 
 def test_a_column_without_labelled_errors_is_clean_where_errors_keep_to_others():
     labelled = np.full(10, 20.0)
-    spread = Rates(np.array([1.0] * 5 + [0] * 5), labelled)
-    apart = Rates(np.array([20.0, 10] + [0] * 8), labelled)
+    spread = ErrorRates(np.array([1.0] * 5 + [0] * 5), labelled)
+    apart = ErrorRates(np.array([20.0, 10] + [0] * 8), labelled)
     assert apart.expected[-1] < spread.expected[-1]
     assert apart.clean[-1] > 0.5 > spread.clean[-1]
 
 
 def test_rates_follow_the_labels_the_more_there_are():
-    few = Rates(np.array([1.0, 0, 0]), np.full(3, 10.0))
-    many = Rates(np.array([30.0, 0, 0]), np.full(3, 300.0))
+    few = ErrorRates(np.array([1.0, 0, 0]), np.full(3, 10.0))
+    many = ErrorRates(np.array([30.0, 0, 0]), np.full(3, 300.0))
     assert abs(many.expected[0] - 0.1) < abs(few.expected[0] - 0.1)
     assert many.strengths[0] > few.strengths[0]
 

@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 
 from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.sheets import Finding, Sheet
+from replica.datasets.inspection.score_matrix import Finding, Sheet
 from replica.datasets.inspection.top_examples import Example
 from replica.output import html_text
 
@@ -45,7 +45,7 @@ h3 { font-size: 1rem; margin: 1rem 0 .2rem } mark { color: inherit; border-radiu
 """
 
 
-def page(
+def render_report(
     title: str,
     read: str,
     hypotheses: tuple[str, ...],

@@ -14,9 +14,9 @@ import numpy as np
 
 from replica.datasets.inspection.errors import InspectionError
 from replica.datasets.inspection.measures import Scores
-from replica.datasets.inspection.probes import Part, training_records
+from replica.datasets.inspection.probes import BlockData, training_records
 from replica.datasets.inspection.records import Array
-from replica.datasets.inspection.resampling import BUCKETS, Looks, edges, jackknife
+from replica.datasets.inspection.resampling import BUCKETS, AnalysisSchedule, bucket_edges, jackknife
 
 UNITS_MAX: Final = 8192
 """Of one group: its covariance matrix is held in memory and factorised."""
@@ -38,7 +38,7 @@ class LinearProbe:
             raise InspectionError("a linear probe's alpha and precision are above 0")
 
 
-class LinearProbing:
+class LinearProbeTrainer:
     """The linear probes of one group of units, for all numeric hypotheses."""
 
     def __init__(self, probe: LinearProbe, units: Array, hypotheses: int) -> None:
@@ -49,37 +49,42 @@ class LinearProbing:
         self.converged = np.ones(hypotheses, np.bool_)
         self._centre, self._means = np.zeros(len(units)), np.zeros(hypotheses)
 
-    def learn(self, parts: Sequence[Part], open_: Array, share: float) -> None:
+    def learn(self, parts: Sequence[BlockData], pending: Array, share: float) -> None:
         """Fit on the training records of each block; ``share`` says how much of all the data has been read."""
         cuts = [int(lengths[: training_records(len(lengths))].sum()) for _, _, lengths in parts]
         training = [(rows[:cut], labels[:cut]) for cut, (rows, labels, _) in zip(cuts, parts, strict=True)]
         self._centre = np.sum([x.sum(axis=0, dtype=float) for x, _ in training], axis=0)[self.units] / sum(cuts)
         self._means = np.sum([y.sum(axis=0, dtype=float) for _, y in training], axis=0) / sum(cuts)
         gram = np.eye(len(self.units)) * self.probe.alpha * share
-        moments = np.zeros((len(self.units), len(open_)))
+        moments = np.zeros((len(self.units), len(pending)))
         for rows, labels in training:
             centred = rows[:, self.units] - self._centre
             gram += centred.T @ centred
-            moments += centred.T @ (labels[:, open_] - self._means[open_])
-        self.coefficients[:, open_] = np.linalg.lstsq(gram, moments, rcond=1e-14)[0]
+            moments += centred.T @ (labels[:, pending] - self._means[pending])
+        self.coefficients[:, pending] = np.linalg.lstsq(gram, moments, rcond=1e-14)[0]
 
-    def judge(self, parts: Sequence[Part], open_: Array, looks: Looks, *, complete: bool) -> dict[str, Scores]:
+    def judge(
+        self, parts: Sequence[BlockData], pending: Array, schedule: AnalysisSchedule, *, complete: bool
+    ) -> dict[str, Scores]:
         """Return the scores of the probe and of its baseline, (1, hypotheses) each."""
         # For training and held-out records: rows, labels, squared labels and squared errors, by bucket.
-        seen, new = np.zeros((2, 4, BUCKETS, len(open_)))
+        seen, new = np.zeros((2, 4, BUCKETS, len(pending)))
         for rows, labels, lengths in parts:
-            wanted = labels[:, open_] - self._means[open_]
-            errors = wanted - (rows[:, self.units] - self._centre) @ self.coefficients[:, open_]
+            wanted = labels[:, pending] - self._means[pending]
+            errors = wanted - (rows[:, self.units] - self._centre) @ self.coefficients[:, pending]
             terms = np.stack([np.ones_like(wanted), wanted, wanted**2, errors**2])
             split = training_records(len(lengths))
-            for sums, borders in ((seen, edges(lengths[:split])), (new, edges(lengths[split:]) + sum(lengths[:split]))):
+            for sums, borders in (
+                (seen, bucket_edges(lengths[:split])),
+                (new, bucket_edges(lengths[split:]) + sum(lengths[:split])),
+            ):
                 for bucket, (begin, end) in enumerate(itertools.pairwise(borders.astype(int))):
                     sums[:, bucket] += terms[:, begin:end].sum(axis=1)
         filled = new[0, :, 0] > 0
         found = {}
         for name, errors in ((self.probe.name, new[3]), ("mean", new[2])):
             estimate = jackknife(_r2, filled, *new[:3], errors)
-            half = np.nan_to_num(estimate.half(looks.error), nan=np.inf, posinf=np.inf)
+            half = np.nan_to_num(estimate.half(schedule.error), nan=np.inf, posinf=np.inf)
             values = (estimate.score, estimate.score - half, np.fmin(estimate.score + half, 1), np.ones_like(half))
             found[name] = Scores(*(each[None] for each in values))
         mine = found[self.probe.name]
@@ -87,7 +92,7 @@ class LinearProbing:
             # More records cannot make the probe better on new records than it is on its own.
             mine.high[:] = np.fmin(mine.high + np.fmax(_r2(*seen.sum(axis=1)) - mine.score, 0), 1)
         ahead = jackknife(np.subtract, filled, new[2], new[3])
-        mine.chance[:] = np.fmin(np.where(ahead.score > 0, ahead.chance() / 2, 1.0) * len(looks.after), 1.0)
+        mine.chance[:] = np.fmin(np.where(ahead.score > 0, ahead.chance() / 2, 1.0) * len(schedule.after), 1.0)
         return found
 
 

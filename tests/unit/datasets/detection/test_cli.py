@@ -13,14 +13,14 @@ from replica.cli.datasets import progress
 from replica.client import connect
 from replica.datasets.detection import read_labels, read_table
 from replica.metadata import Metadata
-from tests.unit.datasets.detection.tables import orders, spoilt
+from tests.unit.datasets.detection.tables import orders, with_errors
 
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory):
     folder = tmp_path_factory.mktemp("tables")
     clean = orders()
-    dirty = spoilt(clean)
+    dirty = with_errors(clean)
     for name, table in (("clean", clean), ("dirty", dirty)):
         with (folder / f"{name}.csv").open("w", newline="", encoding="utf-8") as file:
             csv.writer(file).writerows([list(table), *zip(*table.values(), strict=True)])

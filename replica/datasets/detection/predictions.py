@@ -8,7 +8,7 @@ from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.table import Floats, Ints, Table
 
 
-class Verdicts:
+class Predictions:
     """Arrays are (columns, rows)."""
 
     def __init__(self, table: Table, prior: Floats) -> None:

@@ -36,12 +36,17 @@ def annotate(
     named = version.name or "data"
     data_set = named.rpartition("@")[0] or named
     draft = metadata.draft(
-        "annotation", name or f"{data_set}-errors", of=[version], uri=uri, digest=digest, properties=facts(findings)
+        "annotation",
+        name or f"{data_set}-errors",
+        of=[version],
+        uri=uri,
+        digest=digest,
+        properties=annotation_properties(findings),
     )
     return metadata.publish(draft)
 
 
-def facts(findings: Findings, limit: int = CELLS_MAX) -> dict[str, Any]:
+def annotation_properties(findings: Findings, limit: int = CELLS_MAX) -> dict[str, Any]:
     """What the annotation says: how many cells are wrong in each column, and the surest ones, rows from 0."""
     wrong = findings.wrong.sum(axis=0).tolist()
     return {

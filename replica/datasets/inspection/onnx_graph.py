@@ -8,7 +8,7 @@ from typing import Any, Final
 import numpy as np
 
 from replica.datasets.inspection.errors import InspectionError
-from replica.datasets.inspection.layers import library, resolve
+from replica.datasets.inspection.layers import import_library, resolve
 from replica.datasets.inspection.records import Array
 
 KEEP, FILL, RAW, KEPT = (f"synod.ablation.{name}" for name in ("keep", "fill", "raw", "kept"))
@@ -21,12 +21,12 @@ class Graph:
     """An ONNX model and the values of its graph to inspect."""
 
     def __init__(
-        self, content: bytes, layers: Iterable[str] | Mapping[str, str], whose: str, *, units_first: bool | None
+        self, content: bytes, layers: Iterable[str] | Mapping[str, str], source_name: str, *, units_first: bool | None
     ) -> None:
-        self._onnx, self._runtime = library("onnx"), library("onnxruntime")
+        self._onnx, self._runtime = import_library("onnx"), import_library("onnxruntime")
         self._units_first = units_first
         self._model = model = self._onnx.load_from_string(content)
-        self.layers = resolve(layers, (output for node in model.graph.node for output in node.output), whose)
+        self.layers = resolve(layers, (output for node in model.graph.node for output in node.output), source_name)
         offered = [output.name for output in model.graph.output]
         self._prediction = "logits" if "logits" in offered else offered[0]
         added = [name for name in dict.fromkeys(self.layers.values()) if name not in offered]

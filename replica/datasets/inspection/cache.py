@@ -23,7 +23,7 @@ CACHE_BYTES_MAX: Final = 16 << 30
 """What a cache keeps unless it is told otherwise."""
 
 
-class Shelf(Protocol):
+class ArrayStore(Protocol):
     """Arrays by name."""
 
     def put(self, name: str, array: Array) -> Array:
@@ -33,34 +33,34 @@ class Shelf(Protocol):
         """The array, or None if it is not there."""
 
 
-class Memory:
+class MemoryStore:
     """A shelf that is gone with the process."""
 
     def __init__(self) -> None:
         self._arrays: dict[str, Array] = {}
 
     def put(self, name: str, array: Array) -> Array:
-        """See `Shelf`."""
+        """See `ArrayStore`."""
         self._arrays[name] = array
         return array
 
     def get(self, name: str) -> Array | None:
-        """See `Shelf`."""
+        """See `ArrayStore`."""
         return self._arrays.get(name)
 
 
-class Files:
+class TemporaryFileStore:
     """A shelf of files without a name: memory can leave them to the disk, and they are gone with the process."""
 
     def put(self, name: str, array: Array) -> Array:
-        """See `Shelf`."""
+        """See `ArrayStore`."""
         with tempfile.TemporaryFile() as file:
             mapped: Array = np.memmap(file, array.dtype, "w+", shape=array.shape)
         mapped[...] = array
         return mapped
 
     def get(self, name: str) -> Array | None:
-        """See `Shelf`. There is nothing that another inspection could find."""
+        """See `ArrayStore`. There is nothing that another inspection could find."""
         return None
 
 
@@ -73,14 +73,14 @@ class Cache:
         self._files = Folder(self.folder, bytes_max=bytes_max)
 
     def put(self, name: str, array: Array) -> Array:
-        """See `Shelf`. An array that does not fit within the bound is answered and not kept."""
+        """See `ArrayStore`. An array that does not fit within the bound is answered and not kept."""
         if not self._files.write(_place(name), array.nbytes, lambda file: np.save(file, array, allow_pickle=False)):
             return array
         found = self.get(name)
         return array if found is None else found
 
     def get(self, name: str) -> Array | None:
-        """See `Shelf`. A file that is not whole is as good as none."""
+        """See `ArrayStore`. A file that is not whole is as good as none."""
         try:
             found: Array = np.load(self._files.find(_place(name)), mmap_mode="r", allow_pickle=False)
         except (FileNotFoundError, ValueError, EOFError):

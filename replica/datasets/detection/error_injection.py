@@ -19,7 +19,7 @@ _KEYBOARD: Final = ("1234567890", "qwertyuiop", "asdfghjkl", "zxcvbnm")
 _SPLIT: Final = re.compile(r"(\W+)")
 
 
-def spoil(table: Table, kinds: Sequence[str], rate: float, seed: int) -> Table:
+def inject_errors(table: Table, kinds: Sequence[str], rate: float, seed: int) -> Table:
     """The table with about `rate` of its cells wrong, in equal parts of these kinds."""
     draw = Random(seed)
     columns = [[column.values[code] for code in column.codes] for column in table.columns]
