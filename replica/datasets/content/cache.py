@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from replica.datasets.content.errors import ContentError
-from replica.datasets.folder import Folder
+from replica.datasets.lru_directory import LruDirectory
 
 FOLDER_VARIABLE: Final = "SYNOD_DATA_CACHE"
 """The environment's word for where the cache is."""
@@ -58,7 +58,7 @@ class Cache:
         self._notes = self.folder / "notes"
         self._locks = self.folder / "locks"
         try:
-            self._blocks = Folder(self.folder / "blocks", bytes_max=bytes_max)
+            self._blocks = LruDirectory(self.folder / "blocks", bytes_max=bytes_max)
             self._notes.mkdir(exist_ok=True)
             self._locks.mkdir(exist_ok=True)
         except OSError as error:
@@ -115,7 +115,7 @@ class Cache:
         temporary.write_bytes(content)
         temporary.replace(path)
 
-    def _written(self, folder: Folder, name: str, content: bytes) -> None:
+    def _written(self, folder: LruDirectory, name: str, content: bytes) -> None:
         try:
             folder.write(name, len(content), lambda file: file.write(content))
         except OSError as error:

@@ -24,7 +24,7 @@ from replica.datasets.content.splits import splits_by_name
 from replica.extras import extra
 
 if TYPE_CHECKING:
-    from replica.datasets.content.joining import Joined
+    from replica.datasets.content.joins import Joined
     from replica.datasets.content.table import Table
     from replica.datasets.interfaces import Artifact
 
@@ -210,7 +210,7 @@ class Data:
     def _beside(self) -> list[Joined]:
         """The tables whose rows stand beside them."""
         taken, found = list(self._base._table.schema.names), []
-        from replica.datasets.content.joining import Joined
+        from replica.datasets.content.joins import Joined
 
         for name, part in self.parts.items():
             if part.artifact.type in PARTS_BESIDE and MANIFEST in part.artifact.custom and part.manifest.key:
@@ -252,7 +252,7 @@ class Data:
         if rows < 1:
             raise ValueError(f"rows is the size of a batch, at least 1, not {rows}")
         schema, table = self.schema, self._base._table
-        from replica.datasets.content.conditions import conditions_of, kept
+        from replica.datasets.content.filters import conditions_of, kept
         from replica.datasets.content.table import all_of
 
         wanted = self._schema_of(columns).names
@@ -360,7 +360,7 @@ class Data:
     def _materialize(self, columns: list[str], filters: Any) -> Path:
         import pyarrow as pa
 
-        from replica.datasets.content.conditions import conditions_of
+        from replica.datasets.content.filters import conditions_of
 
         schema = self._schema_of(columns)
 

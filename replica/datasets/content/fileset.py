@@ -8,12 +8,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from replica.datasets.content.block_fetcher import Fetcher, learn
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.errors import NoData, Unchecked
-from replica.datasets.content.fetching import Fetcher, learn
+from replica.datasets.content.file_reader import Reader
 from replica.datasets.content.listing import check_name
 from replica.datasets.content.manifest import MANIFEST, File, Manifest
-from replica.datasets.content.reading import Reader
 from replica.datasets.content.sources import Source, file_name, names_directory
 
 

@@ -10,11 +10,11 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.conditions import Condition, kept
 from replica.datasets.content.connectors import FileWarn, connector
-from replica.datasets.content.connectors.kinds import TYPES
 from replica.datasets.content.connectors.schemas import batch_of, conform
+from replica.datasets.content.connectors.type_inference import TYPES
 from replica.datasets.content.errors import NotATable
+from replica.datasets.content.filters import Condition, kept
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.manifest import File, Manifest
 from replica.datasets.content.partitions import partition_values

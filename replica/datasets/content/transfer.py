@@ -18,13 +18,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.digesting import Meter, Progress, digest_file, for_each, matches, metered
+from replica.datasets.content.digests import Meter, Progress, digest_file, for_each, matches, metered
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName, warn_about
-from replica.datasets.content.fileset import FileSet
-from replica.datasets.content.listing import check_name, list_files
-from replica.datasets.content.manifest import LAYOUT, MANIFEST, MANIFEST_BYTES_MAX, File, Manifest, digest_of_all
-from replica.datasets.content.sources import Source, absolute_uri, is_web
-from replica.datasets.content.storing import (
+from replica.datasets.content.file_store import (
     store_file,
     store_files,
     store_manifest,
@@ -32,6 +28,10 @@ from replica.datasets.content.storing import (
     write_atomically,
     write_errors,
 )
+from replica.datasets.content.fileset import FileSet
+from replica.datasets.content.listing import check_name, list_files
+from replica.datasets.content.manifest import LAYOUT, MANIFEST, MANIFEST_BYTES_MAX, File, Manifest, digest_of_all
+from replica.datasets.content.sources import Source, absolute_uri, is_web
 
 __all__ = ["Upload", "upload", "download"]
 

@@ -6,12 +6,12 @@ import datetime as dt
 import io
 from typing import Any
 
-from replica.datasets.annotations import misplaced
 from replica.datasets.content.delimited.detection import SAMPLE_LINES
 from replica.datasets.content.delimited.headers import MISSING, find_header, named
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions, Warn
+from replica.datasets.non_data_rows import misplaced
 from replica.extras import extra
 
 

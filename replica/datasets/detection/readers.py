@@ -18,7 +18,7 @@ from replica.datasets.content.errors import NotATable, warn_about
 from replica.datasets.content.options import ReadOptions, read_options
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.table import Table, TableError
-from replica.datasets.separated import NotSeparated, rows_of
+from replica.datasets.simple_csv import CsvError, parse_csv
 from replica.textfiles import read_text
 
 CELLS_MAX: Final = 20_000_000
@@ -71,8 +71,8 @@ def read_labels(path: str | Path, table: Table) -> Labels:
 def read_rows(path: str | Path) -> tuple[list[str], list[list[str]]]:
     """The header and the rows of a file, all as wide as the header. Raises `TableError`, `TextFileError`, `OSError`."""
     try:
-        return rows_of(unicodedata.normalize("NFC", read_text(path)))
-    except NotSeparated as error:
+        return parse_csv(unicodedata.normalize("NFC", read_text(path)))
+    except CsvError as error:
         raise TableError(f"{path}: {error}") from None
 
 

@@ -16,8 +16,8 @@ from typing import Final, Protocol
 
 import numpy as np
 
-from replica.datasets.folder import Folder
 from replica.datasets.inspection.records import Array
+from replica.datasets.lru_directory import LruDirectory
 
 CACHE_BYTES_MAX: Final = 16 << 30
 """What a cache keeps unless it is told otherwise."""
@@ -70,7 +70,7 @@ class Cache:
     def __init__(self, folder: str | os.PathLike[str], *, bytes_max: int = CACHE_BYTES_MAX) -> None:
         self.folder = Path(folder)
         self.bytes_max = bytes_max
-        self._files = Folder(self.folder, bytes_max=bytes_max)
+        self._files = LruDirectory(self.folder, bytes_max=bytes_max)
 
     def put(self, name: str, array: Array) -> Array:
         """See `ArrayStore`. An array that does not fit within the bound is answered and not kept."""

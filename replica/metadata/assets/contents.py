@@ -86,7 +86,7 @@ class ContentStore:
             raise InvalidValue("the digest is computed from data=, so leave digest= out")
         with extra("data", "numpy", "pyarrow"):
             from replica.datasets.content.manifest import MANIFEST
-            from replica.datasets.content.writing import key_of, write
+            from replica.datasets.content.publisher import key_of, write
 
         parts = [id_of(each) for each in of]
         revision = await self._db.at(None)

@@ -9,9 +9,9 @@ from typing import Any
 import pyarrow as pa
 
 from replica.datasets.content.connectors import FileWarn, Form
-from replica.datasets.content.connectors.cells import Columns, text_batches
-from replica.datasets.content.connectors.kinds import TYPES, converted, resolve_kinds
 from replica.datasets.content.connectors.schemas import batch_of
+from replica.datasets.content.connectors.text_columns import Columns, text_batches
+from replica.datasets.content.connectors.type_inference import TYPES, converted, resolve_kinds
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.content.workbooks import Sheet

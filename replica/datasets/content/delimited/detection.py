@@ -13,12 +13,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.datasets.annotations import ROWS_LOOKED_AT, may_be_totals, misplaced
 from replica.datasets.content.delimited.dialect import FENCE, Dialect, is_blank, is_empty, open_lines, parse, read_rows
 from replica.datasets.content.delimited.headers import MISSING, find_header, is_evident_header, named, shape
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile, suffix_of
 from replica.datasets.content.options import ReadOptions, Warn
+from replica.datasets.non_data_rows import ROWS_LOOKED_AT, may_be_totals, misplaced
 
 SAMPLE_LINES: Final = 300
 SAMPLE_BYTES: Final = 1 << 16

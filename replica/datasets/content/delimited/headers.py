@@ -9,7 +9,7 @@ from typing import Final
 
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.options import ReadOptions, Warn
-from replica.datasets.separated import filled
+from replica.datasets.simple_csv import filled
 
 Row = list[str]
 

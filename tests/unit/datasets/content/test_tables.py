@@ -10,7 +10,7 @@ import pyarrow.compute as pc
 import pytest
 
 from replica.datasets.content import ContentError, NotATable
-from replica.datasets.content.reading import Reader
+from replica.datasets.content.file_reader import Reader
 
 ROWS = """id,postcode,size,city,joined,member
 1,00123,1.50,Oslo,2024-01-05,true

@@ -17,7 +17,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from replica.datasets.content import ContentError, DataWarning, NotATable, ReadOptions
-from replica.datasets.content.connectors import jsonlines, separated
+from replica.datasets.content.connectors import delimited_text, jsonlines
 
 
 def rows(data):
@@ -229,7 +229,7 @@ def test_what_is_odd_far_into_a_file_is_found(table):
 
 @pytest.mark.parametrize("characters", range(1, 30, 4))
 def test_pieces_end_between_rows(table, monkeypatch, characters):
-    monkeypatch.setattr(separated, "PIECE_CHARACTERS", characters)
+    monkeypatch.setattr(delimited_text, "PIECE_CHARACTERS", characters)
     data = table("t.csv", "a,b\n" + '5" disk,"x\n""\ny"\r\n"\n",z\n' * 3)
     assert data.manifest.form["dialects"][0]["regular"]
     assert rows(data)[1:] == [['5" disk', 'x\n"\ny'], ["\n", "z"]] * 3
@@ -417,7 +417,7 @@ def test_publishing_says_at_once_that_a_table_cannot_be_read(table):
 def test_what_the_csv_module_writes_comes_back(table, monkeypatch):
     chance = random.Random(0)
     for _ in range(40):
-        monkeypatch.setattr(separated, "PIECE_CHARACTERS", chance.randint(1, 40))
+        monkeypatch.setattr(delimited_text, "PIECE_CHARACTERS", chance.randint(1, 40))
         width, separator = chance.randint(2, 4), chance.choice(",;\t|")
         cells = [["x" + "".join(chance.choices('a ,;\t|"\n\rü', k=4)) for _ in range(width)] for _ in range(5)]
         expected = [[f"name_{letter}" for letter in "abcd"[:width]], *cells]

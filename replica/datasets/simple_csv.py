@@ -22,11 +22,11 @@ _NAME: Final = re.compile(r"[^\W\d][^\d]*\d{0,3}")
 """What a column may be called below the name of its group. What has other digits is a value."""
 
 
-class NotSeparated(ValueError):
+class CsvError(ValueError):
     """The text is no such table; what is said begins with the line where that is known."""
 
 
-def rows_of(text: str) -> tuple[list[str], list[list[str]]]:
+def parse_csv(text: str) -> tuple[list[str], list[list[str]]]:
     """The header and the rows of a text whose lines end with ``\\n``, all as wide as the header.
 
     Raises:
@@ -46,13 +46,13 @@ def rows_of(text: str) -> tuple[list[str], list[list[str]]]:
     try:
         rows = [(reader.line_num, row) for row in reader if row]
     except csv.Error as error:
-        raise NotSeparated(f"line {reader.line_num} is not CSV: {error}") from None
+        raise CsvError(f"line {reader.line_num} is not CSV: {error}") from None
     finally:
         csv.field_size_limit(usual)
     if max((len(row) for _, row in rows), default=0) > 1:  # in a table of one column an empty cell is a row
         rows = [(line, row) for line, row in rows if filled(row)]
     if not any(filled(row) for _, row in rows):
-        raise NotSeparated("is empty")
+        raise CsvError("is empty")
     width = max(filled(row) for _, row in rows[:SAMPLE_LINES])
     while width > 1 and len(rows) > 1 and _above_header(rows[0][1], rows[1][1], width):
         rows.pop(0)
@@ -62,7 +62,7 @@ def rows_of(text: str) -> tuple[list[str], list[list[str]]]:
         rows = [(line, row[: len(header)] if len(row) > len(header) else row) for line, row in rows]
     for line, row in rows[1:]:
         if len(row) > len(header):
-            raise NotSeparated(
+            raise CsvError(
                 f"line {line} has {len(row)} cells and the header {len(header)}: "
                 "put quotes around a cell that holds the separator"
             )

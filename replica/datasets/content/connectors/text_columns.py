@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from replica.datasets.content.connectors.kinds import Kind
+from replica.datasets.content.connectors.type_inference import Kind
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions

@@ -26,7 +26,7 @@ LOOK_SHARE: Final = 1 / 32
 """The folder is listed again when this process has added so much of the bound: others may add, too."""
 
 
-class Folder:
+class LruDirectory:
     """Files by their relative path."""
 
     def __init__(self, path: str | os.PathLike[str], *, bytes_max: int) -> None:
@@ -42,8 +42,8 @@ class Folder:
         self._listed = False
         """Listing is deferred to the first write: a reader of a million cached files does not need it."""
 
-    def __reduce__(self) -> tuple[Callable[..., Folder], tuple[Path]]:
-        return partial(Folder, bytes_max=self.bytes_max), (self.path,)  # another process counts for itself
+    def __reduce__(self) -> tuple[Callable[..., LruDirectory], tuple[Path]]:
+        return partial(LruDirectory, bytes_max=self.bytes_max), (self.path,)  # another process counts for itself
 
     def _look(self) -> list[tuple[float, int, Path]]:
         """When each file was last read, its size, and where it is."""

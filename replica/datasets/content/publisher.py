@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
+from replica.datasets.content.block_fetcher import Fetcher
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.digesting import Meter, digest_file, for_each
+from replica.datasets.content.digests import Meter, digest_file, for_each
 from replica.datasets.content.discovery import describe
 from replica.datasets.content.errors import (
     AccessDenied,
@@ -27,13 +28,12 @@ from replica.datasets.content.errors import (
     WrongKey,
     warn_about,
 )
-from replica.datasets.content.fetching import Fetcher
+from replica.datasets.content.file_reader import Reader
+from replica.datasets.content.file_store import store_file, store_files, store_manifest, unique_name, write_errors
 from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import MANIFEST, File, Manifest, digest_of_all
 from replica.datasets.content.options import ReadOptions, read_options
-from replica.datasets.content.reading import Reader
 from replica.datasets.content.sources import Source, absolute_uri, file_name, is_web, local_path, names_directory
-from replica.datasets.content.storing import store_file, store_files, store_manifest, unique_name, write_errors
 
 if TYPE_CHECKING:
     from replica.datasets.interfaces import Artifact
@@ -195,7 +195,7 @@ def _check_key(manifest: Manifest, open_file: Any, key: tuple[str, ...], whose: 
     """Raise `WrongKey` unless each row has a key of its own."""
     import pyarrow as pa
 
-    from replica.datasets.content.joining import Keys
+    from replica.datasets.content.joins import Keys
     from replica.datasets.content.table import Table
 
     if not manifest.format:

@@ -5,7 +5,7 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replica.datasets.content.cutting import USUAL_MIN, blocks_of, usual_size
+from replica.datasets.content.chunker import USUAL_MIN, blocks_of, usual_size
 
 
 def cut(content, usual=1024, piece=1000):

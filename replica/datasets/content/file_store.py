@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from replica.datasets.content.digesting import Meter, digest_file, for_each, matches, metered
+from replica.datasets.content.digests import Meter, digest_file, for_each, matches, metered
 from replica.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
 from replica.datasets.content.listing import RESERVED_PREFIX
 from replica.datasets.content.manifest import File, Manifest

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
-from replica.datasets.content.fetching import Fetcher
+from replica.datasets.content.block_fetcher import Fetcher
 
 FETCHERS: Final = 4
 """Blocks of one file that are on their way at once."""

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.cutting import blocks_of, usual_size
+from replica.datasets.content.chunker import blocks_of, usual_size
 from replica.datasets.content.manifest import File, packed
 from replica.datasets.content.sources import Source
 

@@ -13,15 +13,15 @@ import pyarrow.csv as arrow_csv
 from msgspec.structs import replace
 
 from replica.datasets.content.connectors import FileWarn, Form
-from replica.datasets.content.connectors.cells import Columns, text_batches
-from replica.datasets.content.connectors.kinds import COMMA, TYPES, converted, resolve_kinds
 from replica.datasets.content.connectors.schemas import batch_of
+from replica.datasets.content.connectors.text_columns import Columns, text_batches
+from replica.datasets.content.connectors.type_inference import COMMA, TYPES, converted, resolve_kinds
 from replica.datasets.content.delimited.detection import LINES, detect
 from replica.datasets.content.delimited.dialect import Dialect, read_pieces, read_rows
 from replica.datasets.content.delimited.headers import MISSING
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
-from replica.datasets.separated import rows_of
+from replica.datasets.simple_csv import parse_csv
 from replica.textfiles import decode_text
 
 PIECE_CHARACTERS: Final = 4 << 20
@@ -78,7 +78,7 @@ class Separated:
         file, rows = self._files[index], None
         if self._form.get("way") == "untidy":
             with file.open() as stream:
-                return text_batches(*rows_of(decode_text(stream.read(), file.name)))
+                return text_batches(*parse_csv(decode_text(stream.read(), file.name)))
         if "way" in self._form:
             skip = 1 + sum(name.count("\n") for name in self._kinds)
             dialect = Dialect(names=tuple(self._kinds), separator=self._form["delimiter"], skip=skip, multiline=True)

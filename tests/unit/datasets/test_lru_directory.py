@@ -2,15 +2,15 @@
 
 from contextlib import suppress
 
-from replica.datasets.folder import Folder
+from replica.datasets.lru_directory import LruDirectory
 
 
-def held(folder: Folder) -> int:
+def held(folder: LruDirectory) -> int:
     return sum(path.stat().st_size for path in folder.path.glob("*/*"))
 
 
 def test_what_is_being_written_counts_before_it_is_there(tmp_path):
-    folder = Folder(tmp_path, bytes_max=100)
+    folder = LruDirectory(tmp_path, bytes_max=100)
     kept = []
 
     def write(file):
@@ -27,7 +27,7 @@ def test_what_is_being_written_counts_before_it_is_there(tmp_path):
 
 
 def test_a_write_that_fails_takes_no_room(tmp_path):
-    folder = Folder(tmp_path, bytes_max=100)
+    folder = LruDirectory(tmp_path, bytes_max=100)
     for _ in range(3):
         with suppress(ZeroDivisionError):
             folder.write("a/b", 90, lambda _file: 1 / 0)

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.cutting import blocks_of
+from replica.datasets.content.chunker import blocks_of
 from replica.datasets.content.errors import Changed, ContentError
 from replica.datasets.content.manifest import Block, File, packed
 from replica.datasets.content.sources import NoRanges, Source, file_name
