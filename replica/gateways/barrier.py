@@ -41,7 +41,7 @@ class ReadBarrier:
 
     def __init__(
         self,
-        core: Engine,
+        engine: Engine,
         history: Callable[[], History],
         ask: Callable[[Waiter, Get], None],
         timeout_s: float,
@@ -49,7 +49,7 @@ class ReadBarrier:
     ) -> None:
         """``ask`` sends a read to the leader, ``check`` runs before each answer. Both may raise `SynodError`."""
         self._check = check
-        self._core = core
+        self._engine = engine
         self._history = history
         self._ask = ask
         self._timeout_s = timeout_s
@@ -78,15 +78,15 @@ class ReadBarrier:
             else:
                 self._events.call_soon(self._start_round)
 
-    async def applied(self, revision: int, compacted: int) -> None:
+    async def wait_applied(self, revision: int, compacted: int) -> None:
         """Return when this replica has applied a revision and a compaction. Raises `Unavailable` after the timeout."""
         reached = partial(self._has_applied, revision, compacted)
         try:
             async with asyncio.timeout(self._timeout_s):
                 while not reached():
-                    if self._core.loop.halted:
+                    if self._engine.loop.halted:
                         raise Unavailable("the replica has stopped")
-                    await self._core.loop.until(reached)
+                    await self._engine.loop.until(reached)
         except TimeoutError:
             raise Unavailable("this replica does not follow the leader") from None
 
@@ -123,7 +123,7 @@ class ReadBarrier:
             self._release()
         else:
             # A follower defers applying for up to 5 ms while nothing waits for it.
-            self._core.loop.wake()
+            self._engine.loop.wake()
             self._applying = self._events.create_task(self._release_when_applied(result.revision))
 
     def set_exception(self, error: BaseException, /) -> None:
@@ -141,7 +141,7 @@ class ReadBarrier:
 
     async def _release_when_applied(self, revision: int) -> None:
         try:
-            await self.applied(revision, self._compacted)
+            await self.wait_applied(revision, self._compacted)
         except SynodError as error:
             self._fail(error)
         else:

@@ -3,8 +3,8 @@
 A gateway may run on any replica. What changes something goes, in a session like any client's, to the leader: by plain
 calls when that is this replica, else over a connection to where the leader listens for its peers. So a write takes
 effect once even when the leader is lost while it is under way. Reads are answered from this replica's own state, after
-`Store.catch_up` has made sure that it reflects everything acknowledged before. A put that comes alone to the leader
-itself needs no session (`replica.gateways.shortcut`).
+`Store.read_barrier` has made sure that it reflects everything acknowledged before. A put that comes alone to the leader
+itself needs no session (`replica.gateways.direct_put`).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.wire import typed as wire
 
 from .barrier import ReadBarrier
-from .shortcut import Shortcut
+from .direct_put import DirectPut
 
 __all__ = ["Peers", "Storage", "Store"]
 
@@ -78,15 +78,15 @@ class Storage(Protocol):
 class Store:
     """The state behind one gateway, on the event loop of its replica."""
 
-    def __init__(self, core: Engine, peers: Peers, storage: Storage) -> None:
-        self.core = core
+    def __init__(self, engine: Engine, peers: Peers, storage: Storage) -> None:
+        self.engine = engine
         self.storage = storage
         self.told = 0
         """The highest revision that a client was told here. The leader's answer may come before it is applied here."""
-        self._port = _Port(core, peers)
+        self._port = _Port(engine, peers)
         self._connection: Connection | None = None
-        self._shortcut = Shortcut(core, self.put_for, REQUEST_TIMEOUT_S)
-        self._barrier = ReadBarrier(core, lambda: self.history, self._read_for, REQUEST_TIMEOUT_S, self._check_import)
+        self._direct_put = DirectPut(engine, self.put_for, REQUEST_TIMEOUT_S)
+        self._barrier = ReadBarrier(engine, lambda: self.history, self._read_for, REQUEST_TIMEOUT_S, self._check_import)
 
     async def close(self) -> None:
         """Say goodbye to the cluster."""
@@ -100,38 +100,38 @@ class Store:
     @property
     def history(self) -> History:
         """All that this replica has applied, by revisions. Raises `Unsupported` where there is no such thing."""
-        machine = self.core.state.ordered
+        machine = self.engine.state.ordered
         if machine is None:
             raise Unsupported(
-                f"the protocol {self.core.config.protocol.name!r} orders commands by object, and this needs one order"
+                f"the protocol {self.engine.config.protocol.name!r} orders commands by object, and this needs one order"
             )
         return machine.history
 
     def check(self) -> None:
         """Raises `SynodError` when nobody can be served here."""
-        if problem := self.core.availability.reason:
+        if problem := self.engine.availability.reason:
             raise Unavailable(problem)
-        if self.core.state.ordered is None:
+        if self.engine.state.ordered is None:
             _ = self.history
         self._check_import()
 
     def _check_import(self) -> None:
         """Refuse while an import is open, which may have begun after a read was admitted."""
-        machine = self.core.state.ordered
+        machine = self.engine.state.ordered
         if machine is not None and machine.importer.open:
             raise Importing(IMPORTING)
 
     @property
     def configuration(self) -> Configuration:
         """The members as they are."""
-        return self.core.driver.configuration
+        return self.engine.driver.configuration
 
     async def run(self, history: History, steps: Steps[T], describe: Callable[[], str]) -> T:
         """Run steps that read ``history`` in slices. Raises `Unavailable` if a snapshot replaces it meanwhile."""
         try:
             if history is not self.history:
                 raise JobInterrupted("the state was replaced")
-            return await self.core.slicer.run(steps, describe)
+            return await self.engine.slicer.run(steps, describe)
         except JobInterrupted as error:
             raise Unavailable(str(error)) from None
 
@@ -154,7 +154,7 @@ class Store:
 
     async def collect_garbage(self, revision: int) -> None:
         """Return when this replica has removed what a compaction at ``revision`` has freed. Raises `SynodError`."""
-        await self._barrier.applied(revision, revision)
+        await self._barrier.wait_applied(revision, revision)
         try:
             await self.storage.collect_garbage()
         except NodeFailure as error:
@@ -167,7 +167,7 @@ class Store:
         except NodeFailure as error:
             raise Refused(str(error)) from None
 
-    async def catch_up(self) -> None:
+    async def read_barrier(self) -> None:
         """Return when this replica's state reflects everything that was acknowledged before the call.
 
         Concurrent calls share a read-index round. Raises `SynodError`.
@@ -180,22 +180,22 @@ class Store:
         """Read a key linearizably, without a future: ``waiter`` gets `Got`, or a `SynodError`."""
         self._barrier.wait(waiter, key, alone=alone)
 
-    async def applied(self, revision: int) -> None:
+    async def wait_applied(self, revision: int) -> None:
         """Return when this replica has applied a revision that the leader has. Raises `SynodError`."""
         while self.history.revision < revision:
             # By being asked, the leader tells everybody how far it has come; else they would learn of it by and by.
-            await self.catch_up()
+            await self.read_barrier()
 
-    async def follow(self) -> None:
-        """`catch_up` for what is answered without a leader as well: a failure is no error."""
+    async def try_read_barrier(self) -> None:
+        """`read_barrier` for what is answered without a leader as well: a failure is no error."""
         with suppress(SynodError):
-            await self.catch_up()
+            await self.read_barrier()
 
-    async def follow_told(self) -> None:
+    async def wait_for_acknowledged(self) -> None:
         """Have the state reflect what was acknowledged here. A replica that is cut off tries once, and goes on."""
         told = self.told
         if self.history.revision < told:
-            await self.follow()
+            await self.try_read_barrier()
             if self.told == told:
                 self.told = 0
 
@@ -207,7 +207,7 @@ class Store:
 
     def put_for(self, waiter: Waiter, put: Put, *, alone: bool = False) -> None:
         """The same for a put, without a future. ``alone``: no other is likely to follow. Raises `SynodError`."""
-        if not (alone and self._shortcut.take(waiter, put)):
+        if not (alone and self._direct_put.take(waiter, put)):
             self.write_for(waiter, put, alone=alone)
 
     def write_for(self, waiter: Waiter, operation: AnyOperation, *, alone: bool) -> None:
@@ -224,7 +224,7 @@ class Store:
     def _connected(self) -> Connection:
         if self._connection is None:
             self.check()
-            self._connection = Connection(self._port, cluster=self.core.config.cluster)
+            self._connection = Connection(self._port, cluster=self.engine.config.cluster)
         return self._connection
 
 
@@ -234,31 +234,31 @@ class Store:
 class _Port:
     """A client's port to the replicas, by the addresses at which they tell clients to find them."""
 
-    def __init__(self, core: Engine, peers: Peers) -> None:
-        self._core = core
+    def __init__(self, engine: Engine, peers: Peers) -> None:
+        self._engine = engine
         self._peers = peers
 
     @property
     def endpoints(self) -> Sequence[str]:
         """This replica first."""
-        own = self._core.config.replica
-        members = sorted(self._core.driver.configuration.members, key=lambda member: member.replica != own)
+        own = self._engine.config.replica
+        members = sorted(self._engine.driver.configuration.members, key=lambda member: member.replica != own)
         return [self._name(member) for member in members]
 
     def _name(self, member: Member) -> str:
-        return self._core.address_of(member)[1] or f"replica {member.replica}"
+        return self._engine.address_of(member)[1] or f"replica {member.replica}"
 
     async def attach(self, endpoint: str, hello: wire.Hello) -> _Inner | GrpcStream:
         """Open a stream. Raises `StreamLost`."""
-        members = self._core.driver.configuration.members
+        members = self._engine.driver.configuration.members
         member = next((each for each in members if self._name(each) == endpoint), None)
         if member is None:
             raise StreamLost(f"{endpoint}: no member listens there")
-        if member.replica == self._core.config.replica:
-            return _Inner(self._core, hello)
+        if member.replica == self._engine.config.replica:
+            return _Inner(self._engine, hello)
         if not self._peers.reaches(member.replica):
             raise StreamLost(f"{endpoint}: it cannot be reached")
-        outer = _Outer(self._core, self._peers, member.replica, endpoint)
+        outer = _Outer(self._engine, self._peers, member.replica, endpoint)
         outer.put(wire.ClientFrame(hello=hello))
         return outer
 
@@ -273,9 +273,9 @@ class _Port:
 class _Inner:
     """An attachment to the sessions of this very replica."""
 
-    def __init__(self, core: Engine, hello: wire.Hello) -> None:
-        self._sessions = core.sessions
-        self._attachment = core.sessions.attach(on_wake=self._woken)
+    def __init__(self, engine: Engine, hello: wire.Hello) -> None:
+        self._sessions = engine.sessions
+        self._attachment = engine.sessions.attach(on_wake=self._woken)
         self._listener: Listener | None = None
         self._due = False
         self._taking = False
@@ -352,10 +352,10 @@ class _Inner:
 class _Outer(GrpcStream):
     """An attachment to another replica, where it listens for its peers."""
 
-    def __init__(self, core: Engine, peers: Peers, peer: ReplicaId, endpoint: str) -> None:
+    def __init__(self, engine: Engine, peers: Peers, peer: ReplicaId, endpoint: str) -> None:
         self._peers = peers
         self._peer = peer
-        frames = core.config.limits.frame_bytes_max + FRAME_BYTES_MAX
+        frames = engine.config.limits.frame_bytes_max + FRAME_BYTES_MAX
         super().__init__(peers.channel(peer, message_bytes_max=frames), endpoint, peers.introduction(), None)
 
     def listen(self, listener: Listener) -> None:

@@ -26,7 +26,7 @@ LEASES = [0, 0, 0, 11, 12, 13]
 READY_S = 20.0
 
 
-class Asked(NamedTuple):
+class RpcRequest(NamedTuple):
     """One request."""
 
     path: str
@@ -46,11 +46,11 @@ class Requests:
         self.revision = 1
         """As the last answer had it."""
 
-    def __iter__(self) -> Iterator[Asked]:
+    def __iter__(self) -> Iterator[RpcRequest]:
         while True:
             yield self._next()
 
-    def _next(self) -> Asked:
+    def _next(self) -> RpcRequest:
         kinds = [
             (30, "/etcdserverpb.KV/Put", self._single_put, pb.PutResponse),
             (25, "/etcdserverpb.KV/Range", self._range, pb.RangeResponse),
@@ -63,7 +63,7 @@ class Requests:
             (1, "/etcdserverpb.Lease/LeaseLeases", pb.LeaseLeasesRequest, pb.LeaseLeasesResponse),
         ]
         _, path, make, answer = self._random.choices(kinds, [kind[0] for kind in kinds])[0]
-        return Asked(path, make(), answer)
+        return RpcRequest(path, make(), answer)
 
     def _maybe(self, share: float) -> bool:
         return self._random.random() < share
@@ -230,7 +230,7 @@ async def call(channel: Channel, method: str, request: Any, answer: Any, **optio
     return answer.FromString(await channel.unary(f"/{package}.{method}", request.SerializeToString(), **options))
 
 
-async def ask(channel: Channel, asked: Asked) -> Any:
+async def ask(channel: Channel, asked: RpcRequest) -> Any:
     """The answer, or the error."""
     try:
         return asked.answer.FromString(
@@ -262,7 +262,7 @@ async def difference(
     Both begin with no keys.
     """
     requests = kind(seed, large=large)
-    latest = Asked("/etcdserverpb.KV/Range", pb.RangeRequest(key=b"a"), pb.RangeResponse)
+    latest = RpcRequest("/etcdserverpb.KV/Range", pb.RangeRequest(key=b"a"), pb.RangeResponse)
     channel = Channel(theirs, keepalive_s=None, message_bytes_max=RESPONSE_BYTES_MAX)
     others = [Channel(address, message_bytes_max=RESPONSE_BYTES_MAX) for address in ours]
     try:
@@ -282,7 +282,7 @@ async def difference(
     return None
 
 
-class Watching:
+class StreamClient:
     """A stream of watches, as its client sees it."""
 
     def __init__(
@@ -342,11 +342,11 @@ def watches(seed: int, revision: int, count: int = 12) -> list[pb.WatchCreateReq
     return made
 
 
-async def watched(address: str, asked: list[pb.WatchCreateRequest]) -> dict[int, list[Any]]:
+async def collect_watch_events(address: str, asked: list[pb.WatchCreateRequest]) -> dict[int, list[Any]]:
     """What each of the watches is told until it has heard of `LAST`, or ends; -1: what is said of those refused."""
     told: dict[int, list[Any]] = {}
     async with Channel(address, keepalive_s=None, message_bytes_max=RESPONSE_BYTES_MAX) as channel:
-        watching = Watching(channel)
+        watching = StreamClient(channel)
         for create in asked:
             watching.ask(create_request=create)
         waiting = len(asked)
@@ -361,7 +361,7 @@ async def watched(address: str, asked: list[pb.WatchCreateRequest]) -> dict[int,
 
 
 async def compact_and_watch(address: str, seed: int) -> dict[int, list[Any]]:
-    """Write and delete, compact at one of those revisions, and watch from around it; as `watched`."""
+    """Write and delete, compact at one of those revisions, and watch from around it; as `collect_watch_events`."""
     chance = random.Random(seed)
     keys = chance.sample([key for key in KEYS + LONG_KEYS if key != LAST.key], 4)
     puts = [pb.RequestOp(request_put=pb.PutRequest(key=key, value=b"1")) for key in keys]
@@ -376,7 +376,7 @@ async def compact_and_watch(address: str, seed: int) -> dict[int, list[Any]]:
     for create in asked:
         create.start_revision = revision + create.watch_id % 3 - 1
     asked.append(pb.WatchCreateRequest(watch_id=99, key=b"\x00", range_end=b"\x00", start_revision=revision))
-    return await watched(address, asked)
+    return await collect_watch_events(address, asked)
 
 
 @contextlib.asynccontextmanager
@@ -417,7 +417,7 @@ async def etcd_cluster(folder: Path, count: int) -> AsyncIterator[dict[str, int]
 
 async def _answers(address: str) -> bool:
     async with Channel(address, keepalive_s=None) as channel:
-        asked = Asked("/etcdserverpb.Maintenance/Status", pb.StatusRequest(), pb.StatusResponse)
+        asked = RpcRequest("/etcdserverpb.Maintenance/Status", pb.StatusRequest(), pb.StatusResponse)
         return not isinstance(await ask(channel, asked), RpcError)
 
 

@@ -20,7 +20,7 @@ from .administration import refuse_auth_change
 from .headers import Headers
 from .services import Method
 
-__all__ = ["Access", "check", "demand"]
+__all__ = ["AuthService", "check_permissions", "require_role"]
 
 SERVICE: Final = "etcdserverpb.Auth"
 
@@ -28,7 +28,7 @@ TOKEN_FIELDS: Final = frozenset({"token", "authorization"})
 """Where clients show their tokens: those of gRPC in the first, those over HTTP in the second."""
 
 
-def demand(grant: Grant | None, role: Role, what: str) -> None:
+def require_role(grant: Grant | None, role: Role, what: str) -> None:
     """Raises `RpcError` when the caller's role does not reach so far."""
     if grant is not None:
         try:
@@ -37,7 +37,7 @@ def demand(grant: Grant | None, role: Role, what: str) -> None:
             raise errors.PERMISSION_DENIED.error() from None
 
 
-def check(grant: Grant | None, operations: Iterable[Any]) -> None:
+def check_permissions(grant: Grant | None, operations: Iterable[Any]) -> None:
     """Raises `RpcError` when the caller may not do all of these."""
     if grant is not None:
         try:
@@ -48,10 +48,10 @@ def check(grant: Grant | None, operations: Iterable[Any]) -> None:
 
 def check_interval(grant: Grant | None, first: bytes, last: bytes) -> None:
     """Raises `RpcError` when the caller may not see these keys."""
-    check(grant, [kv.Range(first, last)])
+    check_permissions(grant, [kv.Range(first, last)])
 
 
-class Access:
+class AuthService:
     """The service `Auth`, and the judgement of every call."""
 
     def __init__(self, tokens: Tokens | None, headers: Headers, tokens_file: str = "") -> None:
@@ -98,13 +98,13 @@ class Access:
 
     async def users(self, _request: pb.AuthUserListRequest, grant: Grant | None) -> pb.AuthUserListResponse:
         """The names of the tokens."""
-        demand(grant, Role.ADMIN, "listing users")
+        require_role(grant, Role.ADMIN, "listing users")
         return pb.AuthUserListResponse(header=self._headers.now(), users=sorted(self._grants()))
 
     async def user(self, request: pb.AuthUserGetRequest, grant: Grant | None) -> pb.AuthUserGetResponse:
         """The role of a token."""
         if grant is not None and grant.name != request.name:
-            demand(grant, Role.ADMIN, "looking at others")
+            require_role(grant, Role.ADMIN, "looking at others")
         found = self._grants().get(request.name)
         if found is None:
             raise errors.USER_NOT_FOUND.error()
@@ -112,7 +112,7 @@ class Access:
 
     async def roles(self, _request: pb.AuthRoleListRequest, grant: Grant | None) -> pb.AuthRoleListResponse:
         """There are as many as there are."""
-        demand(grant, Role.ADMIN, "listing roles")
+        require_role(grant, Role.ADMIN, "listing roles")
         roles = [] if self._tokens is None else [role.name.lower() for role in Role]
         return pb.AuthRoleListResponse(header=self._headers.now(), roles=roles)
 
@@ -127,7 +127,7 @@ class Access:
 
     async def refuse(self, request: Any, grant: Grant | None) -> NoReturn:
         """Refuse a change of users or roles, and name the command that makes it."""
-        demand(grant, Role.ADMIN, "changing users and roles")
+        require_role(grant, Role.ADMIN, "changing users and roles")
         raise refuse_auth_change(request, self._tokens_file)
 
     def _grants(self) -> dict[str, Grant]:

@@ -23,10 +23,10 @@ from replica.rpc import Call, RpcError, Server, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .access import demand
+from .access import require_role
 from .headers import Headers
 from .maintenance import SERVICE
-from .services import Method, add_vouched_to
+from .services import Method, add_peer_method
 
 __all__ = ["Alarms"]
 
@@ -47,7 +47,7 @@ class Alarms:
         self._raised = False
         self._fresh_until = 0.0
 
-    def check_room(self) -> None:
+    def check_space(self) -> None:
         """Raises `RpcError` while nothing may be added."""
         if monotonic() >= self._fresh_until:
             self._read()
@@ -56,7 +56,7 @@ class Alarms:
 
     def raised(self) -> bool:
         """Return True if ``NOSPACE`` was raised by hand for any member, or this replica is short of space."""
-        return bool(self._read()[0] or self._store.core.availability.nearly_full())
+        return bool(self._read()[0] or self._store.engine.availability.nearly_full())
 
     def _read(self) -> tuple[set[int], int]:
         """For whom an alarm is raised, and the revision since which that is so."""
@@ -67,25 +67,27 @@ class Alarms:
 
     async def alarm(self, request: pb.AlarmRequest, grant: Grant | None) -> pb.AlarmResponse:
         """List alarms, or raise or disarm one."""
-        core = self._store.core
-        demand(grant, Role.READ if request.action == request.GET else Role.ADMIN, "alarms")
+        engine = self._store.engine
+        require_role(grant, Role.READ if request.action == request.GET else Role.ADMIN, "alarms")
         if request.action == request.ACTIVATE:
             if request.alarm != pb.NOSPACE:
                 raise RpcError(Status.UNIMPLEMENTED, "synod: only NOSPACE is raised by hand; nothing was changed")
             if request.memberID and self._store.configuration.member(request.memberID) is None:
                 raise errors.MEMBER_NOT_FOUND.error()
-        await self._store.catch_up()
+        await self._store.read_barrier()
         if request.action == request.GET and request.alarm in {pb.NONE, pb.NOSPACE}:
-            return self._answer(self._read()[0] | ({core.config.replica} if core.availability.nearly_full() else set()))
+            return self._answer(
+                self._read()[0] | ({engine.config.replica} if engine.availability.nearly_full() else set())
+            )
         if request.action not in {request.ACTIVATE, request.DEACTIVATE} or request.alarm != pb.NOSPACE:
             return self._answer(set())
-        changed = await (self._change(request, None) if core.driver.status().accepting else self._hand_on(request))
-        await self._store.follow()
+        changed = await (self._change(request, None) if engine.driver.status().accepting else self._hand_on(request))
+        await self._store.try_read_barrier()
         self._read()
         return self._answer({each.memberID for each in changed.alarms})
 
     async def _hand_on(self, request: pb.AlarmRequest) -> pb.AlarmResponse:
-        leader, _ = self._store.core.leader()
+        leader, _ = self._store.engine.leader()
         if not self._peers.reaches(leader):
             raise errors.NO_LEADER.error()
         async with self._peers.channel(leader, message_bytes_max=1 << 16) as channel:
@@ -100,7 +102,7 @@ class Alarms:
     async def _change(self, request: pb.AlarmRequest, _grant: Grant | None) -> pb.AlarmResponse:
         """Raise or disarm one, at a replica that may propose."""
         meant, raising = {request.memberID}, request.action == request.ACTIVATE
-        await self._store.catch_up()
+        await self._store.read_barrier()
         while True:
             members, revision = self._read()
             wanted = members | meant if raising else members - meant
@@ -111,7 +113,7 @@ class Alarms:
         """False if somebody else has written since ``revision``."""
         put = kv.Put(KEY, msgspec.msgpack.encode(sorted(members)), if_revision=revision)
         done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self._store.core.propose_detached(encode_operations([put]), 1, done.set_result, system=True)
+        self._store.engine.propose_detached(encode_operations([put]), 1, done.set_result, system=True)
         await asyncio.wait([done], timeout=REQUEST_TIMEOUT_S)
         if not done.done() or isinstance(done.result(), Reject):
             raise errors.TIMED_OUT.error()
@@ -130,4 +132,4 @@ class Alarms:
     def serve_peers(self, server: Server, vouch: Callable[[Call], None]) -> None:
         """Take what other replicas hand on; ``vouch`` raises `RpcError` for whoever is none."""
         method = Method(service=SERVICE, name="Alarm", request=pb.AlarmRequest, answer=self._change)
-        add_vouched_to(server, method, vouch)
+        add_peer_method(server, method, vouch)

@@ -1,4 +1,6 @@
-"""etcd's service `Cluster`: who the members are. They are changed by `synod member`, which does it without a gap."""
+"""etcd's service `ClusterService`: who the members are. They are changed by `synod member`, which does it without a
+gap.
+"""
 
 from __future__ import annotations
 
@@ -10,17 +12,17 @@ from replica.node.clients.access import Grant, Role
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .access import demand
+from .access import require_role
 from .administration import refuse_member_change
 from .headers import Headers
 from .services import Method
 
-__all__ = ["Cluster"]
+__all__ = ["ClusterService"]
 
 SERVICE: Final = "etcdserverpb.Cluster"
 
 
-class Cluster:
+class ClusterService:
     """The members as etcd's clients see them: the id of a replica is that of the member."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
@@ -29,16 +31,16 @@ class Cluster:
 
     async def known(self, request: pb.MemberListRequest, grant: Grant | None) -> pb.MemberListResponse:
         """All members."""
-        demand(grant, Role.READ, "listing members")
+        require_role(grant, Role.READ, "listing members")
         if request.linearizable:
-            await self._store.catch_up()
+            await self._store.read_barrier()
         members = [self._told(member) for member in self._store.configuration.members]
         return pb.MemberListResponse(header=self._headers.now(), members=members)
 
     def _told(self, member: Member) -> pb.Member:
-        core = self._store.core
-        peer, client = core.address_of(member)
-        security = core.config.security
+        engine = self._store.engine
+        peer, client = engine.address_of(member)
+        security = engine.config.security
         return pb.Member(
             ID=member.replica,
             name=f"replica-{member.replica}",
@@ -48,11 +50,11 @@ class Cluster:
 
     async def refuse(self, request: Any, grant: Grant | None) -> NoReturn:
         """Refuse a change of members, and name the command that makes it."""
-        demand(grant, Role.ADMIN, "changing members")
+        require_role(grant, Role.ADMIN, "changing members")
         configuration = self._store.configuration
         if not isinstance(request, pb.MemberAddRequest) and configuration.member(request.ID) is None:
             raise errors.MEMBER_NOT_FOUND.error()
-        addresses = (self._store.core.address_of(member)[1] for member in configuration.members)
+        addresses = (self._store.engine.address_of(member)[1] for member in configuration.members)
         raise refuse_member_change(request, [each for each in addresses if each])
 
     def methods(self) -> list[Method]:

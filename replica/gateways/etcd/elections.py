@@ -12,30 +12,30 @@ from replica.node.clients.access import Grant
 from replica.rpc import RpcError, Status
 from replica.wire.etcd import election_pb2 as pb
 
-from .access import check
+from .access import check_permissions
 from .headers import Headers
-from .queues import Queues
-from .ranges import item, meant, shown
+from .ranges import from_etcd_revision, to_etcd_kv, to_etcd_revision
 from .services import Method
+from .wait_queues import WaitQueues
 
-__all__ = ["Elections"]
+__all__ = ["ElectionService"]
 
 SERVICE: Final = "v3electionpb.Election"
 
 
-class Elections:
+class ElectionService:
     """Elections by name."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
         self._store = store
         self._headers = headers
-        self._queues = Queues(store, headers)
+        self._queues = WaitQueues(store, headers)
 
     async def campaign(self, request: pb.CampaignRequest, grant: Grant | None) -> pb.CampaignResponse:
         """Return when the caller leads."""
         place = await self._queues.join(request.name, request.lease, request.value, grant)
         await self._queues.wait(request.name, place)
-        leader = pb.LeaderKey(name=request.name, key=place.key, rev=shown(place.created), lease=place.lease)
+        leader = pb.LeaderKey(name=request.name, key=place.key, rev=to_etcd_revision(place.created), lease=place.lease)
         return pb.CampaignResponse(header=self._headers.now(), leader=leader)
 
     async def proclaim(self, request: pb.ProclaimRequest, grant: Grant | None) -> pb.ProclaimResponse:
@@ -53,24 +53,26 @@ class Elections:
 
     async def _as_leader(self, leader: pb.LeaderKey, operation: kv.Simple, grant: Grant | None) -> kv.Transacted:
         """Do it if the key is still that of the same campaign."""
-        transaction = kv.Transaction((kv.Compare(leader.key, "create", "=", meant(leader.rev)),), (operation,))
-        check(grant, [transaction])
+        transaction = kv.Transaction(
+            (kv.Compare(leader.key, "create", "=", from_etcd_revision(leader.rev)),), (operation,)
+        )
+        check_permissions(grant, [transaction])
         done: kv.Transacted = await self._store.write(transaction)
         return done
 
     async def leader(self, request: pb.LeaderRequest, grant: Grant | None) -> pb.LeaderResponse:
         """Who leads."""
         self._check_reading(request, grant)
-        await self._store.catch_up()
+        await self._store.read_barrier()
         found = await self._queues.first(request.name)
         if found is None:
             raise RpcError(Status.UNKNOWN, "election: no leader")
-        return pb.LeaderResponse(header=self._headers.now(), kv=item(found))
+        return pb.LeaderResponse(header=self._headers.now(), kv=to_etcd_kv(found))
 
     async def observe(self, request: pb.LeaderRequest, grant: Grant | None) -> AsyncIterator[pb.LeaderResponse]:
         """What leaders say, beginning with the present one. Of what comes at once, the last may stand for all."""
         self._check_reading(request, grant)
-        await self._store.catch_up()
+        await self._store.read_barrier()
         told = 0
         prefix = request.name + b"/"
         while True:
@@ -80,7 +82,7 @@ class Elections:
                 found = await self._queues.first(request.name)
                 if found is not None and found.mod_revision != told:
                     told = found.mod_revision
-                    yield pb.LeaderResponse(header=self._headers.now(), kv=item(found))
+                    yield pb.LeaderResponse(header=self._headers.now(), kv=to_etcd_kv(found))
                 async for _ in changes:
                     break
             finally:
@@ -88,7 +90,7 @@ class Elections:
 
     def _check_reading(self, request: pb.LeaderRequest, grant: Grant | None) -> None:
         prefix = request.name + b"/"
-        check(grant, [kv.Range(prefix, prefix_end(prefix))])
+        check_permissions(grant, [kv.Range(prefix, prefix_end(prefix))])
 
     def methods(self) -> list[Method]:
         """The service."""

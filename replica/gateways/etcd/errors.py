@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 from replica.client import errors as client
 from replica.rpc import RpcError, Status
 
-__all__ = ["refusal_of"]
+__all__ = ["to_rpc_error"]
 
 
-class Refusal(NamedTuple):
+class EtcdError(NamedTuple):
     """One reason to refuse."""
 
     status: Status
@@ -24,48 +24,48 @@ class Refusal(NamedTuple):
         return RpcError(self.status, self.text)
 
 
-def _refuse(status: Status, text: str) -> Refusal:
-    return Refusal(status, f"etcdserver: {text}")
+def _refuse(status: Status, text: str) -> EtcdError:
+    return EtcdError(status, f"etcdserver: {text}")
 
 
 # What is wrong with a request.
-EMPTY_KEY: Final[Refusal] = _refuse(Status.INVALID_ARGUMENT, "key is not provided")
-KEY_NOT_FOUND: Final[Refusal] = _refuse(Status.INVALID_ARGUMENT, "key not found")
-VALUE_PROVIDED: Final[Refusal] = _refuse(Status.INVALID_ARGUMENT, "value is provided")
-LEASE_PROVIDED: Final[Refusal] = _refuse(Status.INVALID_ARGUMENT, "lease is provided")
-TOO_MANY_OPERATIONS: Final[Refusal] = _refuse(Status.INVALID_ARGUMENT, "too many operations in txn request")
-DUPLICATE_KEY: Final[Refusal] = _refuse(Status.INVALID_ARGUMENT, "duplicate key given in txn request")
-TOO_LARGE: Final[Refusal] = _refuse(Status.INVALID_ARGUMENT, "request is too large")
-COMPACTED: Final[Refusal] = _refuse(Status.OUT_OF_RANGE, "mvcc: required revision has been compacted")
-FUTURE_REVISION: Final[Refusal] = _refuse(Status.OUT_OF_RANGE, "mvcc: required revision is a future revision")
+EMPTY_KEY: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "key is not provided")
+KEY_NOT_FOUND: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "key not found")
+VALUE_PROVIDED: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "value is provided")
+LEASE_PROVIDED: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "lease is provided")
+TOO_MANY_OPERATIONS: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "too many operations in txn request")
+DUPLICATE_KEY: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "duplicate key given in txn request")
+TOO_LARGE: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "request is too large")
+COMPACTED: Final[EtcdError] = _refuse(Status.OUT_OF_RANGE, "mvcc: required revision has been compacted")
+FUTURE_REVISION: Final[EtcdError] = _refuse(Status.OUT_OF_RANGE, "mvcc: required revision is a future revision")
 
 # Leases.
-LEASE_NOT_FOUND: Final[Refusal] = _refuse(Status.NOT_FOUND, "requested lease not found")
-LEASE_EXISTS: Final[Refusal] = _refuse(Status.FAILED_PRECONDITION, "lease already exists")
-LEASE_TTL_TOO_LARGE: Final[Refusal] = _refuse(Status.OUT_OF_RANGE, "too large lease TTL")
+LEASE_NOT_FOUND: Final[EtcdError] = _refuse(Status.NOT_FOUND, "requested lease not found")
+LEASE_EXISTS: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "lease already exists")
+LEASE_TTL_TOO_LARGE: Final[EtcdError] = _refuse(Status.OUT_OF_RANGE, "too large lease TTL")
 
 # Members.
-MEMBER_NOT_FOUND: Final[Refusal] = _refuse(Status.NOT_FOUND, "member not found")
-NOT_LEADER: Final[Refusal] = _refuse(Status.FAILED_PRECONDITION, "not leader")
-BAD_LEADER_TRANSFEREE: Final[Refusal] = _refuse(Status.FAILED_PRECONDITION, "bad leader transferee")
+MEMBER_NOT_FOUND: Final[EtcdError] = _refuse(Status.NOT_FOUND, "member not found")
+NOT_LEADER: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "not leader")
+BAD_LEADER_TRANSFEREE: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "bad leader transferee")
 
 # Who asks.
-AUTH_NOT_ENABLED: Final[Refusal] = _refuse(Status.FAILED_PRECONDITION, "authentication is not enabled")
-AUTH_FAILED: Final[Refusal] = _refuse(Status.INVALID_ARGUMENT, "authentication failed, invalid user ID or password")
-USER_EMPTY: Final[Refusal] = _refuse(Status.INVALID_ARGUMENT, "user name is empty")
-USER_NOT_FOUND: Final[Refusal] = _refuse(Status.FAILED_PRECONDITION, "user name not found")
-ROLE_NOT_FOUND: Final[Refusal] = _refuse(Status.FAILED_PRECONDITION, "role name not found")
-PERMISSION_DENIED: Final[Refusal] = _refuse(Status.PERMISSION_DENIED, "permission denied")
-INVALID_TOKEN: Final[Refusal] = _refuse(Status.UNAUTHENTICATED, "invalid auth token")
+AUTH_NOT_ENABLED: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "authentication is not enabled")
+AUTH_FAILED: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "authentication failed, invalid user ID or password")
+USER_EMPTY: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "user name is empty")
+USER_NOT_FOUND: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "user name not found")
+ROLE_NOT_FOUND: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "role name not found")
+PERMISSION_DENIED: Final[EtcdError] = _refuse(Status.PERMISSION_DENIED, "permission denied")
+INVALID_TOKEN: Final[EtcdError] = _refuse(Status.UNAUTHENTICATED, "invalid auth token")
 
 # The cluster.
-NO_LEADER: Final[Refusal] = _refuse(Status.UNAVAILABLE, "no leader")
-STOPPED: Final[Refusal] = _refuse(Status.UNAVAILABLE, "server stopped")
-TIMED_OUT: Final[Refusal] = _refuse(Status.UNAVAILABLE, "request timed out, possibly due to previous leader failure")
-NO_SPACE: Final[Refusal] = _refuse(Status.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
-TOO_MANY_REQUESTS: Final[Refusal] = _refuse(Status.RESOURCE_EXHAUSTED, "too many requests")
+NO_LEADER: Final[EtcdError] = _refuse(Status.UNAVAILABLE, "no leader")
+STOPPED: Final[EtcdError] = _refuse(Status.UNAVAILABLE, "server stopped")
+TIMED_OUT: Final[EtcdError] = _refuse(Status.UNAVAILABLE, "request timed out, possibly due to previous leader failure")
+NO_SPACE: Final[EtcdError] = _refuse(Status.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
+TOO_MANY_REQUESTS: Final[EtcdError] = _refuse(Status.RESOURCE_EXHAUSTED, "too many requests")
 
-_BY_KIND: Final[tuple[tuple[type[client.SynodError], Refusal], ...]] = (
+_BY_KIND: Final[tuple[tuple[type[client.SynodError], EtcdError], ...]] = (
     (client.Compacted, COMPACTED),
     (client.FutureRevision, FUTURE_REVISION),
     (client.LeaseUnknown, LEASE_NOT_FOUND),
@@ -79,7 +79,7 @@ _BY_KIND: Final[tuple[tuple[type[client.SynodError], Refusal], ...]] = (
 )
 
 
-def refusal_of(error: client.SynodError) -> RpcError:
+def to_rpc_error(error: client.SynodError) -> RpcError:
     """What a client of etcd is told of an operation that failed."""
     if isinstance(error, client.Importing):
         return RpcError(Status.UNAVAILABLE, f"synod: {error.reason}")

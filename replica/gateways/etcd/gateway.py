@@ -11,20 +11,20 @@ from replica.node.engine import Engine
 from replica.rpc import Server
 
 from . import services
-from .access import Access
+from .access import AuthService
+from .admission import AdmissionController
 from .alarms import Alarms
-from .cluster import Cluster
-from .elections import Elections
-from .gate import Gate
+from .cluster import ClusterService
+from .elections import ElectionService
 from .headers import Headers
-from .http import Site
-from .kv import KeyValues
-from .lease import Leases
-from .locks import Locks
-from .maintenance import Maintenance
+from .http import HttpRouter
+from .kv import KVService
+from .lease import LeaseService
+from .locks import LockService
+from .maintenance import MaintenanceService
 from .metrics import EtcdMetrics
 from .probes import Probes
-from .watch import Watches
+from .watch import WatchService
 
 __all__ = ["Gateway"]
 
@@ -32,27 +32,27 @@ __all__ = ["Gateway"]
 class Gateway:
     """Everything that clients of etcd may ask of one replica."""
 
-    def __init__(self, core: Engine, peers: Peers, storage: Storage, tokens: Tokens | None) -> None:
-        self.store = Store(core, peers, storage)
+    def __init__(self, engine: Engine, peers: Peers, storage: Storage, tokens: Tokens | None) -> None:
+        self.store = Store(engine, peers, storage)
         headers = Headers(self.store)
-        self.access = Access(tokens, headers, core.config.security.tokens)
-        self.gate = Gate(self.store, self.access)
+        self.access = AuthService(tokens, headers, engine.config.security.tokens)
+        self.admission = AdmissionController(self.store, self.access)
         self.alarms = Alarms(self.store, headers, peers)
-        parts = (Watches, Locks, Elections, Cluster, Maintenance)
+        parts = (WatchService, LockService, ElectionService, ClusterService, MaintenanceService)
         self.methods = [
             *self.access.methods(),
             *self.alarms.methods(),
-            *KeyValues(self.store, headers, self.alarms).methods(),
-            *Leases(self.store, headers, self.alarms).methods(),
+            *KVService(self.store, headers, self.alarms).methods(),
+            *LeaseService(self.store, headers, self.alarms).methods(),
             *(method for part in parts for method in part(self.store, headers).methods()),
         ]
         self.probes = Probes(self.store, self.alarms)
-        self.routes = Site(self.store, self.methods, self.gate, self.access, self.probes)
-        core.metrics.registry.register(EtcdMetrics(core.metrics))
+        self.routes = HttpRouter(self.store, self.methods, self.admission, self.access, self.probes)
+        engine.metrics.registry.register(EtcdMetrics(engine.metrics))
 
     def add_to(self, server: Server) -> None:
         """Serve clients there."""
-        services.add_to(server, self.methods, self.gate)
+        services.add_to(server, self.methods, self.admission)
 
     def http_handlers(self) -> dict[str, Any]:
         """Return the handlers for plain HTTP. HTTP/1.1 is served only if ``h11`` is installed."""

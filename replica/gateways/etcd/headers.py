@@ -10,7 +10,7 @@ from typing import Final
 from replica.gateways.store import Store
 from replica.wire.etcd import rpc_pb2 as pb
 
-from .ranges import shown
+from .ranges import to_etcd_revision
 
 __all__ = ["Headers", "cluster_id"]
 
@@ -39,8 +39,8 @@ class Headers:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._cluster_id = cluster_id(store.core.config.cluster)
-        self._member_id = store.core.config.replica
+        self._cluster_id = cluster_id(store.engine.config.cluster)
+        self._member_id = store.engine.config.replica
         self._term_until = 0.0
         self._answer = pb.PutResponse(header=pb.ResponseHeader(cluster_id=self._cluster_id, member_id=self._member_id))
         self._header = self._answer.header
@@ -54,7 +54,7 @@ class Headers:
 
     def _look_at_term(self) -> None:
         self._term_until = monotonic() + TERM_S
-        self._header.raft_term = term_of(self._store.core.driver.status().ballot)
+        self._header.raft_term = term_of(self._store.engine.driver.status().ballot)
 
     def at(self, revision: int) -> pb.ResponseHeader:
         """The header of an answer that was true at a revision of the store."""
@@ -62,7 +62,7 @@ class Headers:
         return pb.ResponseHeader(
             cluster_id=self._cluster_id,
             member_id=self._member_id,
-            revision=shown(revision) or FIRST_REVISION,
+            revision=to_etcd_revision(revision) or FIRST_REVISION,
             raft_term=self.term,
         )
 

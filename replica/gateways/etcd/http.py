@@ -26,15 +26,15 @@ from replica.rpc.http import HttpStream
 from replica.rpc.link import Link
 
 from . import json as messages
-from .access import Access, demand
-from .errors import refusal_of
+from .access import AuthService, require_role
+from .errors import to_rpc_error
 from .http2 import Http2Exchange
 from .http_messages import JSON, TEXT, Request, Response
 from .maintenance import CLUSTER_VERSION, VERSION
 from .probes import Probes
-from .services import Asked, Gate, Method
+from .services import Admission, CallerInfo, Method
 
-__all__ = ["Site"]
+__all__ = ["HttpRouter"]
 
 PREFIXES: Final = ("/v3", "/v3beta")
 
@@ -66,13 +66,15 @@ class Refused(Exception):
         self.status = status
 
 
-class Site:
+class HttpRouter:
     """The routes. Calling it makes the protocol of an HTTP/1.1 connection."""
 
-    def __init__(self, store: Store, methods: Iterable[Method], gate: Gate, access: Access, probes: Probes) -> None:
+    def __init__(
+        self, store: Store, methods: Iterable[Method], admission: Admission, access: AuthService, probes: Probes
+    ) -> None:
         self._probes = probes
         self._store = store
-        self._gate = gate
+        self._admission = admission
         self._access = access
         self._methods = {
             prefix + path: method
@@ -81,7 +83,7 @@ class Site:
             if path
             for prefix in PREFIXES
         }
-        config = store.core.config.etcd
+        config = store.engine.config.etcd
         self._origins = frozenset(origin.lower() for origin in config.origins)
         self._hosts = frozenset(host.lower() for host in config.hosts)
 
@@ -117,9 +119,9 @@ class Site:
             return True  # no name that somebody else could let point here
         if host in {"", "localhost"} or host in self._hosts:
             return True
-        core = self._store.core
-        members = core.driver.configuration.members if core.started else ()
-        return any(host == _host_of(core.address_of(member)[1]) for member in members)
+        engine = self._store.engine
+        members = engine.driver.configuration.members if engine.started else ()
+        return any(host == _host_of(engine.address_of(member)[1]) for member in members)
 
     # ---------------------------------------------------------------------------------------------- what is there
 
@@ -158,36 +160,36 @@ class Site:
 
     def _metrics(self, request: Request, response: Response) -> None:
         try:
-            demand(self._access.admit(request.headers.items()), Role.READ, "metrics")
+            require_role(self._access.admit(request.headers.items()), Role.READ, "metrics")
         except RpcError as error:
             raise Refused(_HTTP[error.status], error.details()) from None
-        response.whole(200, generate_latest(self._store.core.metrics.registry), CONTENT_TYPE_LATEST)
+        response.whole(200, generate_latest(self._store.engine.metrics.registry), CONTENT_TYPE_LATEST)
 
     # -------------------------------------------------------------------------------------------------- methods
 
     async def _call(self, method: Method, request: Request, answer: Response) -> None:
         try:
             requests = list(messages.read(request.body, method.request))
-            caller = Asked(request.headers.items(), request.auth, request.peer)
+            caller = CallerInfo(request.headers.items(), request.auth, request.peer)
             if method.stream is not None:
                 await self._stream(method, requests, caller, answer)
                 return
-            grant = self._gate.admit(method, caller)
+            grant = self._admission.admit(method, caller)
             assert method.answer is not None
             answer.whole(200, await messages.write_response(await method.answer(requests[0], grant)), JSON)
-        except messages.Malformed as error:
+        except messages.MalformedRequest as error:
             answer.whole(400, _error(str(error), Status.INVALID_ARGUMENT), JSON)
         except SynodError as error:
-            _fail(answer, refusal_of(error))
+            _fail(answer, to_rpc_error(error))
         except RpcError as error:
             _fail(answer, error)
 
-    async def _stream(self, method: Method, requests: list[Any], caller: Asked, answer: Response) -> None:
+    async def _stream(self, method: Method, requests: list[Any], caller: CallerInfo, answer: Response) -> None:
         async def given() -> AsyncIterator[Any]:
             for request in requests:
                 yield request
 
-        stream = self._gate.answers(method, given() if method.takes_stream else requests[0], caller)
+        stream = self._admission.answers(method, given() if method.takes_stream else requests[0], caller)
         try:
             async for message in stream:
                 await answer.piece(b'{"result":' + await messages.write_response(message) + b"}\n")

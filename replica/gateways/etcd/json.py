@@ -18,10 +18,10 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
-from .responses import Encoded
-from .services import Serialized
+from .responses import EncodedResponse
+from .services import SerializedMessage
 
-__all__ = ["Malformed", "dump", "read", "write", "write_response"]
+__all__ = ["MalformedRequest", "dump", "read", "write", "write_response"]
 
 INLINE_BYTES_MAX: Final = 16 << 10
 """A response up to this size is converted on the event loop."""
@@ -39,7 +39,7 @@ _INTEGERS: Final = frozenset(
 )
 
 
-class Malformed(ValueError):
+class MalformedRequest(ValueError):
     """A text that is no such message; says why."""
 
 
@@ -48,11 +48,11 @@ def write(message: Message) -> bytes:
     return dump(MessageToDict(message, preserving_proto_field_name=True))
 
 
-async def write_response(response: Message | Encoded | Serialized) -> bytes:
+async def write_response(response: Message | EncodedResponse | SerializedMessage) -> bytes:
     """`write` for what a method has returned. A large response is converted on a thread. Raises `RpcError`."""
-    if isinstance(response, Encoded):
+    if isinstance(response, EncodedResponse):
         message, size = response.decoded(), response.body.size
-    elif isinstance(response, Serialized):
+    elif isinstance(response, SerializedMessage):
         message, size = response.kind.FromString(response.data), len(response.data)
     else:
         return write(response)
@@ -65,11 +65,11 @@ def dump(fields: dict[str, Any]) -> bytes:
 
 
 def read(text: bytes, kind: type[Message]) -> Iterator[Message]:
-    """The messages in a text, one after the other; an empty text is one that says nothing. Raises `Malformed`."""
+    """The messages in a text, one after the other; an empty text is one that says nothing. Raises `MalformedRequest`."""
     try:
         rest = text.decode().strip()
     except UnicodeDecodeError as error:
-        raise Malformed(f"the request is not UTF-8: {error}") from None
+        raise MalformedRequest(f"the request is not UTF-8: {error}") from None
     decoder = json.JSONDecoder()
     filling = _Filling()
     if not rest:
@@ -79,7 +79,7 @@ def read(text: bytes, kind: type[Message]) -> Iterator[Message]:
         try:
             fields, end = decoder.raw_decode(rest, place)
         except (ValueError, RecursionError) as error:
-            raise Malformed(f"the request is no JSON: {error}") from None
+            raise MalformedRequest(f"the request is no JSON: {error}") from None
         message = kind()
         filling.fill(message, fields, DEPTH_MAX)
         yield message
@@ -94,13 +94,13 @@ class _Filling:
         self._room = MESSAGES_MAX
 
     def fill(self, message: Message, fields: Any, depth: int) -> None:
-        """Set the fields of a message. Raises `Malformed`."""
+        """Set the fields of a message. Raises `MalformedRequest`."""
         if not isinstance(fields, dict):
-            raise Malformed(f"{message.DESCRIPTOR.name}: expected an object")
+            raise MalformedRequest(f"{message.DESCRIPTOR.name}: expected an object")
         if not depth:
-            raise Malformed(f"{message.DESCRIPTOR.name}: messages are nested more than {DEPTH_MAX} deep")
+            raise MalformedRequest(f"{message.DESCRIPTOR.name}: messages are nested more than {DEPTH_MAX} deep")
         if not self._room:
-            raise Malformed(f"a request has at most {MESSAGES_MAX} messages, those within others included")
+            raise MalformedRequest(f"a request has at most {MESSAGES_MAX} messages, those within others included")
         self._room -= 1
         for name, value in fields.items():
             field = message.DESCRIPTOR.fields_by_name.get(name) or message.DESCRIPTOR.fields_by_camelcase_name.get(name)
@@ -108,10 +108,10 @@ class _Filling:
                 continue
             try:
                 self._set(message, field, value, depth)
-            except Malformed:
+            except MalformedRequest:
                 raise
             except (ValueError, TypeError) as error:
-                raise Malformed(f"{message.DESCRIPTOR.name}.{field.name}: {error}") from None
+                raise MalformedRequest(f"{message.DESCRIPTOR.name}.{field.name}: {error}") from None
 
     def _set(self, message: Message, field: Any, value: Any, depth: int) -> None:
         repeated = isinstance(value, list)

@@ -20,18 +20,18 @@ from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors, single_key, transactions
-from .access import check
+from .access import check_permissions
 from .alarms import Alarms
 from .headers import Headers
 from .long_bounds import shorten_bounds
-from .ranges import interval_of, item, meant, read, revision_of, shown
-from .reading import KeySet, range_response
-from .responses import Body, Encoded, Memory, ResponseTooLarge, build
-from .services import JOINED_BYTES_MAX, Method, Quick
+from .range_reads import KeySet, range_response
+from .ranges import from_etcd_revision, interval_of, read, resolve_revision, to_etcd_kv, to_etcd_revision
+from .responses import Body, EncodedResponse, MemoryTracker, ResponseTooLarge, build
+from .services import JOINED_BYTES_MAX, FastPath, Method
 from .transaction_responses import TransactionResponse
 from .transactions import Writes
 
-__all__ = ["KeyValues"]
+__all__ = ["KVService"]
 
 SERVICE: Final = "etcdserverpb.KV"
 
@@ -39,7 +39,7 @@ REQUEST_BYTES_MAX: Final = 5 << 19
 """The largest request that changes something, 2.5 MiB: the largest value with its keys and conditions."""
 
 
-class KeyValues:
+class KVService:
     """Keys: read, written, deleted, compared."""
 
     def __init__(self, store: Store, headers: Headers, alarms: Alarms) -> None:
@@ -47,30 +47,30 @@ class KeyValues:
         self._store = store
         self._headers = headers
 
-    async def range(self, request: pb.RangeRequest, grant: Grant | None) -> pb.RangeResponse | Encoded:
+    async def range(self, request: pb.RangeRequest, grant: Grant | None) -> pb.RangeResponse | EncodedResponse:
         """Read keys."""
         if not request.key:
             raise errors.EMPTY_KEY.error()
         if grant is not None:
-            check(grant, _touched(pb.TxnRequest(success=[pb.RequestOp(request_range=request)])))
-        await (self._store.follow_told() if request.serializable else self._store.catch_up())
+            check_permissions(grant, _touched(pb.TxnRequest(success=[pb.RequestOp(request_range=request)])))
+        await (self._store.wait_for_acknowledged() if request.serializable else self._store.read_barrier())
         history = self._store.history
         interval = interval_of(request.key, request.range_end)
-        if (interval.single or interval.empty) and not self._store.core.slicer.exhausted:
+        if (interval.single or interval.empty) and not self._store.engine.slicer.exhausted:
             response = read(history, request)
             if response.ByteSize() <= JOINED_BYTES_MAX:
                 response.header.CopyFrom(self._headers.at(history.revision))
                 return response
-            self._store.core.slicer.charge(response.ByteSize() // COST_BYTES)
+            self._store.engine.slicer.charge(response.ByteSize() // COST_BYTES)
             del response  # a large value waits for its share of the memory, and is read again
         return await self._read(request)
 
-    async def _read(self, request: pb.RangeRequest) -> Encoded:
+    async def _read(self, request: pb.RangeRequest) -> EncodedResponse:
         """Answer from the state as it stands, in slices and within the memory budget."""
         history, interval = self._store.history, interval_of(request.key, request.range_end)
-        revision, header = revision_of(history, request.revision), self._headers.at(history.revision)
+        revision, header = resolve_revision(history, request.revision), self._headers.at(history.revision)
 
-        def steps(history: History, memory: Memory) -> Steps[Body]:
+        def steps(history: History, memory: MemoryTracker) -> Steps[Body]:
             return range_response(KeySet(history, interval, revision), request, header, memory)
 
         return await build(self._store, pb.RangeResponse, revision, steps, partial(describe_keys, "Range", *interval))
@@ -81,13 +81,13 @@ class KeyValues:
         if not key or self._beyond_level(key):
             return False
         if grant is not None:
-            check(grant, [kv.Range(*interval_of(key, b"").bounds())])
+            check_permissions(grant, [kv.Range(*interval_of(key, b"").bounds())])
         self._store.get_for(waiter, key, alone=alone)
         return True
 
     def _beyond_level(self, *keys: bytes) -> bool:
         """Whether a key or bound is too long to be sent to other replicas at the cluster's feature level."""
-        return self._store.core.features.level == BASE_LEVEL and any(len(key) > BASE_KEY_BYTES_MAX for key in keys)
+        return self._store.engine.features.level == BASE_LEVEL and any(len(key) > BASE_KEY_BYTES_MAX for key in keys)
 
     def _encode_got(self, got: kv.Got) -> bytes | None:
         """None for a large value, which goes by `_read`."""
@@ -98,13 +98,13 @@ class KeyValues:
     async def put(self, request: pb.PutRequest, grant: Grant | None) -> pb.PutResponse:
         """Write a key."""
         operation = _operation_of(request, grant)
-        self._alarms.check_room()
+        self._alarms.check_space()
         return self._written(await (self._keep(request) if operation is None else self._store.write(operation)))
 
     def _begin_put(self, request: pb.PutRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
         """Write a key, if nothing has to be known for it."""
         operation = _operation_of(request, grant)
-        self._alarms.check_room()
+        self._alarms.check_space()
         if operation is not None:
             self._store.put_for(waiter, operation, alone=alone)
         return operation is not None
@@ -117,7 +117,7 @@ class KeyValues:
     def _written(self, written: kv.Written) -> pb.PutResponse:
         response = pb.PutResponse(header=self._headers.at(written.revision))
         if written.previous is not None:
-            response.prev_kv.CopyFrom(item(written.previous))
+            response.prev_kv.CopyFrom(to_etcd_kv(written.previous))
         return response
 
     async def _keep(self, request: pb.PutRequest) -> kv.Written:
@@ -125,10 +125,10 @@ class KeyValues:
         if await self._unknown([request]):
             raise errors.LEASE_NOT_FOUND.error()
         while True:
-            await self._store.catch_up()
+            await self._store.read_barrier()
             history = self._store.history
             found = history.latest(request.key)
-            put = transactions.kept(history, request, history.revision)
+            put = transactions.resolve_put(history, request, history.revision)
             assert found is not None
             try:
                 written: kv.Written = await self._store.write(
@@ -138,7 +138,9 @@ class KeyValues:
                 continue  # somebody else got through
             return written
 
-    async def delete(self, request: pb.DeleteRangeRequest, grant: Grant | None) -> pb.DeleteRangeResponse | Encoded:
+    async def delete(
+        self, request: pb.DeleteRangeRequest, grant: Grant | None
+    ) -> pb.DeleteRangeResponse | EncodedResponse:
         """Delete keys."""
         if not request.key:
             raise errors.EMPTY_KEY.error()
@@ -146,16 +148,16 @@ class KeyValues:
         beyond_level = self._beyond_level(request.key, request.range_end)
         if interval.single and not interval.empty and not beyond_level:
             if grant is not None:
-                check(grant, [kv.Delete(request.key)])
+                check_permissions(grant, [kv.Delete(request.key)])
             gone = await self._store.write(kv.Delete(request.key, None, request.prev_kv))
             response = pb.DeleteRangeResponse(header=self._headers.at(gone.revision), deleted=gone.count)
-            response.prev_kvs.extend(map(item, gone.previous))
+            response.prev_kvs.extend(map(to_etcd_kv, gone.previous))
             return response
         transaction = pb.TxnRequest(success=[pb.RequestOp(request_delete_range=request)])
         self._check(transaction, grant)
         if beyond_level:
             return await self._transact_guarded(transaction, lone_delete=True)
-        done: kv.Transacted = await self._store.write(transactions.plain(transaction))
+        done: kv.Transacted = await self._store.write(transactions.to_native(transaction))
         if not request.prev_kv:
             deleted = sum(result.count for result in done.results if isinstance(result, kv.Deleted))
             return pb.DeleteRangeResponse(header=self._headers.at(done.revision), deleted=deleted)
@@ -165,25 +167,27 @@ class KeyValues:
         transactions.check_transaction(request)
         _check_size(request)
         if grant is not None:
-            check(grant, _touched(request))
+            check_permissions(grant, _touched(request))
 
-    async def transact(self, request: pb.TxnRequest, grant: Grant | None) -> Encoded:
+    async def transact(self, request: pb.TxnRequest, grant: Grant | None) -> EncodedResponse:
         """Compare, and then do one thing or the other."""
         self._check(request, grant)
         if not _writes(request):
             return await self._look(request)
         if any(isinstance(leaf, pb.PutRequest) for leaf in _all_leaves(request)):
-            self._alarms.check_room()
+            self._alarms.check_space()
         deletes = (leaf for leaf in _all_leaves(request) if isinstance(leaf, pb.DeleteRangeRequest))
-        if transactions.is_plain(request) and not any(self._beyond_level(each.key, each.range_end) for each in deletes):
-            done: kv.Transacted = await self._store.write(transactions.plain(request))
+        if transactions.is_native(request) and not any(
+            self._beyond_level(each.key, each.range_end) for each in deletes
+        ):
+            done: kv.Transacted = await self._store.write(transactions.to_native(request))
             return await self._respond(request, [done.succeeded], done)
         return await self._transact_guarded(request)
 
-    async def _transact_guarded(self, request: pb.TxnRequest, *, lone_delete: bool = False) -> Encoded:
+    async def _transact_guarded(self, request: pb.TxnRequest, *, lone_delete: bool = False) -> EncodedResponse:
         """Choose the path from this replica's history, and write it unless what it depends on has changed."""
         while True:
-            await self._store.catch_up()
+            await self._store.read_barrier()
             history = self._store.history
             revision = history.revision
             try:
@@ -191,8 +195,8 @@ class KeyValues:
                 unknown = await self._unknown(transactions.leaves_of(request, iter(path)))
                 if revision < history.compacted:
                     continue
-                writes = transactions.chosen(history, request, path, revision, unknown)
-                if self._store.core.features.level == BASE_LEVEL:
+                writes = transactions.plan_writes(history, request, path, revision, unknown)
+                if self._store.engine.features.level == BASE_LEVEL:
                     writes = await shorten_bounds(self._store, writes, revision)
                 if not writes.operations:
                     return await self._answer(request, path, revision, changed=False, lone_delete=lone_delete)
@@ -211,19 +215,19 @@ class KeyValues:
             return False
         _check_size(request)
         if grant is not None:
-            check(grant, _touched(request))
+            check_permissions(grant, _touched(request))
         if isinstance(transaction.then[0], kv.Put):
-            self._alarms.check_room()
+            self._alarms.check_space()
         self._store.write_for(waiter, transaction, alone=alone)
         return True
 
-    async def _finish_swap(self, request: pb.TxnRequest, done: kv.Transacted) -> pb.TxnResponse | Encoded:
+    async def _finish_swap(self, request: pb.TxnRequest, done: kv.Transacted) -> pb.TxnResponse | EncodedResponse:
         return await self._respond(request, [done.succeeded], done)
 
     async def _choose(self, request: pb.TxnRequest, revision: int) -> list[bool]:
         history = self._store.history
         with history.pinned(revision):
-            steps = transactions.choose(history, request, revision)
+            steps = transactions.choose_path(history, request, revision)
             return await self._store.run(history, steps, partial(_describe, request))
 
     async def _unknown(self, leaves: Iterable[transactions.Leaf]) -> set[int]:
@@ -244,13 +248,13 @@ class KeyValues:
             return None
         return done if done.succeeded else None
 
-    async def _look(self, request: pb.TxnRequest) -> Encoded:
+    async def _look(self, request: pb.TxnRequest) -> EncodedResponse:
         """A transaction that changes nothing, whatever the comparisons say."""
         reads = [leaf for leaf in _all_leaves(request) if isinstance(leaf, pb.RangeRequest)]
         if not reads or not all(each.serializable for each in reads):
-            await self._store.catch_up()
+            await self._store.read_barrier()
         else:
-            await self._store.follow_told()
+            await self._store.wait_for_acknowledged()
         history = self._store.history
         while True:
             revision = history.revision
@@ -264,7 +268,7 @@ class KeyValues:
 
     async def _respond(
         self, request: pb.TxnRequest, path: list[bool], done: kv.Transacted, *, lone_delete: bool = False
-    ) -> Encoded:
+    ) -> EncodedResponse:
         """Tell of what has been done."""
         changed = any(
             isinstance(result, kv.Written) or (isinstance(result, kv.Deleted) and result.count)
@@ -272,14 +276,14 @@ class KeyValues:
         )
         try:
             if any(_needs_history(leaf) for leaf in transactions.leaves_of(request, iter(path))):
-                await self._store.applied(done.revision)
+                await self._store.wait_applied(done.revision)
             return await self._answer(request, path, done.revision, changed=changed, lone_delete=lone_delete)
         except ResponseTooLarge as error:
             if not changed:
                 raise
             raise RpcError(
                 Status.UNKNOWN,
-                f"synod: the request took effect at revision {shown(done.revision)}, but its response would be larger "
+                f"synod: the request took effect at revision {to_etcd_revision(done.revision)}, but its response would be larger "
                 f"than {error.limit}; read what it wrote or deleted in pages",
             ) from None
         except (SynodError, RpcError):
@@ -290,12 +294,12 @@ class KeyValues:
 
     async def _answer(
         self, request: pb.TxnRequest, path: list[bool], revision: int, *, changed: bool, lone_delete: bool = False
-    ) -> Encoded:
+    ) -> EncodedResponse:
         header = self._headers.at(revision)
         reads = [leaf for leaf in transactions.leaves_of(request, iter(path)) if isinstance(leaf, pb.RangeRequest)]
-        oldest = min([revision - changed, *(meant(read.revision) for read in reads if read.revision > 0)])
+        oldest = min([revision - changed, *(from_etcd_revision(read.revision) for read in reads if read.revision > 0)])
 
-        def steps(history: History, memory: Memory) -> Steps[Body]:
+        def steps(history: History, memory: MemoryTracker) -> Steps[Body]:
             response = TransactionResponse(history, memory, request, path, revision, changed=changed)
             return response.lone_delete(header) if lone_delete else response.whole(header)
 
@@ -305,37 +309,37 @@ class KeyValues:
     async def compact(self, request: pb.CompactionRequest, grant: Grant | None) -> pb.CompactionResponse:
         """Forget what was before a revision."""
         if grant is not None:
-            check(grant, [kv.Compact(0)])
-        await self._store.catch_up()
+            check_permissions(grant, [kv.Compact(0)])
+        await self._store.read_barrier()
         history = self._store.history
-        revision = meant(request.revision)
+        revision = from_etcd_revision(request.revision)
         if revision > history.revision:
             raise errors.FUTURE_REVISION.error()
         if revision < 0 or (history.compacted and revision <= history.compacted):
             raise errors.COMPACTED.error()
         done = await self._store.write(kv.Compact(revision))
-        await self._store.follow()
+        await self._store.try_read_barrier()
         if request.physical:
             await self._store.collect_garbage(revision)
         return pb.CompactionResponse(header=self._headers.at(done.revision))
 
     def methods(self) -> list[Method]:
         """The service."""
-        get = Quick(self._begin_get, self._encode_got, lambda request, _: self._read(request))
-        swap = Quick(self._begin_swap, partial(single_key.encode_swapped, self._headers), self._finish_swap)
+        get = FastPath(self._begin_get, self._encode_got, lambda request, _: self._read(request))
+        swap = FastPath(self._begin_swap, partial(single_key.encode_swapped, self._headers), self._finish_swap)
         return [
             Method(
                 service=SERVICE,
                 name=name,
                 request=request,
                 answer=answer,
-                quick=quick,
+                fast_path=fast_path,
                 writes=name != "Range",
                 json=f"/kv/{path}",
             )
-            for name, request, answer, quick, path in (
+            for name, request, answer, fast_path, path in (
                 ("Range", pb.RangeRequest, self.range, get, "range"),
-                ("Put", pb.PutRequest, self.put, Quick(self._begin_put, self._encode_written), "put"),
+                ("Put", pb.PutRequest, self.put, FastPath(self._begin_put, self._encode_written), "put"),
                 ("DeleteRange", pb.DeleteRangeRequest, self.delete, None, "deleterange"),
                 ("Txn", pb.TxnRequest, self.transact, swap, "txn"),
                 ("Compact", pb.CompactionRequest, self.compact, None, "compaction"),
@@ -347,7 +351,7 @@ def _operation_of(request: pb.PutRequest, grant: Grant | None) -> kv.Put | None:
     """What a put is to the store; None if that hangs on what the key holds. Raises `RpcError`."""
     transactions.check_put(request)
     if grant is not None:
-        check(grant, [kv.Put(request.key, b"")])
+        check_permissions(grant, [kv.Put(request.key, b"")])
     if request.ignore_value or request.ignore_lease:
         return None
     return kv.Put(request.key, request.value, request.lease, None, request.prev_kv)

@@ -16,12 +16,12 @@ from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .access import check
+from .access import check_permissions
 from .alarms import Alarms
 from .headers import Headers
 from .services import Method, retrieve_exception
 
-__all__ = ["Leases", "begin"]
+__all__ = ["LeaseService", "grant_random_id"]
 
 SERVICE: Final = "etcdserverpb.Lease"
 
@@ -35,7 +35,7 @@ RENEWALS_MAX: Final = 256
 """Renewals of one stream that may be under way at once."""
 
 
-class Leases:
+class LeaseService:
     """Leases: granted, renewed, revoked, looked at."""
 
     def __init__(self, store: Store, headers: Headers, alarms: Alarms) -> None:
@@ -50,12 +50,12 @@ class Leases:
         if request.ID < 0:
             raise RpcError(Status.INVALID_ARGUMENT, "synod: the id of a lease is not negative; nothing was changed")
         ttl_ms = min(max(request.TTL, TTL_MIN_S) * 1000, LEASE_TTL_MS_MAX)
-        check(grant, [kv.GrantLease(ttl_ms)])
-        self._alarms.check_room()
+        check_permissions(grant, [kv.GrantLease(ttl_ms)])
+        self._alarms.check_space()
         if request.ID:
             granted: kv.LeaseGranted = await self._store.write(kv.GrantLease(ttl_ms, request.ID))
         else:
-            granted = await begin(self._store, ttl_ms)
+            granted = await grant_random_id(self._store, ttl_ms)
         return pb.LeaseGrantResponse(
             header=self._headers.at(granted.revision), ID=granted.lease, TTL=granted.ttl_ms // 1000
         )
@@ -65,7 +65,7 @@ class Leases:
         if request.ID < 0:
             raise errors.LEASE_NOT_FOUND.error()
         operation = kv.RevokeLease(request.ID)
-        check(grant, [operation])
+        check_permissions(grant, [operation])
         revoked = await self._store.write(operation)
         return pb.LeaseRevokeResponse(header=self._headers.at(revoked.revision))
 
@@ -73,7 +73,7 @@ class Leases:
         self, requests: AsyncIterator[pb.LeaseKeepAliveRequest], grant: Grant | None
     ) -> AsyncIterator[pb.LeaseKeepAliveResponse]:
         """Renew leases, as often as asked for. Answers come in the order of the requests."""
-        check(grant, [kv.KeepAlive(0)])
+        check_permissions(grant, [kv.KeepAlive(0)])
         under_way: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None] = asyncio.Queue(RENEWALS_MAX)
 
         async def take() -> None:
@@ -103,11 +103,11 @@ class Leases:
     async def time_to_live(self, request: pb.LeaseTimeToLiveRequest, grant: Grant | None) -> pb.LeaseTimeToLiveResponse:
         """How much of its time a lease has left, and which keys live with it."""
         operation = kv.DescribeLease(max(0, request.ID), request.keys)
-        check(grant, [operation])
+        check_permissions(grant, [operation])
         try:
             found = await self._store.read(operation)
         except LeaseUnknown:
-            await self._store.catch_up()
+            await self._store.read_barrier()
             return pb.LeaseTimeToLiveResponse(header=self._headers.now(), ID=request.ID, TTL=-1)
         remaining_ms = found.ttl_ms if found.remaining_ms is None else found.remaining_ms
         return pb.LeaseTimeToLiveResponse(
@@ -120,7 +120,7 @@ class Leases:
 
     async def every(self, _request: pb.LeaseLeasesRequest, grant: Grant | None) -> pb.LeaseLeasesResponse:
         """All leases."""
-        check(grant, [kv.ListLeases()])
+        check_permissions(grant, [kv.ListLeases()])
         response = pb.LeaseLeasesResponse()
         after = 0
         while True:
@@ -179,7 +179,7 @@ class Leases:
         ]
 
 
-async def begin(store: Store, ttl_ms: int) -> kv.LeaseGranted:
+async def grant_random_id(store: Store, ttl_ms: int) -> kv.LeaseGranted:
     """Begin a lease under an id that nobody else thinks of: clients choose small ones themselves."""
     while True:
         try:

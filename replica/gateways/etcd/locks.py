@@ -9,23 +9,23 @@ from replica.kv import operations as kv
 from replica.node.clients.access import Grant
 from replica.wire.etcd import lock_pb2 as pb
 
-from .access import check
+from .access import check_permissions
 from .headers import Headers
-from .queues import Queues
 from .services import Method
+from .wait_queues import WaitQueues
 
-__all__ = ["Locks"]
+__all__ = ["LockService"]
 
 SERVICE: Final = "v3lockpb.Lock"
 
 
-class Locks:
+class LockService:
     """Locks by name. Who holds one holds a key, for as long as its lease lives."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
         self._store = store
         self._headers = headers
-        self._queues = Queues(store, headers)
+        self._queues = WaitQueues(store, headers)
 
     async def lock(self, request: pb.LockRequest, grant: Grant | None) -> pb.LockResponse:
         """Return when the lock is held."""
@@ -36,7 +36,7 @@ class Locks:
     async def unlock(self, request: pb.UnlockRequest, grant: Grant | None) -> pb.UnlockResponse:
         """Let somebody else have it."""
         operation = kv.Delete(request.key)
-        check(grant, [operation])
+        check_permissions(grant, [operation])
         done = await self._store.write(operation)
         return pb.UnlockResponse(header=self._headers.at(done.revision))
 

@@ -1,4 +1,4 @@
-"""etcd's service `Maintenance`: how a replica is, and a snapshot of all keys."""
+"""etcd's service `MaintenanceService`: how a replica is, and a snapshot of all keys."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .access import demand
+from .access import require_role
 from .headers import Headers
-from .ranges import revision_of, shown
+from .ranges import resolve_revision, to_etcd_revision
 from .services import Method
-from .snapshots import pieces_of
+from .snapshots import stream_snapshot
 
-__all__ = ["CLUSTER_VERSION", "SERVICE", "VERSION", "Maintenance"]
+__all__ = ["CLUSTER_VERSION", "SERVICE", "VERSION", "MaintenanceService"]
 
 SERVICE: Final = "etcdserverpb.Maintenance"
 
@@ -39,7 +39,7 @@ YIELD_TIMEOUT_S: Final = 5.0
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-class Maintenance:
+class MaintenanceService:
     """What operators ask of one replica."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
@@ -48,12 +48,14 @@ class Maintenance:
 
     async def status(self, _request: pb.StatusRequest, grant: Grant | None) -> pb.StatusResponse:
         """How this replica is."""
-        demand(grant, Role.READ, "the status")
-        core = self._store.core
-        status = core.driver.status()
+        require_role(grant, Role.READ, "the status")
+        engine = self._store.engine
+        status = engine.driver.status()
         used = self._store.storage.state_bytes()
         problem = (
-            core.availability.reason or core.availability.message(Condition.ISOLATED) or core.availability.nearly_full()
+            engine.availability.reason
+            or engine.availability.message(Condition.ISOLATED)
+            or engine.availability.nearly_full()
         )
         return pb.StatusResponse(
             header=self._headers.now(),
@@ -63,31 +65,31 @@ class Maintenance:
             leader=status.leader or 0,
             raftIndex=reach(status.decided),
             raftTerm=self._headers.term,
-            raftAppliedIndex=core.state.progress,
+            raftAppliedIndex=engine.state.progress,
             errors=[problem] if problem else [],
         )
 
     async def defragment(self, _request: pb.DefragmentRequest, grant: Grant | None) -> pb.DefragmentResponse:
         """Give this replica's free space back to the file system, as ``synod defrag`` does."""
-        demand(grant, Role.ADMIN, "defragmenting")
-        await self._store.follow()  # a compaction that was acknowledged elsewhere counts
+        require_role(grant, Role.ADMIN, "defragmenting")
+        await self._store.try_read_barrier()  # a compaction that was acknowledged elsewhere counts
         await asyncio.shield(self._store.defragment())
         return pb.DefragmentResponse(header=self._headers.now())
 
     async def hash(self, _request: pb.HashRequest, grant: Grant | None) -> pb.HashResponse:
         """A checksum of all keys as they are: the same on replicas at the same revision."""
-        demand(grant, Role.READ, "the checksum")
+        require_role(grant, Role.READ, "the checksum")
         revision = self._store.history.revision
         return pb.HashResponse(header=self._headers.at(revision), hash=await self._checksum(revision))
 
     async def hash_kv(self, request: pb.HashKVRequest, grant: Grant | None) -> pb.HashKVResponse:
         """The same as they were at a revision."""
-        demand(grant, Role.READ, "the checksum")
+        require_role(grant, Role.READ, "the checksum")
         history = self._store.history
-        revision = revision_of(history, request.revision)
+        revision = resolve_revision(history, request.revision)
         checksum = await self._checksum(revision)
         return pb.HashKVResponse(
-            header=self._headers.now(), hash=checksum, compact_revision=shown(history.compacted) or -1
+            header=self._headers.now(), hash=checksum, compact_revision=to_etcd_revision(history.compacted) or -1
         )
 
     async def _checksum(self, revision: int) -> int:
@@ -99,25 +101,25 @@ class Maintenance:
 
     async def snapshot(self, _request: pb.SnapshotRequest, grant: Grant | None) -> AsyncIterator[pb.SnapshotResponse]:
         """All keys and leases as a database of etcd's own, with its SHA-256 behind it."""
-        demand(grant, Role.ADMIN, "a snapshot")
-        await self._store.catch_up()
+        require_role(grant, Role.ADMIN, "a snapshot")
+        await self._store.read_barrier()
         header = self._headers.now()
-        async for remaining, piece in pieces_of(self._store):
+        async for remaining, piece in stream_snapshot(self._store):
             yield pb.SnapshotResponse(header=header, remaining_bytes=remaining, blob=piece)
 
     async def move_leader(self, request: pb.MoveLeaderRequest, grant: Grant | None) -> pb.MoveLeaderResponse:
         """Have another replica lead; to be asked of the one that does."""
-        demand(grant, Role.ADMIN, "moving the leader")
-        core = self._store.core
-        if core.driver.status().leader != core.config.replica:
+        require_role(grant, Role.ADMIN, "moving the leader")
+        engine = self._store.engine
+        if engine.driver.status().leader != engine.config.replica:
             raise errors.NOT_LEADER.error()
-        if core.driver.configuration.member(request.targetID) is None:
+        if engine.driver.configuration.member(request.targetID) is None:
             raise errors.BAD_LEADER_TRANSFEREE.error()
-        if request.targetID != core.config.replica:
-            core.loop.post(Yield(request.targetID))
+        if request.targetID != engine.config.replica:
+            engine.loop.post(Yield(request.targetID))
             try:
                 async with asyncio.timeout(YIELD_TIMEOUT_S):
-                    await core.loop.until(lambda: core.driver.status().leader == request.targetID)
+                    await engine.loop.until(lambda: engine.driver.status().leader == request.targetID)
             except TimeoutError:
                 raise errors.TIMED_OUT.error() from None
         return pb.MoveLeaderResponse(header=self._headers.now())

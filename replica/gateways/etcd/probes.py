@@ -55,26 +55,26 @@ class Probes:
 
     async def _health(self, excluded_alarms: list[str], *, serializable: bool) -> str:
         """Why the replica is unhealthy, in etcd's words; empty when it is healthy."""
-        core = self._store.core
-        if Condition.DAMAGED in core.availability and "CORRUPT" not in excluded_alarms:
+        engine = self._store.engine
+        if Condition.DAMAGED in engine.availability and "CORRUPT" not in excluded_alarms:
             return "ALARM CORRUPT"
         if "NOSPACE" not in excluded_alarms and not self._local_read() and self._alarms.raised():
             return "ALARM NOSPACE"
-        if not serializable and core.availability.message(Condition.ISOLATED):
+        if not serializable and engine.availability.message(Condition.ISOLATED):
             return "RAFT NO LEADER"
         problem = self._local_read() if serializable else await self._linearizable_read()
         return problem and f"RANGE ERROR:{problem}"
 
     async def _check(self, name: str, path: str) -> str:
         """Why a check fails; empty when it passes."""
-        core = self._store.core
+        engine = self._store.engine
         if name == "data_corruption":
-            return "alarm activated: CORRUPT" if Condition.DAMAGED in core.availability else ""
+            return "alarm activated: CORRUPT" if Condition.DAMAGED in engine.availability else ""
         if name == "linearizable_read":
             return await self._linearizable_read()
         if path.startswith("/livez"):
             # A supervisor restarts what is not live. That does not help a replica that is joining, drained or paused.
-            return "the replica has failed" if core.failed.done() else ""
+            return "the replica has failed" if engine.failed.done() else ""
         return self._local_read()
 
     def _local_read(self) -> str:
@@ -85,11 +85,11 @@ class Probes:
         return ""
 
     async def _linearizable_read(self) -> str:
-        if problem := self._local_read() or self._store.core.availability.message(Condition.ISOLATED):
+        if problem := self._local_read() or self._store.engine.availability.message(Condition.ISOLATED):
             return problem
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                await self._store.catch_up()
+                await self._store.read_barrier()
         except SynodError as error:
             return error.reason
         except TimeoutError:

@@ -1,7 +1,8 @@
 """Reading intervals as etcd has them, from a history whose revisions count from 0 instead of 1.
 
 etcd's store begins at revision 1 with nothing in it, and the first write makes revision 2; Synod's begins at 0. So
-whatever is said to a client of etcd is one more than here (`shown`), and what it asks for one less (`meant`).
+whatever is said to a client of etcd is one more than here (`to_etcd_revision`), and what it asks for one less
+(`from_etcd_revision`).
 """
 
 from __future__ import annotations
@@ -15,18 +16,28 @@ from replica.wire.etcd import kv_pb2, rpc_pb2
 
 from . import errors
 
-__all__ = ["Interval", "interval_of", "is_filtered", "item", "meant", "passes_filters", "read", "revision_of", "shown"]
+__all__ = [
+    "Interval",
+    "interval_of",
+    "is_filtered",
+    "to_etcd_kv",
+    "from_etcd_revision",
+    "passes_filters",
+    "read",
+    "resolve_revision",
+    "to_etcd_revision",
+]
 
 END: Final = b"\x00"
 """As the end of an interval: the end of all keys."""
 
 
-def shown(revision: int) -> int:
+def to_etcd_revision(revision: int) -> int:
     """A revision as clients of etcd are told it; 0, which is none, stays 0."""
     return revision + 1 if revision else 0
 
 
-def meant(revision: int) -> int:
+def from_etcd_revision(revision: int) -> int:
     """The revision that a client of etcd asks for. The beginning of all is 0 here."""
     return revision - 1
 
@@ -93,23 +104,23 @@ def _shorter(bound: bytes) -> bytes:
 NOTHING: Final = Interval(b"\x01", b"\x01")
 
 
-def item(found: KeyValue, *, value: bool = True) -> kv_pb2.KeyValue:
+def to_etcd_kv(found: KeyValue, *, value: bool = True) -> kv_pb2.KeyValue:
     """A key as clients of etcd are told it."""
     return kv_pb2.KeyValue(
         key=found.key,
-        create_revision=shown(found.create_revision),
-        mod_revision=shown(found.mod_revision),
+        create_revision=to_etcd_revision(found.create_revision),
+        mod_revision=to_etcd_revision(found.mod_revision),
         version=found.version,
         value=found.value if value else b"",
         lease=found.lease,
     )
 
 
-def revision_of(history: History, asked: int) -> int:
+def resolve_revision(history: History, asked: int) -> int:
     """The revision that a read is of. Raises `RpcError` for one that is gone or has not come."""
     if asked <= 0:
         return history.revision
-    revision = meant(asked)
+    revision = from_etcd_revision(asked)
     if revision > history.revision:
         raise errors.FUTURE_REVISION.error()
     if revision < history.compacted:
@@ -119,14 +130,14 @@ def revision_of(history: History, asked: int) -> int:
 
 def read(history: History, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
     """Answer a request for one key, or for none, but for the header. Raises `RpcError`."""
-    revision = revision_of(history, request.revision)
+    revision = resolve_revision(history, request.revision)
     interval = interval_of(request.key, request.range_end)
     found = None if interval.empty or request.key.startswith(SYSTEM_PREFIX) else history.at(request.key, revision)
     if found is None:
         return rpc_pb2.RangeResponse()
     if request.count_only or (is_filtered(request) and not passes_filters(request, found)):
         return rpc_pb2.RangeResponse(count=1)
-    return rpc_pb2.RangeResponse(kvs=[item(found, value=not request.keys_only)], count=1)
+    return rpc_pb2.RangeResponse(kvs=[to_etcd_kv(found, value=not request.keys_only)], count=1)
 
 
 def is_filtered(request: rpc_pb2.RangeRequest) -> bool:
@@ -141,7 +152,7 @@ def is_filtered(request: rpc_pb2.RangeRequest) -> bool:
 
 def passes_filters(request: rpc_pb2.RangeRequest, found: KeyValue) -> bool:
     """Do the revisions of a key lie within the bounds that were asked for?"""
-    changed, created = shown(found.mod_revision), shown(found.create_revision)
+    changed, created = to_etcd_revision(found.mod_revision), to_etcd_revision(found.create_revision)
     return (
         request.min_mod_revision <= changed
         and (not request.max_mod_revision or changed <= request.max_mod_revision)

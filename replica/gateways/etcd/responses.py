@@ -19,7 +19,17 @@ from replica.kv.steps import Steps
 from replica.node.response_budget import FIRST_BYTES, Reservation
 from replica.rpc import Call, RpcError, Status
 
-__all__ = ["SHORT_VARINTS", "VARINTS", "Body", "Encoded", "Memory", "ResponseTooLarge", "build", "field_tag", "varint"]
+__all__ = [
+    "SHORT_VARINTS",
+    "VARINTS",
+    "Body",
+    "EncodedResponse",
+    "MemoryTracker",
+    "ResponseTooLarge",
+    "build",
+    "field_tag",
+    "varint",
+]
 
 SENT_AT_ONCE_BYTES: Final = 256 << 10
 """What is handed to the connection before waiting for it to drain."""
@@ -67,7 +77,7 @@ class _OutOfMemory(Exception):
     """Other responses hold the memory that this one needs."""
 
 
-class Memory:
+class MemoryTracker:
     """The bytes that one response holds while it is built."""
 
     def __init__(self, reservation: Reservation, bytes_max: int) -> None:
@@ -113,7 +123,7 @@ class Body:
         self.size += child.size
 
 
-class Encoded(NamedTuple):
+class EncodedResponse(NamedTuple):
     """A finished response. Its receiver sends or decodes it, and releases it."""
 
     kind: type[Message]
@@ -165,15 +175,15 @@ async def build(
     store: Store,
     kind: type[Message],
     revision: int,
-    steps: Callable[[History, Memory], Steps[Body]],
+    steps: Callable[[History, MemoryTracker], Steps[Body]],
     describe: Callable[[], str],
-) -> Encoded:
+) -> EncodedResponse:
     """Build a response in slices, with ``revision`` and all later ones pinned against compaction.
 
     If other responses hold the memory that it turns out to need, it waits for that much and starts again. Raises
     `RpcError` or `SynodError`.
     """
-    budget, timeout_s = store.core.responses, store.core.config.limits.read_timeout_s
+    budget, timeout_s = store.engine.responses, store.engine.config.limits.read_timeout_s
     history, needed = store.history, FIRST_BYTES
     deadline = asyncio.get_running_loop().time() + timeout_s
     try:
@@ -181,7 +191,7 @@ async def build(
             async with asyncio.timeout_at(deadline):
                 while True:
                     reservation = await budget.reserve(needed)
-                    memory = Memory(reservation, budget.response_bytes_max)
+                    memory = MemoryTracker(reservation, budget.response_bytes_max)
                     try:
                         body = await store.run(history, steps(history, memory), describe)
                     except BaseException as error:
@@ -193,7 +203,7 @@ async def build(
                         needed = min(max(memory.expected, 2 * memory.used), memory.bytes_max)
                     else:
                         reservation.resize(min(body.size, reservation.size))
-                        return Encoded(kind, body, reservation, deadline)
+                        return EncodedResponse(kind, body, reservation, deadline)
     except TimeoutError:
         raise RpcError(
             Status.DEADLINE_EXCEEDED,

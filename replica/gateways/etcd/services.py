@@ -17,29 +17,39 @@ from replica.node.clients.access import Grant
 from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.transport.security import CertificateFields
 
-from .errors import refusal_of
-from .responses import Encoded
+from .errors import to_rpc_error
+from .responses import EncodedResponse
 
-__all__ = ["Asked", "Asking", "Gate", "Method", "Quick", "Serialized", "add_to", "add_vouched_to", "retrieve_exception"]
+__all__ = [
+    "CallerInfo",
+    "Caller",
+    "Admission",
+    "Method",
+    "FastPath",
+    "SerializedMessage",
+    "add_to",
+    "add_peer_method",
+    "retrieve_exception",
+]
 
 _LOG = logging.getLogger(__name__)
 
 JOINED_BYTES_MAX: Final = 64 << 10
-"""An `Encoded` response up to this size is sent in one piece."""
+"""An `EncodedResponse` response up to this size is sent in one piece."""
 
 Answer: TypeAlias = Callable[[Any, "Grant | None"], Awaitable[Any]]
 Stream: TypeAlias = Callable[[Any, "Grant | None"], AsyncIterator[Any]]
 """What a method is: it gets the request, or an iterator of them, and what the caller may do (None: everything)."""
 
 
-class Serialized(NamedTuple):
+class SerializedMessage(NamedTuple):
     """A message of a stream that is encoded already."""
 
     kind: type[Message]
     data: bytes
 
 
-class Quick(NamedTuple):
+class FastPath(NamedTuple):
     """A method without a task or a future."""
 
     begin: Callable[[Any, Grant | None, Waiter, bool], bool]
@@ -59,7 +69,7 @@ class Method(msgspec.Struct, frozen=True, kw_only=True):
     request: type[Message]
     answer: Answer | None = None
     """For methods with one answer."""
-    quick: Quick | None = None
+    fast_path: FastPath | None = None
     """The same as `answer` for the requests that come most."""
     stream: Stream | None = None
     """For those with many."""
@@ -75,7 +85,7 @@ class Method(msgspec.Struct, frozen=True, kw_only=True):
     """Everybody may call it, and be told by it who they are."""
 
 
-class Asking(Protocol):
+class Caller(Protocol):
     """What is known of who calls: a `Call` is one."""
 
     @property
@@ -91,7 +101,7 @@ class Asking(Protocol):
         """Where the call comes from."""
 
 
-class Asked(NamedTuple):
+class CallerInfo(NamedTuple):
     """The same, told one by one."""
 
     metadata: Iterable[tuple[str, Any]]
@@ -99,13 +109,13 @@ class Asked(NamedTuple):
     peer: str
 
 
-class Gate(Protocol):
+class Admission(Protocol):
     """Judges who calls."""
 
-    def admit(self, method: Method, caller: Asking) -> Grant | None:
+    def admit(self, method: Method, caller: Caller) -> Grant | None:
         """What the caller may do; None: everything. Raises `RpcError` or `SynodError` for whom it does not let in."""
 
-    def answers(self, method: Method, request: Any, caller: Asking) -> AsyncIterator[Any]:
+    def answers(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """What a method with many answers says to a caller who is let in. Raises `RpcError` alone."""
 
 
@@ -131,7 +141,7 @@ class _Unary:
         try:
             request = self._request = method.request.FromString(data)
             grant = self._admit(method, self._call)
-            if method.quick is not None and method.quick.begin(request, grant, self, link.came_alone(data)):
+            if method.fast_path is not None and method.fast_path.begin(request, grant, self, link.came_alone(data)):
                 return
         except (DecodeError, RpcError, SynodError) as error:
             self.set_exception(error)
@@ -155,9 +165,9 @@ class _Unary:
         if self._writable is not None:
             self._writable.set()
 
-    async def _answer(self, answer: Awaitable[Message | Encoded]) -> None:
+    async def _answer(self, answer: Awaitable[Message | EncodedResponse]) -> None:
         response = await answer
-        if not isinstance(response, Encoded):
+        if not isinstance(response, EncodedResponse):
             self._link.reply(self._call, response.SerializeToString())
             return
         try:
@@ -182,18 +192,18 @@ class _Unary:
         return self._call.done
 
     def set_result(self, result: Any, /) -> None:
-        quick = self._method.quick
-        assert quick is not None
-        if (response := quick.encode(result)) is not None:
+        fast_path = self._method.fast_path
+        assert fast_path is not None
+        if (response := fast_path.encode(result)) is not None:
             self._link.reply(self._call, response)
         else:
-            assert quick.finish is not None
-            self._spawn(quick.finish(self._request, result))
+            assert fast_path.finish is not None
+            self._spawn(fast_path.finish(self._request, result))
 
     def set_exception(self, error: BaseException, /) -> None:
         """Tell the client; one call must not cost the others their replica."""
         if isinstance(error, SynodError):
-            error = refusal_of(error)
+            error = to_rpc_error(error)
         if isinstance(error, RpcError):
             self._call.end(error.status, error.details())
         elif isinstance(error, DecodeError):
@@ -214,32 +224,32 @@ class _Handler:
 
     response_streaming = True
 
-    def __init__(self, method: Method, gate: Gate) -> None:
+    def __init__(self, method: Method, admission: Admission) -> None:
         self.request_streaming = method.takes_stream
         self.request_deserializer = method.request.FromString
         self.response_serializer = _serialize
         self._method = method
-        self._gate = gate
+        self._admission = admission
         self.unary_stream = self.stream_stream = self._stream
 
     def _stream(self, request: Any, context: Any) -> AsyncIterator[Any]:
-        caller = Asked(context.invocation_metadata(), context.auth_context(), context.peer())
-        return self._gate.answers(self._method, request, caller)
+        caller = CallerInfo(context.invocation_metadata(), context.auth_context(), context.peer())
+        return self._admission.answers(self._method, request, caller)
 
 
-def _serialize(message: Message | Serialized) -> bytes:
-    return message.data if isinstance(message, Serialized) else message.SerializeToString()
+def _serialize(message: Message | SerializedMessage) -> bytes:
+    return message.data if isinstance(message, SerializedMessage) else message.SerializeToString()
 
 
-def add_to(server: Server, methods: Iterable[Method], gate: Gate) -> None:
+def add_to(server: Server, methods: Iterable[Method], admission: Admission) -> None:
     """Serve these on ``server``."""
     for method in methods:
         if method.stream is None:
-            server.add_stream(f"/{method.service}/{method.name}", partial(_Unary, method, gate.admit))
+            server.add_stream(f"/{method.service}/{method.name}", partial(_Unary, method, admission.admit))
         else:
-            server.add_registered_method_handlers(method.service, {method.name: _Handler(method, gate)})
+            server.add_registered_method_handlers(method.service, {method.name: _Handler(method, admission)})
 
 
-def add_vouched_to(server: Server, method: Method, vouch: Callable[[Call], None]) -> None:
+def add_peer_method(server: Server, method: Method, vouch: Callable[[Call], None]) -> None:
     """Serve a method with one answer to those for whom ``vouch`` raises no `RpcError`. They may do everything."""
     server.add_stream(f"/{method.service}/{method.name}", partial(_Unary, method, lambda _, call: vouch(call)))

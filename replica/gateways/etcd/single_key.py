@@ -2,9 +2,9 @@
 
 A compare-and-swap here is a transaction with one comparison of a key, one put or delete of that key, and otherwise at
 most a get of it. Kubernetes creates, updates and deletes objects that way. It is proposed exactly as
-`transactions.plain` would have it. If it succeeds, the response is encoded from the result alone: without a task, and
-without waiting for this replica to apply it. If it fails, `transactions` reads the key from the history; a get in the
-log would keep values among the session's bounded results. Measured gain: a quarter less CPU time per request on
+`transactions.to_native` would have it. If it succeeds, the response is encoded from the result alone: without a task,
+and without waiting for this replica to apply it. If it fails, `transactions` reads the key from the history; a get in
+the log would keep values among the session's bounded results. Measured gain: a quarter less CPU time per request on
 three replicas, with values of 2 KB at 64 callers.
 """
 
@@ -17,7 +17,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 
 from . import transactions
 from .headers import FIRST_REVISION, Headers
-from .ranges import item
+from .ranges import to_etcd_kv
 
 __all__ = ["compare_and_swap", "encode_got", "encode_swapped", "plain_key"]
 
@@ -64,7 +64,11 @@ def compare_and_swap(request: pb.TxnRequest) -> kv.Transaction | None:
 def encode_got(headers: Headers, got: kv.Got) -> bytes:
     """Encode the `RangeResponse` to a plain get."""
     header = headers.alone(got.revision)
-    return header if got.item is None else header + pb.RangeResponse(kvs=[item(got.item)], count=1).SerializeToString()
+    return (
+        header
+        if got.item is None
+        else header + pb.RangeResponse(kvs=[to_etcd_kv(got.item)], count=1).SerializeToString()
+    )
 
 
 def encode_swapped(headers: Headers, done: kv.Transacted) -> bytes | None:

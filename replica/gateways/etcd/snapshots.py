@@ -27,10 +27,10 @@ from replica.wire.etcd import kv_pb2, lease_pb2
 
 from . import bolt, database
 from .database import leases_of
-from .ranges import item, shown
+from .ranges import to_etcd_kv, to_etcd_revision
 from .sorting import RevisionSorter
 
-__all__ = ["keys_of", "leases_of", "pieces_of"]
+__all__ = ["keys_of", "leases_of", "stream_snapshot"]
 
 T = TypeVar("T")
 
@@ -59,7 +59,7 @@ class _Builder:
     def add(self, items: list[KeyValue]) -> None:
         """Add live keys."""
         for each in items:
-            self._sorter.add(each.mod_revision, item(each).SerializeToString())
+            self._sorter.add(each.mod_revision, to_etcd_kv(each).SerializeToString())
             if each.lease:
                 # A lease that ended since the revision must end in etcd too, or its keys would stay for ever.
                 self.leases.setdefault(each.lease, ENDED_TTL_MS)
@@ -74,7 +74,7 @@ class _Builder:
         for revision, value, tombstone in self._records():
             index = index + 1 if revision == previous else 0
             previous = revision
-            writer.add(database.encode_revision(shown(revision), index, tombstone=tombstone), value)
+            writer.add(database.encode_revision(to_etcd_revision(revision), index, tombstone=tombstone), value)
             yield len(value)
         writer.begin(database.LEASES)
         for lease in sorted(self.leases):
@@ -84,7 +84,7 @@ class _Builder:
         writer.begin(database.META)
         writer.add(b"consistent_index", (1).to_bytes(8, "big"))
         for key in database.COMPACTION_KEYS:
-            writer.add(key, database.encode_revision(shown(self._revision) or 1))
+            writer.add(key, database.encode_revision(to_etcd_revision(self._revision) or 1))
         self.size = writer.finish()
 
     def _records(self) -> Iterator[tuple[int, bytes, bool]]:
@@ -96,7 +96,7 @@ class _Builder:
                 yield self._revision, kv_pb2.KeyValue(key=key).SerializeToString(), True
 
 
-async def pieces_of(store: Store) -> AsyncIterator[tuple[int, bytes]]:
+async def stream_snapshot(store: Store) -> AsyncIterator[tuple[int, bytes]]:
     """The snapshot of the current revision in pieces, each with the number of bytes that follow it.
 
     Raises `StorageFull`, and `Unavailable` if the replica stops or its state is replaced during the scan.
@@ -105,7 +105,9 @@ async def pieces_of(store: Store) -> AsyncIterator[tuple[int, bytes]]:
     revision = history.revision
     try:
         with ExitStack() as files:
-            scratch, file = (files.enter_context(tempfile.TemporaryFile(dir=store.core.config.data)) for _ in range(2))
+            scratch, file = (
+                files.enter_context(tempfile.TemporaryFile(dir=store.engine.config.data)) for _ in range(2)
+            )
             with history.pinned(revision):
                 changed = await store.run(history, _changed_at(history, revision), lambda: "etcd snapshot")
                 builder = _Builder(scratch, file, revision, changed)

@@ -14,9 +14,9 @@ from replica.kv.operations import KeyValue
 from replica.kv.steps import Steps
 from replica.wire.etcd import rpc_pb2 as pb
 
-from .ranges import Interval, interval_of, item, revision_of, shown
-from .reading import KeySet, add_previous, check_intact, range_response
-from .responses import Body, Memory
+from .range_reads import KeySet, add_previous, check_intact, range_response
+from .ranges import Interval, interval_of, resolve_revision, to_etcd_kv, to_etcd_revision
+from .responses import Body, MemoryTracker
 from .transactions import Leaf, leaves_of
 
 __all__ = ["TransactionResponse"]
@@ -30,7 +30,7 @@ class TransactionResponse:
     def __init__(
         self,
         history: History,
-        memory: Memory,
+        memory: MemoryTracker,
         request: pb.TxnRequest,
         path: Sequence[bool],
         revision: int,
@@ -87,7 +87,7 @@ class TransactionResponse:
         if isinstance(leaf, pb.RangeRequest):
             interval = interval_of(leaf.key, leaf.range_end)
             if leaf.revision > 0:
-                keys = KeySet(self._history, interval, revision_of(self._history, leaf.revision))
+                keys = KeySet(self._history, interval, resolve_revision(self._history, leaf.revision))
             else:
                 keys = yield from self._seen(interval)
             body = yield from range_response(keys, leaf, self._header(), self._memory)
@@ -98,7 +98,7 @@ class TransactionResponse:
             before = keys.lone()
         self._done += 1
         self._seen_revision = self._revision
-        body = Body(pb.PutResponse(header=self._header(), prev_kv=item(before[0]) if before else None))
+        body = Body(pb.PutResponse(header=self._header(), prev_kv=to_etcd_kv(before[0]) if before else None))
         self._memory.add(body.size)
         return pb.ResponseOp.RESPONSE_PUT_FIELD_NUMBER, body
 
@@ -142,4 +142,4 @@ class TransactionResponse:
         return KeyValue(put.key, value, before.create_revision, self._revision, before.version + 1, lease)
 
     def _header(self) -> pb.ResponseHeader:
-        return pb.ResponseHeader(revision=shown(self._seen_revision) or 1)
+        return pb.ResponseHeader(revision=to_etcd_revision(self._seen_revision) or 1)

@@ -7,9 +7,9 @@ keys and two flat branches. What is decided by the log is therefore only what mu
 the branches. Everything that a transaction reads is read afterwards from the history
 (`replica.gateways.etcd.transaction_responses`).
 
-Where conditions are more than the store has (`is_plain` says no), the branch is chosen here, by this replica's state at
-some revision, and the writes are proposed under the condition that nothing has changed since that the choice depended
-on. If something has, it begins anew: somebody else got through meanwhile, so all together never stand still.
+Where conditions are more than the store has (`is_native` says no), the branch is chosen here, by this replica's state
+at some revision, and the writes are proposed under the condition that nothing has changed since that the choice
+depended on. If something has, it begins anew: somebody else got through meanwhile, so all together never stand still.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .ranges import Interval, interval_of, meant, revision_of, shown
-from .reading import KeySet
+from .range_reads import KeySet
+from .ranges import Interval, from_etcd_revision, interval_of, resolve_revision, to_etcd_revision
 
-__all__ = ["Writes", "check_put", "check_transaction", "choose", "is_plain", "leaves_of", "plain"]
+__all__ = ["Writes", "check_put", "check_transaction", "choose_path", "is_native", "leaves_of", "to_native"]
 
 OPERATIONS_MAX: Final = 128
 """Comparisons, and operations of a branch, in one transaction: etcd's default."""
@@ -137,7 +137,7 @@ _RELATIONS: Final = {
 }
 
 
-def is_plain(request: pb.TxnRequest) -> bool:
+def is_native(request: pb.TxnRequest) -> bool:
     """Can the store itself decide which branch it is?"""
     return (
         len(request.compare) + len(request.success) + len(request.failure) <= TRANSACTION_OPERATIONS_MAX // 2
@@ -178,10 +178,10 @@ def _operand(relation: str, revision: int) -> int:
         return revision
     if revision == 1 and relation in {"=", "!="}:
         return -1
-    return meant(revision)
+    return from_etcd_revision(revision)
 
 
-def choose(history: History, request: pb.TxnRequest, revision: int) -> Steps[list[bool]]:
+def choose_path(history: History, request: pb.TxnRequest, revision: int) -> Steps[list[bool]]:
     """The path that a transaction takes at a revision: all is compared before anything is done. Raises `Compacted`."""
     holds = True
     for compare in request.compare:
@@ -189,7 +189,7 @@ def choose(history: History, request: pb.TxnRequest, revision: int) -> Steps[lis
     path = [holds]
     for operation in request.success if holds else request.failure:
         if operation.HasField("request_txn"):
-            path += yield from choose(history, operation.request_txn, revision)
+            path += yield from choose_path(history, operation.request_txn, revision)
     return path
 
 
@@ -218,9 +218,9 @@ def _stands(compare: pb.Compare, found: KeyValue) -> bool:
         case pb.Compare.VERSION:
             actual, operand = found.version, compare.version
         case pb.Compare.CREATE:
-            actual, operand = shown(found.create_revision), compare.create_revision
+            actual, operand = to_etcd_revision(found.create_revision), compare.create_revision
         case pb.Compare.MOD:
-            actual, operand = shown(found.mod_revision), compare.mod_revision
+            actual, operand = to_etcd_revision(found.mod_revision), compare.mod_revision
         case pb.Compare.LEASE:
             actual, operand = found.lease, compare.lease
         case _:
@@ -274,8 +274,8 @@ def write_of(leaf: Leaf) -> kv.Simple | None:
     return None
 
 
-def plain(request: pb.TxnRequest) -> kv.Transaction:
-    """A transaction for which `is_plain` says yes."""
+def to_native(request: pb.TxnRequest) -> kv.Transaction:
+    """A transaction for which `is_native` says yes."""
 
     def branch(operations: Sequence[pb.RequestOp]) -> tuple[kv.Simple, ...]:
         done: list[kv.Simple] = []
@@ -283,7 +283,7 @@ def plain(request: pb.TxnRequest) -> kv.Transaction:
         for leaf in leaves_of(pb.TxnRequest(success=operations), iter([True])):
             if isinstance(leaf, pb.RangeRequest) and leaf.revision > 0:
                 # A revision that cannot be read makes the whole transaction fail, if nothing else does.
-                reads.append(kv.Get(b"\x00", meant(leaf.revision)))
+                reads.append(kv.Get(b"\x00", from_etcd_revision(leaf.revision)))
             elif (write := write_of(leaf)) is not None:
                 done.append(write)
         return (*done, *reads)
@@ -295,7 +295,7 @@ def plain(request: pb.TxnRequest) -> kv.Transaction:
     )
 
 
-def chosen(history: History, request: pb.TxnRequest, path: Path, revision: int, unknown: Container[int]) -> Writes:
+def plan_writes(history: History, request: pb.TxnRequest, path: Path, revision: int, unknown: Container[int]) -> Writes:
     """The writes on a path that was chosen at ``revision``. Raises `RpcError` where etcd would refuse one of them.
 
     ``unknown``: leases that there are not.
@@ -308,7 +308,7 @@ def chosen(history: History, request: pb.TxnRequest, path: Path, revision: int, 
         write = write_of(leaf)
         if isinstance(leaf, pb.PutRequest):
             if leaf.ignore_value or leaf.ignore_lease:
-                write = kept(history, leaf, revision)
+                write = resolve_put(history, leaf, revision)
                 guards.append(_unchanged(interval_of(leaf.key, b""), revision))
             if leaf.lease in unknown:
                 raise errors.LEASE_NOT_FOUND.error()
@@ -325,7 +325,7 @@ def check_reads(history: History, request: pb.TxnRequest, path: Path) -> None:
     """Raises `RpcError` when a revision that is to be read on the way is gone or has not come."""
     for leaf in leaves_of(request, iter(path)):
         if isinstance(leaf, pb.RangeRequest):
-            revision_of(history, leaf.revision)
+            resolve_revision(history, leaf.revision)
             if leaf.revision < (-1 if not history.compacted else 0):
                 raise errors.COMPACTED.error()  # alone, such a revision is the present one
 
@@ -338,7 +338,7 @@ def _compared(request: pb.TxnRequest, path: Iterator[bool]) -> Iterator[pb.Compa
             yield from _compared(operation.request_txn, path)
 
 
-def kept(history: History, request: pb.PutRequest, revision: int) -> kv.Put:
+def resolve_put(history: History, request: pb.PutRequest, revision: int) -> kv.Put:
     """A put that keeps the value or the lease that the key has. Raises `RpcError` when there is no key."""
     found = history.at(request.key, revision)
     if found is None:

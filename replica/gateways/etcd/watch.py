@@ -31,10 +31,10 @@ from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
 from .headers import Headers
-from .ranges import END, Interval, interval_of, item, meant, shown
-from .services import Method, Serialized, retrieve_exception
+from .ranges import END, Interval, from_etcd_revision, interval_of, to_etcd_kv, to_etcd_revision
+from .services import Method, SerializedMessage, retrieve_exception
 
-__all__ = ["Watches"]
+__all__ = ["WatchService"]
 
 NO_WATCH: Final = -1
 """The id in answers that concern no watch, or all."""
@@ -51,7 +51,7 @@ LOOK_S: Final = 0.005
 _decode: Final = msgspec.msgpack.Decoder(list[WatchBatch]).decode
 
 
-class Watches:
+class WatchService:
     """The service."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
@@ -60,7 +60,7 @@ class Watches:
 
     async def watch(
         self, requests: AsyncIterator[pb.WatchRequest], grant: Grant | None
-    ) -> AsyncIterator[pb.WatchResponse | Serialized]:
+    ) -> AsyncIterator[pb.WatchResponse | SerializedMessage]:
         """One stream with all its watches."""
         stream = _Stream(self._store, self._headers, grant)
         reading = asyncio.create_task(stream.read(requests))
@@ -110,14 +110,16 @@ class _Stream:
         self._store = store
         self._headers = headers
         self._grant = grant
-        self._source = store.core.watches
-        self._attachment = ClientStream(store.core.config.limits.frame_bytes_max, self.wake, self._source.updates_taken)
+        self._source = store.engine.watches
+        self._attachment = ClientStream(
+            store.engine.config.limits.frame_bytes_max, self.wake, self._source.updates_taken
+        )
         self._watches: dict[int, _Watch] = {}
         self._ids: dict[int, int] = {}
         """Clients may use an id again, and the replica knows each watch by one of its own."""
         self._asked = 0
         self._next_id = 0
-        self._responses: deque[pb.WatchResponse | Serialized] = deque()
+        self._responses: deque[pb.WatchResponse | SerializedMessage] = deque()
         self._waiting: deque[wire.WatchNews] = deque()
         """News that were taken from the attachment and are not converted yet."""
         self._converted = 0
@@ -153,14 +155,14 @@ class _Stream:
             self.wake()
 
     async def _create(self, request: pb.WatchCreateRequest) -> None:
-        await self._store.follow_told()
+        await self._store.wait_for_acknowledged()
         id_, refusal = request.watch_id, ""
         interval = interval_of(request.key or END, request.range_end)
         if request.range_end not in {b"", END} and (request.key or END) >= request.range_end:
             refusal = "mvcc: watcher range is empty"
         elif id_ and id_ in self._watches:
             refusal = "mvcc: duplicate watch ID provided on the WatchStream"
-        elif len(self._watches) >= self._store.core.config.limits.session_watches_max:
+        elif len(self._watches) >= self._store.engine.config.limits.session_watches_max:
             refusal = f"synod: this stream has {len(self._watches)} watches already"
         elif not self._permits(interval):
             self._respond(id_, created=True, canceled=True, cancel_reason=errors.PERMISSION_DENIED.text)
@@ -177,7 +179,9 @@ class _Stream:
         filters = pb.WatchCreateRequest
         first, last = interval.bounds()
         history = self._store.history
-        revision = max(1, meant(request.start_revision)) if request.start_revision else history.revision + 1
+        revision = (
+            max(1, from_etcd_revision(request.start_revision)) if request.start_revision else history.revision + 1
+        )
         self._asked += 1
         self._ids[self._asked] = id_
         watch = self._watches[id_] = _Watch(
@@ -192,14 +196,14 @@ class _Stream:
             ),
             request,
         )
-        if request.start_revision and max(0, meant(request.start_revision)) < history.compacted:
+        if request.start_revision and max(0, from_etcd_revision(request.start_revision)) < history.compacted:
             self._end(id_, compacted=True)
         elif not (watch.asked.no_puts and watch.asked.no_deletes) and not interval.empty:  # else it has no events
             self._source.open(self._attachment, watch.asked, from_compacted=True)
 
     async def _request_progress(self) -> None:
         """Have a progress notification follow the events up to the present revision."""
-        await self._store.follow_told()
+        await self._store.wait_for_acknowledged()
         self._progress_due = self._store.history.revision
 
     def _permits(self, interval: Interval) -> bool:
@@ -236,7 +240,7 @@ class _Stream:
 
     # ----------------------------------------------------------------------------------------------------- what is told
 
-    async def next(self, reading: asyncio.Task[None]) -> pb.WatchResponse | Serialized | None:
+    async def next(self, reading: asyncio.Task[None]) -> pb.WatchResponse | SerializedMessage | None:
         """The next answer; None when the client has gone. Raises what was wrong with the requests."""
         while not self._responses:
             self._news.clear()
@@ -304,7 +308,9 @@ class _Stream:
                 head = pb.WatchResponse(
                     header=self._headers.at(batches[-1].revision), watch_id=id_, fragment=watch.open
                 )
-                self._responses.append(Serialized(pb.WatchResponse, b"".join((head.SerializeToString(), *parts))))
+                self._responses.append(
+                    SerializedMessage(pb.WatchResponse, b"".join((head.SerializeToString(), *parts)))
+                )
         if held is not None and held.events:
             watch.partial.append(self._encode([held]))
 
@@ -336,7 +342,7 @@ class _Stream:
             # a restore, or when an earlier release collected them.
             history = self._store.history
             known = history.has_changes_after(history.compacted - 1)
-            response.compact_revision = shown(history.compacted if known else history.compacted + 1)
+            response.compact_revision = to_etcd_revision(history.compacted if known else history.compacted + 1)
         self._responses.append(response)
 
 
@@ -344,10 +350,10 @@ def _event(told: WatchEvent) -> kv_pb2.Event:
     """An event as clients of etcd are told it."""
     changed: KeyValue = told.item
     if told.deleted:
-        gone = kv_pb2.KeyValue(key=changed.key, mod_revision=shown(changed.mod_revision))
+        gone = kv_pb2.KeyValue(key=changed.key, mod_revision=to_etcd_revision(changed.mod_revision))
         event = kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=gone)
     else:
-        event = kv_pb2.Event(kv=item(changed))
+        event = kv_pb2.Event(kv=to_etcd_kv(changed))
     if told.previous is not None:
-        event.prev_kv.CopyFrom(item(told.previous))
+        event.prev_kv.CopyFrom(to_etcd_kv(told.previous))
     return event

@@ -8,7 +8,7 @@ import pytest
 
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import LAST, call, compact_and_watch, difference, running_etcd, watched, watches
+from tests.support.etcd import LAST, call, collect_watch_events, compact_and_watch, difference, running_etcd, watches
 from tests.support.nodes import nodes
 
 
@@ -51,9 +51,9 @@ async def test_watches_are_told_what_etcd_tells_them(tmp_path, seed):
             async with Channel(address, keepalive_s=None) as channel:
                 revision = (await call(channel, "KV/Put", LAST, pb.PutResponse)).header.revision
         asked = watches(seed, revision)
-        told = await watched(etcd, asked)
+        told = await collect_watch_events(etcd, asked)
         assert any(about[-1][2] for about in told.values() if isinstance(about[-1], tuple))  # some began too early
-        assert await watched(here, asked) == told
+        assert await collect_watch_events(here, asked) == told
 
 
 @needs_reference

@@ -18,7 +18,7 @@ from replica.rpc import Channel, RpcError, Status
 from replica.wire.etcd import election_pb2 as elections
 from replica.wire.etcd import lock_pb2 as locks
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import Watching, call, until
+from tests.support.etcd import StreamClient, call, until
 from tests.support.nodes import eventually, nodes
 
 ALONE = {"protocol__name": "null", "etcd__enabled": True}
@@ -80,7 +80,7 @@ async def test_a_watch_that_begins_where_the_store_was_compacted_hears_of_that_r
     for value in (b"0", b"1", b"2"):
         revision = (await put(channel, b"k", value)).header.revision
     await call(channel, "KV/Compact", pb.CompactionRequest(revision=revision - 1), pb.CompactionResponse)
-    watching = Watching(channel)
+    watching = StreamClient(channel)
     watching.ask(create_request=pb.WatchCreateRequest(key=b"k", start_revision=revision - 2))
     assert (await watching.next()).created
     ended = await watching.next()
@@ -92,7 +92,7 @@ async def test_a_watch_that_begins_where_the_store_was_compacted_hears_of_that_r
 
 
 async def test_watches_tell_what_they_were_asked_for_until_they_are_cancelled(channel):
-    watching = Watching(channel)
+    watching = StreamClient(channel)
     create = pb.WatchCreateRequest
     watching.ask(create_request=create(key=b"a", range_end=b"b", prev_kv=True))
     watching.ask(create_request=create(key=b"a1", filters=[create.NOPUT], watch_id=7))
@@ -117,7 +117,7 @@ async def test_watches_tell_what_they_were_asked_for_until_they_are_cancelled(ch
 
 
 async def test_a_large_revision_comes_whole_or_in_fragments_as_the_watch_wants(alone, channel):
-    watching = Watching(channel)
+    watching = StreamClient(channel)
     for fragment in (False, True):
         watching.ask(create_request=pb.WatchCreateRequest(key=b"big", range_end=b"bih", fragment=fragment))
         assert (await watching.next()).created
@@ -162,7 +162,7 @@ async def test_a_leader_proclaims_until_it_resigns(channel):
     await call(channel, "Election/Proclaim", request, elections.ProclaimResponse)
     leader = await call(channel, "Election/Leader", elections.LeaderRequest(name=b"e"), elections.LeaderResponse)
     assert leader.kv.value == b"still me"
-    observing = Watching(channel, "/v3electionpb.Election/Observe", elections.LeaderResponse)
+    observing = StreamClient(channel, "/v3electionpb.Election/Observe", elections.LeaderResponse)
     observing.send(elections.LeaderRequest(name=b"e"))
     assert (await observing.next()).kv.value == b"still me"
     await call(
@@ -219,7 +219,7 @@ async def test_the_replica_goes_on_while_a_transaction_reads_much(tmp_path):
         )
         store = cluster.running[1]._gateway.store
         reading = asyncio.ensure_future(
-            store.run(store.history, transactions.choose(store.history, request, 2 * SLICE_COST), str)
+            store.run(store.history, transactions.choose_path(store.history, request, 2 * SLICE_COST), str)
         )
         await asyncio.sleep(0)
         assert not reading.done()
@@ -272,7 +272,7 @@ async def test_leases_count_as_writes_and_their_renewals_are_held_back(tmp_path)
             answers = await asyncio.gather(*granted, return_exceptions=True)
             assert "too many requests" in str(answers)
             await asyncio.sleep(0.3)
-            renewing = Watching(channel, "/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
+            renewing = StreamClient(channel, "/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
             began = asyncio.get_running_loop().time()
             for _ in range(10):
                 renewing.send(pb.LeaseKeepAliveRequest(ID=7))
@@ -452,7 +452,7 @@ async def test_a_stream_ends_when_its_token_is_withdrawn(tmp_path):
         await cluster.start()
         await eventually(lambda: cluster.running[1].housekeeper.ready, "readiness")
         async with Channel(cluster.members[1][1]) as channel:
-            watching = Watching(channel, metadata=(("token", "sesame"),))
+            watching = StreamClient(channel, metadata=(("token", "sesame"),))
             watching.ask(create_request=pb.WatchCreateRequest(key=b"k"))
             assert (await watching.next()).created
             tokens.write_text("")
@@ -464,7 +464,7 @@ async def test_streams_of_one_client_are_counted(tmp_path):
         await cluster.start()
         await cluster.ready()
         async with Channel(cluster.members[1][1]) as channel:
-            first, second = Watching(channel), Watching(channel)
+            first, second = StreamClient(channel), StreamClient(channel)
             for each in (first, second):
                 each.ask(create_request=pb.WatchCreateRequest(key=b"k"))
             assert (await first.next()).created

@@ -14,7 +14,7 @@ from replica.gateways.etcd.migration import Etcd, MigrationError, Synod, migrate
 from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from replica.rpc import Channel, RpcError, TlsFiles
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import Watching, call, running_etcd, until
+from tests.support.etcd import StreamClient, call, running_etcd, until
 from tests.support.etcd_tools import dump, etcdctl, needs_etcd, new_etcd, save_snapshot, synod_migrate
 from tests.support.nodes import nodes
 
@@ -69,7 +69,7 @@ async def lease_of(address):
 async def first_response(address, revision):
     """What a watch from ``revision`` receives first, when a key is written after it was created."""
     async with Channel(address, keepalive_s=None) as channel:
-        watching = Watching(channel)
+        watching = StreamClient(channel)
         watching.ask(create_request=pb.WatchCreateRequest(key=b"a", range_end=b"z", start_revision=revision))
         assert (await watching.next()).created
         await put(address, b"next")
@@ -245,7 +245,7 @@ async def test_a_copied_database_is_accepted_after_a_restore_and_after_defragmen
 async def test_a_watch_on_the_empty_target_ends_as_compacted(etcd, synod, gap):
     await put(etcd, b"a")
     async with Channel(synod, keepalive_s=None) as channel:
-        watching = Watching(channel)
+        watching = StreamClient(channel)
         watching.ask(create_request=pb.WatchCreateRequest(key=b"a", range_end=b"z"))
         assert (await watching.next()).created
         await synod_migrate(synod, "etcd", etcd, "--bump-revision", gap)

@@ -23,7 +23,7 @@ from replica.rpc import Channel, RpcError, Status
 from replica.wire import typed as wire
 from replica.wire.etcd import auth_pb2
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import Watching, call, until
+from tests.support.etcd import StreamClient, call, until
 from tests.support.nodes import admin, eventually, free_addresses, nodes
 
 ALONE = {"protocol__name": "null", "etcd__enabled": True}
@@ -212,7 +212,7 @@ async def test_renewals_that_fail_together_leave_a_clean_log(node, monkeypatch, 
 
     monkeypatch.setattr(node._gateway.store, "write", write)
     async with Channel(f"127.0.0.1:{node.client_port}") as channel:
-        renewing = Watching(channel, "/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
+        renewing = StreamClient(channel, "/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
         for lease in range(5):
             renewing.send(pb.LeaseKeepAliveRequest(ID=lease))
         await eventually(lambda: len(renewals) == 5, "the renewals")

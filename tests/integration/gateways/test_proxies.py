@@ -15,7 +15,7 @@ from replica.client import connect_async
 from replica.rpc import Channel
 from replica.rpc.frames import MESSAGE_HEAD
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import Watching, call, until
+from tests.support.etcd import StreamClient, call, until
 from tests.support.nodes import eventually, nodes
 from tests.support.proxies import needs_nginx, needs_traefik, nginx, traefik
 
@@ -55,7 +55,7 @@ async def use_both_apis(address):
             await call(channel, "KV/Put", pb.PutRequest(key=b"k", value=b"x" * size), pb.PutResponse)
             found = await call(channel, "KV/Range", pb.RangeRequest(key=b"k"), pb.RangeResponse)
             assert len(found.kvs[0].value) == size
-        watching = Watching(channel)
+        watching = StreamClient(channel)
         watching.ask(create_request=pb.WatchCreateRequest(key=b"own"))
         assert (await watching.next()).created
         async with connect_async(address) as store:

@@ -5,7 +5,7 @@ import hashlib
 
 import pytest
 
-from replica.gateways.etcd.kv import KeyValues
+from replica.gateways.etcd.kv import KVService
 from replica.rpc import Channel, RpcError
 from replica.transport import LinkFault
 from replica.wire.etcd import rpc_pb2 as pb
@@ -51,8 +51,8 @@ async def test_responses_are_those_of_etcd(tmp_path, cluster):
 
 
 async def test_an_object_is_created_updated_read_and_deleted_without_the_general_path(tmp_path, monkeypatch):
-    monkeypatch.setattr(KeyValues, "range", None)
-    monkeypatch.setattr(KeyValues, "transact", None)
+    monkeypatch.setattr(KVService, "range", None)
+    monkeypatch.setattr(KVService, "transact", None)
     async with nodes(tmp_path, 1, **ALONE) as cluster:
         await cluster.start()
         await cluster.ready()

@@ -13,7 +13,7 @@ from replica.client import connect_async
 from replica.gateways.etcd import database
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import Watching, call, running_etcd
+from tests.support.etcd import StreamClient, call, running_etcd
 from tests.support.etcd_tools import dump, needs_etcd, new_etcd, save_snapshot, write_database
 from tests.support.nodes import nodes
 
@@ -108,7 +108,7 @@ async def test_a_snapshot_keeps_revisions_leases_and_the_deletions_of_its_last_r
         request = pb.LeaseTimeToLiveRequest(ID=77, keys=True)
         lease = await call(channel, "Lease/LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse)
         assert (lease.grantedTTL, sorted(lease.keys)) == (1000, [b"a", b"z"])
-        watching = Watching(channel)
+        watching = StreamClient(channel)
         watching.ask(create_request=pb.WatchCreateRequest(key=b"a", range_end=b"z", start_revision=revision))
         assert (await watching.next()).created
         (event,) = (await watching.next()).events

@@ -8,7 +8,7 @@ from replica.client import connect_async
 from replica.client.errors import Compacted
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import RESPONSE_BYTES_MAX, Watching, call
+from tests.support.etcd import RESPONSE_BYTES_MAX, StreamClient, call
 from tests.support.nodes import eventually, nodes, state_of
 
 EVERYTHING = {"key": b"\x00", "range_end": b"\x00"}
@@ -35,7 +35,7 @@ async def put(channel, key, value=b"", **fields):
 
 
 async def watch(channel, **fields):
-    watching = Watching(channel)
+    watching = StreamClient(channel)
     watching.ask(create_request=pb.WatchCreateRequest(**fields))
     assert (await watching.next()).created
     return watching
@@ -98,7 +98,7 @@ async def test_progress_never_overtakes_an_event(channel):
     """One watch catches up from history and one is live, while large writes and progress requests keep coming."""
     for _ in range(20):
         start = await put(channel, b"k", b"x" * 200_000) + 1
-    watching, following = Watching(channel), {1: 2, 2: start}
+    watching, following = StreamClient(channel), {1: 2, 2: start}
     for id_, revision in following.items():
         watching.ask(create_request=pb.WatchCreateRequest(key=b"k", watch_id=id_, start_revision=revision))
     for _ in range(15):

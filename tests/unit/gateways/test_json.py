@@ -6,7 +6,7 @@ import random
 import pytest
 from google.protobuf.json_format import MessageToJson, ParseDict
 
-from replica.gateways.etcd.json import Malformed, read, write
+from replica.gateways.etcd.json import MalformedRequest, read, write
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import Requests
 
@@ -44,7 +44,7 @@ def test_whatever_comes_is_read_or_refused():
         kind = dice.choice([pb.TxnRequest, pb.RangeRequest, pb.PutRequest])
         try:
             messages = list(read(bytes(text), kind))
-        except Malformed:
+        except MalformedRequest:
             continue
         if len(messages) == 1:
             assert ParseDict(json.loads(text or "{}"), kind(), ignore_unknown_fields=True) == messages[0]
@@ -56,5 +56,5 @@ def test_messages_may_be_nested_but_not_without_end(depth):
     if depth == 10:
         assert list(read(text, pb.TxnRequest))
     else:
-        with pytest.raises(Malformed):
+        with pytest.raises(MalformedRequest):
             list(read(text, pb.TxnRequest))

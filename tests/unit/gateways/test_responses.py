@@ -5,8 +5,8 @@ from unittest.mock import Mock
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replica.gateways.etcd import reading
-from replica.gateways.etcd.ranges import item
+from replica.gateways.etcd import range_reads
+from replica.gateways.etcd.ranges import to_etcd_kv
 from replica.gateways.etcd.responses import Body
 from replica.kv.operations import KeyValue
 from replica.wire.etcd import rpc_pb2 as pb
@@ -19,7 +19,7 @@ items = st.builds(KeyValue, st.binary(min_size=1, max_size=200), sizes, numbers,
 @given(st.lists(items, max_size=3), st.booleans())
 def test_items_decode_to_what_the_library_would_have_encoded(found, values):
     inner, outer = Body(), Body()
-    reading._encode(found, reading._KVS, inner, Mock(), values=values)
+    range_reads._encode(found, range_reads._KVS, inner, Mock(), values=values)
     outer.add_message(pb.ResponseOp.RESPONSE_RANGE_FIELD_NUMBER, inner)
     decoded = pb.ResponseOp.FromString(b"".join(outer.chunks))
-    assert list(decoded.response_range.kvs) == [item(each, value=values) for each in found]
+    assert list(decoded.response_range.kvs) == [to_etcd_kv(each, value=values) for each in found]

@@ -10,7 +10,7 @@ from replica.kv.history_origin import REVISION_GAP
 from replica.kv.operations import ImportPhase
 
 from . import importer, replay
-from .etcd import CallRefused, Etcd
+from .etcd import Etcd, EtcdCallError
 from .model import KEY_SHOWN_BYTES, MigrationError, Moved, Progress, Report
 from .snapshot import Snapshot
 from .staging import Source, Stage
@@ -78,7 +78,7 @@ async def migrate(
 async def _load(source: Source, stage: Stage, resumed_revision: int) -> None:
     try:
         await source.load(stage, resumed_revision)
-    except CallRefused as error:
+    except EtcdCallError as error:
         if resumed_revision:
             raise MigrationError(
                 f"the store holds an unfinished import of revision {resumed_revision}, which cannot be read from the "

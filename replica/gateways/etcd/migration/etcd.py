@@ -27,7 +27,7 @@ TRANSACTION_READS: Final = 64
 CALL_TIMEOUT_S: Final = 30.0
 
 
-class CallRefused(MigrationError):
+class EtcdCallError(MigrationError):
     """etcd answered a call with an error."""
 
     def __init__(self, address: str, error: RpcError) -> None:
@@ -71,7 +71,7 @@ class Etcd:
                 if error.status is Status.UNAUTHENTICATED and self._metadata:
                     self._metadata = ()  # the token has expired
                 elif error.status not in {Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED}:
-                    raise CallRefused(self._addresses[0], error) from None
+                    raise EtcdCallError(self._addresses[0], error) from None
                 problem = error.details()
             await self._channel.close()
             self._addresses.append(self._addresses.pop(0))
@@ -108,7 +108,7 @@ class Etcd:
         while more:
             try:
                 page = await self._range(key=first, range_end=END, limit=limit, revision=revision)
-            except CallRefused as error:
+            except EtcdCallError as error:
                 if error.status is not Status.RESOURCE_EXHAUSTED or limit == 1:
                     raise
                 limit = max(1, limit // 8)  # the page is too large for one message
@@ -152,7 +152,7 @@ class Etcd:
         try:
             users = await self._call("Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)
             roles = await self._call("Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)
-        except CallRefused as error:
+        except EtcdCallError as error:
             return Accounts(problem=str(error))
         return Accounts(tuple(users.users), tuple(roles.roles))
 
@@ -164,7 +164,7 @@ class Etcd:
         request = pb.TxnRequest(compare=[never], success=[pb.RequestOp(request_put=_put_of(item))])
         try:
             await self._call("KV/Txn", request, pb.TxnResponse)
-        except CallRefused as error:
+        except EtcdCallError as error:
             if "too large" in str(error) or "larger than max" in str(error):
                 return False
             raise
@@ -179,7 +179,7 @@ class Etcd:
         """Create a lease under its id, unless an earlier attempt has."""
         try:
             await self._call("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=lease, TTL=ttl_s), pb.LeaseGrantResponse)
-        except CallRefused as error:
+        except EtcdCallError as error:
             if "lease already exists" not in str(error):
                 raise
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replica.client import SynodError
-from replica.gateways.etcd.ranges import shown
+from replica.gateways.etcd.ranges import to_etcd_revision
 from replica.kv import operations as kv
 from replica.kv.history_origin import REVISION_GAP
 from replica.kv.importer import problem_with
@@ -98,12 +98,14 @@ async def write(stage: Stage, source: Source, target: Synod, report: Report, pro
             await target.import_keys(fingerprint, done, batch)
             done += len(batch)
             progress(done, report.keys)
-        report.counted = await stage.compare(target.scan(shown(status.revision)), "the store differs from the source")
+        report.counted = await stage.compare(
+            target.scan(to_etcd_revision(status.revision)), "the store differs from the source"
+        )
         if stage.leases.keys() - (await target.leases()).keys():
             raise MigrationError("the store lacks some of the source's leases")
         gap = await _safe_gap(stage, source, report, gap)
         await _import_leases(stage, target, fingerprint)  # their time to live starts now
-        report.revision = shown((await target.finish_import(fingerprint, done, gap)).revision)
+        report.revision = to_etcd_revision((await target.finish_import(fingerprint, done, gap)).revision)
     except SynodError as error:
         if status.phase != kv.ImportPhase.LOADING and not error.may_have_taken_effect:
             raise

@@ -7,11 +7,11 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 from replica.client import AsyncStore, Compacted, Indefinite, Overloaded, Unavailable, Unsupported
-from replica.gateways.etcd.ranges import meant, shown
+from replica.gateways.etcd.ranges import from_etcd_revision, to_etcd_revision
 from replica.kv import operations as kv
 
 from .model import Accounts, MigrationError
-from .plain import PlainSynod
+from .per_key_target import PerKeyTarget
 from .staging import MISREAD, Stage, batches
 
 PAGE_KEYS: Final = 1000
@@ -50,9 +50,9 @@ class Synod:
 
     async def scan(self, revision: int) -> AsyncIterator[kv.KeyValue]:
         """All keys at a revision, ascending."""
-        first, more = b"", meant(revision) > 0
+        first, more = b"", from_etcd_revision(revision) > 0
         while more:
-            page = await self._store.read(kv.Range(first, b"", limit=PAGE_KEYS, revision=meant(revision)))
+            page = await self._store.read(kv.Range(first, b"", limit=PAGE_KEYS, revision=from_etcd_revision(revision)))
             assert isinstance(page, kv.Ranged)
             for item in page.items:
                 yield _shown(item)
@@ -73,7 +73,7 @@ class Synod:
 
     async def verify(self, stage: Stage) -> None:
         """Look up every staged key by name, and have the store count its keys."""
-        revision = meant(stage.revision)
+        revision = from_etcd_revision(stage.revision)
 
         async def looked_up() -> AsyncIterator[kv.KeyValue]:
             for batch in batches(stage.by_key(), LOOKUP_KEYS, LOOKUP_BYTES):
@@ -95,12 +95,12 @@ class Synod:
 
     # ----------------------------------------------------------------------------------------------------- the import
 
-    async def as_target(self) -> Synod | PlainSynod:
+    async def as_target(self) -> Synod | PerKeyTarget:
         """This client, or a plain one if the protocol has no global revision, which leases need too."""
         try:
             await self._store.read(kv.ListLeases(limit=1))
         except Unsupported:
-            return PlainSynod(self._store)
+            return PerKeyTarget(self._store)
         return self
 
     async def import_status(self) -> kv.ImportStatus:
@@ -109,7 +109,7 @@ class Synod:
 
     async def begin_import(self, source: bytes, revision: int) -> kv.ImportStatus:
         """Start the import of a source, or rejoin it."""
-        return await self._execute(kv.BeginImport(source, meant(revision)))
+        return await self._execute(kv.BeginImport(source, from_etcd_revision(revision)))
 
     async def import_leases(self, source: bytes, leases: Sequence[tuple[int, int]]) -> None:
         """Create or renew leases, given as id and time to live in seconds."""
@@ -120,7 +120,12 @@ class Synod:
         """Load the keys that follow the first ``position``."""
         converted = tuple(
             kv.KeyValue(
-                each.key, each.value, meant(each.create_revision), meant(each.mod_revision), each.version, each.lease
+                each.key,
+                each.value,
+                from_etcd_revision(each.create_revision),
+                from_etcd_revision(each.mod_revision),
+                each.version,
+                each.lease,
             )
             for each in items
         )
@@ -152,5 +157,10 @@ _COMPACTED: Final = "nothing was changed, because the store was compacted while 
 
 def _shown(item: kv.KeyValue) -> kv.KeyValue:
     return kv.KeyValue(
-        item.key, item.value, shown(item.create_revision), shown(item.mod_revision), item.version, item.lease
+        item.key,
+        item.value,
+        to_etcd_revision(item.create_revision),
+        to_etcd_revision(item.mod_revision),
+        item.version,
+        item.lease,
     )

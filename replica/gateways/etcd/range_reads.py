@@ -18,7 +18,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 
 from .headers import FIRST_REVISION
 from .ranges import Interval, is_filtered, passes_filters
-from .responses import SHORT_VARINTS, VARINTS, Body, Memory, field_tag, varint
+from .responses import SHORT_VARINTS, VARINTS, Body, MemoryTracker, field_tag, varint
 
 __all__ = ["KeySet", "add_previous", "check_intact", "range_response"]
 
@@ -107,7 +107,9 @@ class KeySet:
         return [] if found is None else [found]
 
 
-def range_response(keys: KeySet, request: pb.RangeRequest, header: pb.ResponseHeader, memory: Memory) -> Steps[Body]:
+def range_response(
+    keys: KeySet, request: pb.RangeRequest, header: pb.ResponseHeader, memory: MemoryTracker
+) -> Steps[Body]:
     """Answer a range request. Raises `RpcError`."""
     body = Body(pb.RangeResponse(header=header))
     count = yield from keys.count()
@@ -119,7 +121,7 @@ def range_response(keys: KeySet, request: pb.RangeRequest, header: pb.ResponseHe
     return body
 
 
-def _items_by_key(keys: KeySet, request: pb.RangeRequest, count: int, body: Body, memory: Memory) -> Steps[bool]:
+def _items_by_key(keys: KeySet, request: pb.RangeRequest, count: int, body: Body, memory: MemoryTracker) -> Steps[bool]:
     """Encode the items in the order of their keys. Returns whether the limit left some out."""
     limit, filtered, values = max(0, request.limit), is_filtered(request), not request.keys_only
     reverse, before = request.sort_order == pb.RangeRequest.DESCEND, memory.used
@@ -148,7 +150,7 @@ def _items_by_key(keys: KeySet, request: pb.RangeRequest, count: int, body: Body
     return (taken if filtered else count) > wanted
 
 
-def _measure(keys: KeySet, memory: Memory, size: int, limit: int, *, reverse: bool, values: bool) -> Steps[int]:
+def _measure(keys: KeySet, memory: MemoryTracker, size: int, limit: int, *, reverse: bool, values: bool) -> Steps[int]:
     """Add the least size of ``limit`` encoded items to ``size``. Raises `ResponseTooLarge` as soon as that is too
     much."""
 
@@ -162,7 +164,9 @@ def _measure(keys: KeySet, memory: Memory, size: int, limit: int, *, reverse: bo
     return size
 
 
-def _sorted_items(keys: KeySet, request: pb.RangeRequest, _count: int, body: Body, memory: Memory) -> Steps[bool]:
+def _sorted_items(
+    keys: KeySet, request: pb.RangeRequest, _count: int, body: Body, memory: MemoryTracker
+) -> Steps[bool]:
     """Encode the items in the order of another field; equal ones stay in the order of their keys, in both directions.
 
     With a limit, only that many are held at a time. Returns whether it left some out.
@@ -206,7 +210,7 @@ def _held_bytes(item: KeyValue) -> int:
     return len(item.key) + len(item.value) + _SORTED_ITEM_BYTES
 
 
-def add_previous(keys: KeySet, body: Body, memory: Memory) -> Steps[None]:
+def add_previous(keys: KeySet, body: Body, memory: MemoryTracker) -> Steps[None]:
     """Append the keys to a `DeleteRangeResponse`, as its ``prev_kvs``. Raises `RpcError`."""
 
     def take(items: list[KeyValue]) -> bool:
@@ -216,7 +220,7 @@ def add_previous(keys: KeySet, body: Body, memory: Memory) -> Steps[None]:
     yield from keys.read(take)
 
 
-def _encode(items: list[KeyValue], tag: bytes, body: Body, memory: Memory, *, values: bool) -> None:
+def _encode(items: list[KeyValue], tag: bytes, body: Body, memory: MemoryTracker, *, values: bool) -> None:
     """Append the items to ``body`` as a repeated field of `mvccpb.KeyValue`.
 
     By hand, each value is copied once; with values of 2 KB that takes a third less CPU time than the library.

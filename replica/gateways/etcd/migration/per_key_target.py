@@ -14,7 +14,7 @@ from replica.kv.operations import KeyValue
 from .model import MigrationError
 
 
-class PlainSynod:
+class PerKeyTarget:
     """The `replay.Target` on this store's client."""
 
     how_to_empty = "delete the keys of the target"

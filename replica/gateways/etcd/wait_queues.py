@@ -16,19 +16,19 @@ from replica.node.clients.access import Grant
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .access import check
+from .access import check_permissions
 from .headers import Headers
-from .lease import begin
-from .services import Serialized
-from .watch import Watches
+from .lease import grant_random_id
+from .services import SerializedMessage
+from .watch import WatchService
 
-__all__ = ["Place", "Queues"]
+__all__ = ["QueueEntry", "WaitQueues"]
 
 SESSION_TTL_MS = 60_000
 """How long the lease lives that is made for who brings none."""
 
 
-class Place(NamedTuple):
+class QueueEntry(NamedTuple):
     """Where somebody stands."""
 
     key: bytes
@@ -37,38 +37,38 @@ class Place(NamedTuple):
     lease: int
 
 
-class Queues:
+class WaitQueues:
     """All queues of a store."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
         self._store = store
-        self._watches = Watches(store, headers)
+        self._watches = WatchService(store, headers)
 
-    async def join(self, name: bytes, lease: int, value: bytes, grant: Grant | None) -> Place:
+    async def join(self, name: bytes, lease: int, value: bytes, grant: Grant | None) -> QueueEntry:
         """Stand in the queue of that name, once a lease. Raises `RpcError` or `SynodError`."""
         if lease < 0:
             raise errors.LEASE_NOT_FOUND.error()
         if not lease:
-            check(grant, [kv.GrantLease(SESSION_TTL_MS)])
-            lease = (await begin(self._store, SESSION_TTL_MS)).lease
+            check_permissions(grant, [kv.GrantLease(SESSION_TTL_MS)])
+            lease = (await grant_random_id(self._store, SESSION_TTL_MS)).lease
         key = b"%s/%x" % (name, lease)
         operation = kv.Transaction((kv.Compare(key, "exists", "=", 0),), (kv.Put(key, value, lease),), (kv.Get(key),))
-        check(grant, [operation])
+        check_permissions(grant, [operation])
         done: kv.Transacted = await self._store.write(operation)
         if done.succeeded:
-            return Place(key, done.revision, lease)
+            return QueueEntry(key, done.revision, lease)
         (before,) = done.results
         assert isinstance(before, kv.Got)
         assert before.item is not None
         if before.item.value != value:
             await self._store.write(kv.Put(key, value, lease, before.item.mod_revision))
-        return Place(key, before.item.create_revision, lease)
+        return QueueEntry(key, before.item.create_revision, lease)
 
-    async def wait(self, name: bytes, place: Place) -> None:
+    async def wait(self, name: bytes, place: QueueEntry) -> None:
         """Return when nobody stands before ``place``. Who gives up leaves the queue. Raises `SynodError`."""
         try:
             while True:
-                await self._store.catch_up()
+                await self._store.read_barrier()
                 revision, last = self._store.history.revision, None
                 async for each in self._standing(name):
                     if (0 if last is None else last.create_revision) < each.create_revision < place.created:
@@ -96,7 +96,7 @@ class Queues:
             for each in piece:
                 yield each
 
-    def leave_soon(self, place: Place) -> None:
+    def leave_soon(self, place: QueueEntry) -> None:
         """Leave the queue; nobody waits for it, and the lease would see to it at last."""
         leaving = self._store.write(kv.Delete(place.key))
         leaving.add_done_callback(lambda done: done.cancelled() or done.exception())
@@ -118,7 +118,9 @@ class Queues:
         watch = self._watches.watch(asked(), None)
         try:
             async for message in watch:
-                response = pb.WatchResponse.FromString(message.data) if isinstance(message, Serialized) else message
+                response = (
+                    pb.WatchResponse.FromString(message.data) if isinstance(message, SerializedMessage) else message
+                )
                 if response.canceled:
                     yield self._store.history.revision  # what was missed may have been a change
                     return

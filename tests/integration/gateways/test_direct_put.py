@@ -73,7 +73,7 @@ async def test_what_may_have_been_decided_is_not_sent_again(cluster, monkeypatch
 
 async def test_a_leader_that_stands_still_says_so_in_time(cluster, monkeypatch):
     leader = await cluster.leader()
-    monkeypatch.setattr(leader._gateway.store._shortcut, "_timeout_s", 0.01)
+    monkeypatch.setattr(leader._gateway.store._direct_put, "_timeout_s", 0.01)
     async with leader.engine.loop.quiesced():
         with pytest.raises(RpcError, match="request timed out"):
             await put(leader, value=b"lone")

@@ -20,15 +20,15 @@ from replica.kv import batches
 from replica.kv.operations import Failed, Put
 from replica.node.engine import Engine
 
-__all__ = ["Shortcut"]
+__all__ = ["DirectPut"]
 
 
-class Shortcut:
+class DirectPut:
     """The way from one replica's gateway into its log."""
 
-    def __init__(self, core: Engine, usual: Callable[[Waiter, Put], None], timeout_s: float) -> None:
+    def __init__(self, engine: Engine, usual: Callable[[Waiter, Put], None], timeout_s: float) -> None:
         """``usual`` takes what was certainly not proposed here; it may raise `SynodError`."""
-        self._core = core
+        self._engine = engine
         self._usual = usual
         self._timeout_s = timeout_s
         self._events = asyncio.get_running_loop()
@@ -38,16 +38,16 @@ class Shortcut:
 
     def take(self, waiter: Waiter, put: Put) -> bool:
         """Propose the write; False, and nothing is done, where it has to go the usual way."""
-        core = self._core
-        protocol = core.driver.protocol
+        engine = self._engine
+        protocol = engine.driver.protocol
         # Other protocols hand commands on and repeat them, and count on sessions for that.
         if (
             self._waiter is not None
             or not (isinstance(protocol, LeaderBasedProtocol) and protocol.accepting)
-            or core.availability.refusal()
+            or engine.availability.refusal()
         ):
             return False
-        if core.loop.sealed:
+        if engine.loop.sealed:
             return False  # what is open when the next epoch begins counts as lost, and only a session may repeat it
         try:
             batches.check_operation(put)
@@ -57,7 +57,7 @@ class Shortcut:
         self._deadline = self._events.time() + self._timeout_s
         if not self._timed:
             self._look()
-        core.loop.propose_detached(batches.encode_operations((put,)), 1, partial(self._settle, waiter, put))
+        engine.loop.propose_detached(batches.encode_operations((put,)), 1, partial(self._settle, waiter, put))
         return True
 
     def _settle(self, waiter: Waiter, put: Put, outcome: bytes | Reject) -> None:

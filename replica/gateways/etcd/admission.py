@@ -16,10 +16,10 @@ from replica.node.clients.access import Grant
 from replica.rpc import RpcError, Status
 
 from . import errors
-from .access import Access
-from .services import Asking, Method, retrieve_exception
+from .access import AuthService
+from .services import Caller, Method, retrieve_exception
 
-__all__ = ["Gate"]
+__all__ = ["AdmissionController"]
 
 REQUIRE_LEADER: Final = ("hasleader", "true")
 """The metadata by which a client asks to be refused at once where no leader is known, so that it can try elsewhere."""
@@ -31,40 +31,40 @@ PAUSE_S: Final = 0.05
 """Between two looks whether a client may write again."""
 
 
-class Gate:
+class AdmissionController:
     """Judges who calls one replica."""
 
-    def __init__(self, store: Store, access: Access) -> None:
+    def __init__(self, store: Store, access: AuthService) -> None:
         self._store = store
         self._access = access
 
-    def admit(self, method: Method, caller: Asking) -> Grant | None:
+    def admit(self, method: Method, caller: Caller) -> Grant | None:
         """What the caller of a method may do; None: everything. Raises `RpcError` or `SynodError`."""
         self._store.check()
-        if self._store.core.availability.message(Condition.ISOLATED) and REQUIRE_LEADER in caller.metadata:
+        if self._store.engine.availability.message(Condition.ISOLATED) and REQUIRE_LEADER in caller.metadata:
             raise errors.NO_LEADER.error()
         grant = None if method.open else self._access.admit(caller.metadata)
         if method.writes and not self._has_room(caller, grant):
             raise errors.TOO_MANY_REQUESTS.error()
         return grant
 
-    def _has_room(self, caller: Asking, grant: Grant | None) -> bool:
+    def _has_room(self, caller: Caller, grant: Grant | None) -> bool:
         """May the caller write once more now?"""
-        callers = self._store.core.sessions.callers
+        callers = self._store.engine.sessions.callers
         return callers is None or not callers.rate or callers.allow_unary_write(caller.auth, caller.peer, grant)
 
-    async def _held_back(self, requests: AsyncIterator[Any], caller: Asking, grant: Grant | None) -> AsyncIterator[Any]:
+    async def _held_back(self, requests: AsyncIterator[Any], caller: Caller, grant: Grant | None) -> AsyncIterator[Any]:
         """The requests of a stream, each when its caller may write once more."""
         async for request in requests:
             while not self._has_room(caller, grant):  # noqa: ASYNC110 - it is time that makes room
                 await asyncio.sleep(PAUSE_S)
             yield request
 
-    async def answers(self, method: Method, request: Any, caller: Asking) -> AsyncIterator[Any]:
+    async def answers(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """The answers of a method with many. Raises `RpcError`, and nothing of the store's own."""
         assert method.stream is not None
-        callers = self._store.core.sessions.callers
-        streams_max = self._store.core.config.limits.client_streams_max
+        callers = self._store.engine.sessions.callers
+        streams_max = self._store.engine.config.limits.client_streams_max
         known = None
         try:
             grant = self.admit(method, caller)
@@ -82,7 +82,7 @@ class Gate:
             finally:
                 await answers.aclose()  # type: ignore[attr-defined]  # it is a generator
         except SynodError as error:
-            raise errors.refusal_of(error) from None
+            raise errors.to_rpc_error(error) from None
         finally:
             if callers is not None and known is not None:
                 callers.leave(known)
