@@ -38,8 +38,8 @@ class Connector(Protocol):
 
 
 CONNECTORS: Final = {
-    "csv": "separated:Separated",
-    "text": "separated:Separated",
+    "csv": "delimited_text:DelimitedText",
+    "text": "delimited_text:DelimitedText",
     "json": "jsonlines:JsonLines",
     "parquet": "columnar:Parquet",
     "arrow": "columnar:ArrowIpc",

@@ -27,7 +27,7 @@ from replica.textfiles import decode_text
 PIECE_CHARACTERS: Final = 4 << 20
 
 
-class Separated:
+class DelimitedText:
     """A `Connector` for delimited text.
 
     The form has ``columns`` (name and kind), the distinct ``dialects``, and for each of the ``files`` the index of its
