@@ -10,7 +10,7 @@ import pytest
 
 from replica.client import LockLost, Put, connect
 from replica.kv.operations import Get, Transacted
-from tests.support.alone import replica_alone
+from tests.support.replica_process import replica_process
 
 HOLDER = textwrap.dedent(
     """
@@ -55,7 +55,7 @@ class Resource:
 @pytest.mark.skipif(not hasattr(signal, "SIGSTOP"), reason="processes cannot be stopped here")
 def test_a_fencing_token_stops_a_paused_holder_that_wakes_up_late(tmp_path):
     resource = Resource()
-    with replica_alone(tmp_path) as endpoint, connect(endpoint, timeout_s=60) as store:
+    with replica_process(tmp_path) as endpoint, connect(endpoint, timeout_s=60) as store:
         holder = subprocess.Popen(
             [sys.executable, "-c", HOLDER, endpoint], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )

@@ -61,7 +61,7 @@ STEADY = """
 @pytest.mark.parametrize(("down", "outage_s"), [((1, 2), 20), ((1, 2, 3), 120)], ids=["no quorum", "all down"])
 def test_an_outage_fails_no_run_and_every_point_is_stored_once(lab, cluster, down, outage_s):
     training = lab.start(STEADY)
-    run = int(training.hear())
+    run = int(training.read_line())
     wait_until(lambda: lab.steps(run), "the first points")
     for replica in down:
         cluster.kill(replica)
@@ -70,8 +70,8 @@ def test_an_outage_fails_no_run_and_every_point_is_stored_once(lab, cluster, dow
         cluster.restart(replica, wait=False)
     wait_until(lambda: len(lab.steps(run)) > 100 * outage_s, "the backlog arrives")
     assert lab.md.get(run).state == "RUNNING"
-    training.go_on()
-    count, longest = training.hear().split()
+    training.resume()
+    count, longest = training.read_line().split()
     training.succeeds()
     print(f"{count} points; the longest log call took {float(longest) * 1000:.1f} ms")  # noqa: T201
     assert lab.steps(run) == list(range(int(count)))
@@ -89,10 +89,10 @@ def test_a_result_that_meets_an_outage_waits_for_sync_and_so_does_a_run_that_sta
                 run.output("Model", name=f"model {number}")
         assert run.pending
     """)
-    run = int(ending.hear())
+    run = int(ending.read_line())
     for replica in (1, 2):
         cluster.kill(replica)
-    ending.go_on()
+    ending.resume()
     starting = lab.start("""
         with synod.start_run("late", exit_timeout_s=2) as run:
             run.log_metrics(dict(loss=1.0))
@@ -147,13 +147,13 @@ def test_a_run_whose_lease_ends_while_it_is_cut_off_goes_on_without_reclaim(tmp_
                 SYNOD_ENDPOINTS=f"127.0.0.1:{link.server_address[1]}",
                 SYNOD_TOKEN=facts["token"],
             )
-            run = int(training.hear())
+            run = int(training.read_line())
             link.cut = True
             wait_until(lab.md.reap, "the lease ends")
             link.cut = False
             wait_until(lambda: lab.md.get(run).state == "RUNNING", "the run is taken back")
-            training.go_on()
-            count, _ = training.hear().split()
+            training.resume()
+            count, _ = training.read_line().split()
             training.succeeds()
             link.shutdown()
         assert (lab.md.get(run).state, lab.steps(run)) == ("COMPLETE", list(range(int(count))))

@@ -65,11 +65,11 @@ CHAINS = "old = signal.signal(signal.SIGTERM, lambda *a: (old(*a), say('handled'
 )
 def test_sigterm_keeps_the_points_and_publishes_no_outputs(lab, handler, status):
     training = lab.start(FIVE_POINTS.format(**{"before": "", "inside": "", "late": ""} | handler))
-    run = int(training.hear())
+    run = int(training.read_line())
     training.process.terminate()
     assert training.wait() == status, training.stderr
     if handler:
-        assert training.hear() == "handled"
+        assert training.read_line() == "handled"
     assert lab.steps(run) == [0, 1, 2, 3, 4]
     assert (lab.md.get(run).state, lab.md.get(run).error) == ("CANCELED", "terminated by SIGTERM")
     assert lab.md.tags(run) == {"synod.signal": "SIGTERM"}
@@ -100,7 +100,7 @@ def test_sigterm_in_the_middle_of_logging_loses_nothing(lab, program):
             """,
         }[program]
     )
-    run = int(training.hear())
+    run = int(training.read_line())
     training.process.terminate()
     assert training.wait() == -signal.SIGTERM
     steps = lab.steps(run)
@@ -123,7 +123,7 @@ def test_a_checkpoint_that_the_handler_logs_survives_and_the_run_is_resumed(lab)
             say(run.id)
             time.sleep(90)
     """)
-    run = int(training.hear())
+    run = int(training.read_line())
     training.process.terminate()
     training.succeeds()
     lab.start(f"""
@@ -155,7 +155,7 @@ def test_an_exit_within_the_block_ends_the_run_by_its_status(lab, ending, state)
             run.output("Model")
             {ending}
     """)
-    run = int(training.hear())
+    run = int(training.read_line())
     training.wait()
     assert (lab.md.get(run).state, len(lab.outputs(run)), lab.steps(run)) == (state, state == "COMPLETE", [0])
 
@@ -169,7 +169,7 @@ def test_a_run_without_a_block_ends_with_its_program(lab, ending, state):
         say(run.id)
         {ending}
     """)
-    run = int(training.hear())
+    run = int(training.read_line())
     training.wait()
     assert (lab.md.get(run).state, lab.steps(run), lab.spooled()) == (state, [0], [])
 
@@ -196,8 +196,8 @@ def test_a_run_at_all_its_limits_is_stored_whole(tmp_path):
                 run.log(0, {f"m{number}": number for number in range(20_000)})
             say("done")
         """)
-        run = int(training.hear())
-        assert [training.hear() for _ in range(3)] == ["taken AlreadyExists", "model 200 UnitTooLarge", "done"]
+        run = int(training.read_line())
+        assert [training.read_line() for _ in range(3)] == ["taken AlreadyExists", "model 200 UnitTooLarge", "done"]
         training.succeeds()
         assert sorted(lab.md.params(run).values()) == list(range(10_000))
         assert sorted(each.last for each in lab.md.summaries([run])[run].values()) == list(range(20_000))
@@ -224,9 +224,9 @@ def test_forked_children_log_and_do_not_end_the_run(lab):
             run.log(4, dict(loss=1.0))
             run.output("Model")
     """)
-    run = int(training.hear())
+    run = int(training.read_line())
     assert lab.md.get(run).state == "RUNNING"
-    training.go_on()
+    training.resume()
     training.succeeds()
     assert (lab.md.get(run).state, lab.steps(run), len(lab.outputs(run))) == ("COMPLETE", [0, 1, 2, 3, 4], 1)
     assert lab.spooled() == []
@@ -249,8 +249,8 @@ def test_a_run_is_pickled_for_a_pool(lab, method):
                 say(run.id)
                 say(*set(pool.starmap(work, [(run, step) for step in range(50)])))
     """)
-    run = int(training.hear())
-    assert "only the process that started" in training.hear()
+    run = int(training.read_line())
+    assert "only the process that started" in training.read_line()
     training.succeeds()
     assert (lab.md.get(run).state, lab.steps(run), lab.spooled()) == ("COMPLETE", list(range(50)), [])
 
@@ -264,7 +264,7 @@ def test_a_rank_on_another_host_uploads_for_itself_also_after_the_owner_has_ende
             say(run.id)
             input()
     """)
-    run = int(owner.hear())
+    run = int(owner.read_line())
     rank = lab.start(
         """
         import pickle, unittest.mock
@@ -277,9 +277,9 @@ def test_a_rank_on_another_host_uploads_for_itself_also_after_the_owner_has_ende
         SYNOD_SPOOL=str(tmp_path / "other"),
     )
     wait_until(lambda: lab.steps(run) == [0], "the rank's first point")
-    owner.go_on()
+    owner.resume()
     owner.succeeds()
-    rank.go_on()
+    rank.resume()
     rank.succeeds()
     assert (lab.steps(run), list((tmp_path / "other").iterdir())) == ([0, 1], [])
 
@@ -300,7 +300,7 @@ def test_a_long_lived_worker_releases_the_runs_that_have_ended(lab):
         say(run.id)
     """)
     training.succeeds()
-    assert (lab.steps(int(training.hear())), lab.spooled(), training.stderr) == ([0, 1], [], "")
+    assert (lab.steps(int(training.read_line())), lab.spooled(), training.stderr) == ([0, 1], [], "")
 
 
 # -------------------------------------------------------------------------------------------------------------- pauses
@@ -322,12 +322,12 @@ HOLD_THE_GIL = "import ctypes; ctypes.PyDLL(None).read(0, ctypes.create_string_b
 def pause(lab, how, *, reclaim):
     """Start a training and pause it until its lease has ended. Returns it, its run, and what wakes it."""
     training = lab.start(PAUSED.format(reclaim=reclaim, pause=how))
-    run = int(training.hear())
+    run = int(training.read_line())
     wait_until(lambda: lab.md.get(run).state == "FAILED", "the lease ends")
     return (
         training,
         run,
-        training.go_on if how == HOLD_THE_GIL else lambda: training.process.send_signal(signal.SIGCONT),
+        training.resume if how == HOLD_THE_GIL else lambda: training.process.send_signal(signal.SIGCONT),
     )
 
 
@@ -340,7 +340,7 @@ def test_a_paused_process_reclaims_its_run(lab, how, reaped):
         assert run in [each.id for each in lab.md.reap()]
     wake()
     wait_until(lambda: lab.md.get(run).state == "RUNNING", "the run is reclaimed")
-    training.go_on()
+    training.resume()
     training.succeeds()
     assert (lab.md.get(run).state, lab.steps(run), len(lab.outputs(run))) == ("COMPLETE", [0, 1], 1)
     assert [each.action for each in lab.md.audit(run)].count("reclaim execution") >= 1
@@ -357,7 +357,7 @@ def test_a_run_that_was_taken_away_is_not_reclaimed(lab, meanwhile):
         lab.command("md", "cancel" if meanwhile == "cancelled" else "delete", run)
     wake()
     wait_until(lambda: "will not publish its outputs" in training.stderr, "the warning")
-    training.go_on()
+    training.resume()
     assert training.wait() == 1
     assert "RunLost" in training.stderr
     assert lab.outputs(run) == lab.spooled() == []
@@ -370,9 +370,9 @@ def test_a_run_that_was_taken_away_is_not_reclaimed(lab, meanwhile):
 def test_without_reclaim_a_paused_process_is_fenced_and_warned_at_once(lab, how):
     training, run, wake = pause(lab, how, reclaim=False)
     wake()
-    assert training.hear() == "logged"
+    assert training.read_line() == "logged"
     assert f"md.resume({run})" in training.stderr
-    training.go_on()
+    training.resume()
     assert training.wait() == 1
     assert f"md.resume({run})" in training.stderr.splitlines()[-1]
     assert (lab.md.get(run).state, lab.outputs(run)) == ("FAILED", [])
@@ -392,7 +392,7 @@ def test_what_kill_9_left_is_uploaded_once(lab, tmp_path):
             say(run.id)
             os.kill(os.getpid(), signal.SIGKILL)
     """)
-    run = int(training.hear())
+    run = int(training.read_line())
     training.wait()
     copy = shutil.copytree(lab.spool, tmp_path / "copy")
     assert [(each["status"], each["state"]) for each in lab.command("md", "sync")] == [("uploaded", "FAILED")]
@@ -408,7 +408,7 @@ def test_resuming_first_uploads_what_kill_9_left(lab):
             run.log_metrics(dict(loss=1.0), step=0)
             os.kill(os.getpid(), signal.SIGKILL)
     """)
-    run = int(training.hear())
+    run = int(training.read_line())
     training.wait()
     lab.start(f"synod.start_run(resume={run}).log_metrics(dict(loss=1.0), step=1)").succeeds()
     assert (lab.md.get(run).state, lab.steps(run), lab.spooled()) == ("COMPLETE", [0, 1], [])
@@ -433,9 +433,9 @@ def test_an_offline_run_is_uploaded_once_from_a_copy_of_its_spool(lab, tmp_path)
         SYNOD_HOME=str(tmp_path / "node"),
         SYNOD_ENDPOINTS="",
     )
-    assert training.hear() == "0"
+    assert training.read_line() == "0"
     assert {each["status"] for each in lab.command("md", "sync", tmp_path / "node/spool")} == {"running"}
-    training.go_on()
+    training.resume()
     training.succeeds()
     assert "synod md sync" in training.stderr
     assert [each.name for each in (tmp_path / "node").iterdir()] == ["spool"], "no store was started"
@@ -462,7 +462,7 @@ def test_a_full_spool_disk_gives_one_warning_and_loses_nothing(lab):
             for step in range(5000):
                 run.log_metrics(dict(loss=1.0))
     """)
-    run = int(training.hear())
+    run = int(training.read_line())
     training.succeeds()
     assert len(training.stderr.splitlines()) == 1
     assert "cannot write the spool" in training.stderr

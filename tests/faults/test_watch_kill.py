@@ -9,7 +9,7 @@ import pytest
 import replica.client.watches.engine
 from deploy import Cluster
 from replica.client import AsyncStore, Compacted, WatchBatch, connect_async
-from tests.support.nodes import PATIENCE_S, eventually
+from tests.support.nodes import WAIT_TIMEOUT_S, eventually
 
 WRITES_BETWEEN_KILLS = 300
 
@@ -24,7 +24,7 @@ async def follow(store: AsyncStore, seen: dict[int, WatchBatch], draw: random.Ra
     last = 0
     while last not in seen or seen[last].events[0].key != THE_END:
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WAIT_TIMEOUT_S):
                 batch = await watch.next()
         except Compacted as compacted:
             if compacted.revision <= last + 1:

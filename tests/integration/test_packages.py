@@ -1,6 +1,6 @@
 """A protocol in a package of its own is found by its entry point, and runs everywhere with no edit in this tree.
 
-`tests/integration/node/test_keyed.py` runs the same package on replicas in this process, and
+`tests/integration/node/test_per_key_protocols.py` runs the same package on replicas in this process, and
 `tests/faults/test_kill_keyed.py` on replicas that are killed.
 """
 

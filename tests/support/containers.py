@@ -10,7 +10,16 @@ from pathlib import Path
 
 from deploy.drivers.docker import build_image
 
-__all__ = ["BASE", "IMAGE", "PROJECT", "build", "engine", "without_engine", "without_image", "without_namespaces"]
+__all__ = [
+    "BASE",
+    "IMAGE",
+    "PROJECT",
+    "build",
+    "engine",
+    "docker_skip_reason",
+    "image_skip_reason",
+    "namespaces_skip_reason",
+]
 
 PROJECT = Path(__file__).parents[2]
 BASE = "python:3.11-slim-bookworm"
@@ -22,7 +31,7 @@ def engine(*arguments: str) -> str:
     return subprocess.run(["docker", *arguments], capture_output=True, text=True, check=True).stdout.strip()
 
 
-def without_engine() -> str:
+def docker_skip_reason() -> str:
     """Why there is no Docker engine; empty when there is one."""
     if shutil.which("docker") is None:
         return "no Docker: the program docker is not installed"
@@ -30,16 +39,16 @@ def without_engine() -> str:
     return f"no Docker: {found.stderr.strip().splitlines()[-1]}" if found.returncode else ""
 
 
-def without_image() -> str:
+def image_skip_reason() -> str:
     """Why no image can be built here; empty when one can."""
-    if reason := without_engine():
+    if reason := docker_skip_reason():
         return reason
     if not engine("images", "--quiet", BASE):
         return f"no base image {BASE} on this machine (tests/support/base_image.sh pulls it, or makes a stand-in)"
     return "" if sys.version_info[:2] == (3, 11) else "wheels for the image are collected by Python 3.11"
 
 
-def without_namespaces() -> str:
+def namespaces_skip_reason() -> str:
     """Why no network namespaces can be made here; empty when they can."""
     if not sys.platform.startswith("linux") or os.geteuid() != 0:
         return "no network namespaces: they need Linux and root"

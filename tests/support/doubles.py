@@ -242,7 +242,7 @@ class StreamDouble:
         return self.outgoing.popleft()
 
 
-class DoubleAttachment:
+class DoubleClientStream:
     """The client's end of a stream within the process. Frames are copied, as a network would."""
 
     def __init__(self, stream: StreamDouble) -> None:
@@ -271,12 +271,12 @@ class DoublePort:
         self.endpoints = endpoints or cluster.endpoints
         self.attempts: list[str] = []
 
-    async def attach(self, endpoint: str, hello: Hello) -> DoubleAttachment:
+    async def attach(self, endpoint: str, hello: Hello) -> DoubleClientStream:
         self.attempts.append(endpoint)
         replica = next((r for r in self._cluster.replicas if r.address == endpoint), None)
         if replica is None or not replica.reachable:
             raise StreamLost(f"{endpoint}: connection refused")
-        attachment = DoubleAttachment(replica.attach())
+        attachment = DoubleClientStream(replica.attach())
         await attachment.send(ClientFrame(hello=hello))
         return attachment
 

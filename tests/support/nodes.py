@@ -23,15 +23,15 @@ from replica.node.replica import Replica
 from replica.node.telemetry.logs import make_logger
 from replica.wire import typed as wire
 
-PATIENCE_S = 30.0
+WAIT_TIMEOUT_S = 30.0
 """How long a condition may take on a busy machine before the test is lost; nothing is measured against it."""
 
 
-PATIENT_ELECTIONS = "election_timeout_min_s=1.0,election_timeout_max_s=2.0"
+LONG_ELECTION_TIMEOUTS = "election_timeout_min_s=1.0,election_timeout_max_s=2.0"
 """On a machine that is very busy, replicas that hold their elections as early as they may never stop to."""
 
 
-async def eventually(condition: Callable[[], Any], what: str, timeout_s: float = PATIENCE_S) -> Any:
+async def eventually(condition: Callable[[], Any], what: str, timeout_s: float = WAIT_TIMEOUT_S) -> Any:
     """Wait until ``condition`` gives something true, and return that."""
     deadline = time.monotonic() + timeout_s
     while not (found := condition()):
@@ -81,7 +81,7 @@ class Nodes:
             **{name.replace("__", "."): value for name, value in settings.items()},
         }
         if flags.get("protocol.name", "multipaxos") in {"multipaxos", "fpaxos"}:
-            flags["protocol.options"] = ",".join(filter(None, (PATIENT_ELECTIONS, flags.get("protocol.options"))))
+            flags["protocol.options"] = ",".join(filter(None, (LONG_ELECTION_TIMEOUTS, flags.get("protocol.options"))))
         return load_config(flags=flags)
 
     async def start(self, *replicas: int, **settings: Any) -> None:
@@ -119,12 +119,12 @@ class Nodes:
         return leading[0] if leading else None
 
     async def session(self, **hello: Any) -> "RawSession":
-        """A session at the leader, whoever that comes to be. Raises `Refused` for what waiting does not cure."""
-        deadline = time.monotonic() + PATIENCE_S
+        """A session at the leader, whoever that comes to be. Raises `RequestRejected` for what waiting does not cure."""
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
             try:
                 return await attach(await self.leader(), **hello)
-            except Refused as refused:
+            except RequestRejected as refused:
                 if refused.code not in {wire.Code.NOT_LEADER, wire.Code.UNAVAILABLE}:
                     raise
                 assert time.monotonic() < deadline, "no leader kept its place for long enough to open a session"
@@ -139,7 +139,7 @@ class Nodes:
         for node in self.running.values():
             await eventually(partial(_is_ready, node), "readiness")
 
-    async def agree(self) -> str:
+    async def converge(self) -> str:
         """Wait until all replicas that run have applied what the leader has, and compare their digests."""
         leader = await self.leader()
         applied = state_of(leader).applied
@@ -181,12 +181,12 @@ def quiet_logger(replica: int) -> Any:
 
 async def failure_of(node: Replica) -> NodeFailure:
     """Why a replica stopped by itself, once it has."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(WAIT_TIMEOUT_S):
         failure: NodeFailure = await asyncio.shield(node.failed)
         return failure
 
 
-class Refused(Exception):
+class RequestRejected(Exception):
     """What was asked came back as a rejection."""
 
     def __init__(self, rejection: wire.Rejection) -> None:
@@ -211,7 +211,7 @@ class RawSession:
 
     @classmethod
     async def open(cls, address: str, **hello: Any) -> Self:
-        """Attach, opening a session unless ``hello`` names one. Raises `Refused`."""
+        """Attach, opening a session unless ``hello`` names one. Raises `RequestRejected`."""
         session = cls(address)
         fields = {"wire_version": wire.WIRE_VERSION, "nonce": os.urandom(16), "client": "raw", **hello}
         try:
@@ -222,19 +222,19 @@ class RawSession:
             raise
         if frame.rejections:
             await session.close()
-            raise Refused(frame.rejections[0])
+            raise RequestRejected(frame.rejections[0])
         session.welcome = frame.welcome
         session.session = frame.welcome.session
         return session
 
     async def send(self, frame: wire.ClientFrame) -> None:
         """Send a frame as it is."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             await self.call.write(frame)
 
     async def receive(self) -> wire.ServerFrame:
         """The next frame, whatever it is; fails at the end of the stream."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             frame = await self.call.read()
         assert isinstance(frame, wire.ServerFrame), f"the stream ended: {await self.call.details()}"
         return frame
@@ -242,14 +242,14 @@ class RawSession:
     async def ended(self) -> wire.Closing | None:
         """Read to the end of the stream; its `Closing`, if it said one."""
         closing = None
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(WAIT_TIMEOUT_S):
             while (frame := await self.call.read()) is not grpc.aio.EOF:
                 if frame.HasField("closing"):
                     closing = frame.closing
         return closing
 
     async def run(self, *operations: kv.AnyOperation, first: int | None = None) -> list[Any]:
-        """Have operations executed under the next sequences (or from ``first`` on). Raises `Refused`."""
+        """Have operations executed under the next sequences (or from ``first`` on). Raises `RequestRejected`."""
         return await self.run_encoded(batches.encode_operations(operations), len(operations), first=first)
 
     async def run_encoded(self, operations: bytes, count: int, *, first: int | None = None) -> list[Any]:
@@ -264,7 +264,7 @@ class RawSession:
         while any(first + index not in results for index in range(count)):
             frame = await self.receive()
             for rejection in frame.rejections:
-                raise Refused(rejection)
+                raise RequestRejected(rejection)
             for result in frame.results:
                 decoded = batches.decode_results(result.results, result.count)
                 sequences = range(result.first_sequence, result.first_sequence + result.count)
@@ -274,7 +274,7 @@ class RawSession:
     async def read(
         self, *operations: kv.AnyOperation, consistency: wire.Consistency = wire.Consistency.LINEARIZABLE
     ) -> list[Any]:
-        """Read. Raises `Refused`."""
+        """Read. Raises `RequestRejected`."""
         self._read_id += 1
         encoded = msgspec.msgpack.encode(operations)
         read = wire.Read(id=self._read_id, consistency=consistency, count=len(operations), operations=encoded)
@@ -282,7 +282,7 @@ class RawSession:
         while True:
             frame = await self.receive()
             for rejection in frame.rejections:
-                raise Refused(rejection)
+                raise RequestRejected(rejection)
             for result in frame.read_results:
                 assert result.id == self._read_id
                 return list(batches.decode_results(result.results, len(operations)))

@@ -51,12 +51,12 @@ class Training:
                 text=True,
             )
 
-    def hear(self):
+    def read_line(self):
         line = self.process.stdout.readline()
         assert line, f"the training ended: {self.stderr}"
         return line.strip()
 
-    def go_on(self):
+    def resume(self):
         self.process.stdin.write("\n")
         self.process.stdin.flush()
 

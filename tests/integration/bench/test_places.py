@@ -16,7 +16,7 @@ from bench.targets import synod
 from deploy import Cluster
 from deploy.drivers.docker import LABEL
 from deploy.topology import load_topology
-from tests.support.containers import engine, without_namespaces
+from tests.support.containers import engine, namespaces_skip_reason
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def assert_from_its_regions(found: RunResult, topology: str) -> None:
 
 @pytest.mark.timeout(300)
 def test_generators_run_in_namespaces_and_are_cleaned_up(tmp_path: Path, clusters: list[Cluster]) -> None:
-    if reason := without_namespaces():
+    if reason := namespaces_skip_reason():
         pytest.skip(reason)
     result = run(tmp_path / "results", "--driver", "namespace", "--topology", "wan3", "--seconds", "2")
     assert_from_its_regions(result, "wan3")

@@ -42,7 +42,7 @@ async def test_every_operation(store, cluster):
     assert (await store.get("count")).value == b"1400"
     assert (await store.get("k/0000", revision=1500)).value == b"0"
     await store.compact(t.revision)
-    await cluster.agree()
+    await cluster.converge()
 
 
 @pytest.mark.parametrize("consistency", ["linearizable", "log", "read-index"])
@@ -72,7 +72,7 @@ async def test_lease_reads_reflect_acknowledged_writes_and_are_opt_in(tmp_path):
 
 async def test_stale_reads_are_served_where_no_majority_is_left(store, cluster):
     await store.put("key", "value")
-    await cluster.agree()
+    await cluster.converge()
     await cluster.stop(1, 2)
     assert (await store.get("key", consistency="stale")).value == b"value"
     with pytest.raises(Unavailable):
@@ -118,7 +118,7 @@ async def test_every_addition_counts_once_while_leaders_stop_and_return(store, c
 
     done = await counted(store, 50, disturb)
     assert int((await store.get("counter")).value) == done > 0
-    await cluster.agree()
+    await cluster.converge()
 
 
 async def test_every_addition_counts_once_while_leadership_is_handed_over(store, cluster):
@@ -130,7 +130,7 @@ async def test_every_addition_counts_once_while_leadership_is_handed_over(store,
 
     done = await counted(store, 50, disturb)
     assert int((await store.get("counter")).value) == done > 0
-    await cluster.agree()
+    await cluster.converge()
 
 
 async def test_transactions_do_not_lose_updates_while_leadership_is_handed_over(store, cluster):

@@ -13,12 +13,12 @@ from click.testing import CliRunner, Result
 from replica.cli import main
 from replica.cli.coordination import COMPACTED
 from replica.client import LeaseLost, LockLost, Store, connect
-from tests.support.alone import replica_alone
+from tests.support.replica_process import replica_process
 
 
 @pytest.fixture(scope="module")
 def endpoint(tmp_path_factory) -> Iterator[str]:
-    with replica_alone(tmp_path_factory.mktemp("replica")) as endpoint:
+    with replica_process(tmp_path_factory.mktemp("replica")) as endpoint:
         yield endpoint
 
 

@@ -24,7 +24,7 @@ from replica.client.port import PortOptions
 from replica.client.transport.grpc import GrpcPort, GrpcStream
 from replica.kv.operations import Put, WatchBatch
 from replica.wire import typed as wire
-from tests.support.nodes import PATIENCE_S, Nodes, admin, eventually, free_addresses, nodes
+from tests.support.nodes import WAIT_TIMEOUT_S, Nodes, admin, eventually, free_addresses, nodes
 
 
 def endpoints(cluster: Nodes) -> str:
@@ -278,7 +278,7 @@ async def test_each_revision_is_seen_once_whatever_happens_to_replicas_and_strea
                 last = 0
                 # Until it receives the last write, which may be before the writer gets its response.
                 while not last or seen[last].events[0].key != b"the end":
-                    async with asyncio.timeout(PATIENCE_S):
+                    async with asyncio.timeout(WAIT_TIMEOUT_S):
                         batch = await following.next()
                     assert batch.revision == last + 1, "a gap, or a revision twice"
                     last = batch.revision
@@ -313,7 +313,7 @@ async def test_each_revision_is_seen_once_whatever_happens_to_replicas_and_strea
             for revision, (key, value) in written.items():
                 ((event,),) = [each[revision].events]
                 assert (event.key, event.value, event.item.mod_revision) == (key, value, revision)
-        await cluster.agree()
+        await cluster.converge()
 
 
 async def test_all_replicas_report_the_same_events_and_a_new_one_back_to_the_compaction(tmp_path):
@@ -372,7 +372,7 @@ async def test_leases_outlive_a_change_of_leaders_while_they_are_renewed_and_end
             assert kept.held
             await cluster.start(leader.config.replica)
             await cluster.ready()
-            await cluster.agree()
+            await cluster.converge()
 
 
 async def test_per_key_ordering_rejects_watches_and_leases_with_a_reason(tmp_path):

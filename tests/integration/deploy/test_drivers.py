@@ -17,7 +17,14 @@ from deploy import Cluster, ClusterError, admin
 from deploy.drivers.docker import LABEL
 from replica.cli import main
 from replica.client import connect
-from tests.support.containers import BASE, PROJECT, engine, without_engine, without_image, without_namespaces
+from tests.support.containers import (
+    BASE,
+    PROJECT,
+    docker_skip_reason,
+    engine,
+    image_skip_reason,
+    namespaces_skip_reason,
+)
 
 SLOW_ELECTIONS: dict[str, int | float | str | bool] = {"election_timeout_min_s": 1.0, "election_timeout_max_s": 2.0}
 CONVERGE_S = 60.0
@@ -66,7 +73,7 @@ def survives(cluster: Cluster) -> None:
 class TestNamespaces:
     @pytest.fixture(autouse=True)
     def _namespaces(self) -> None:
-        if reason := without_namespaces():
+        if reason := namespaces_skip_reason():
             pytest.skip(reason)
 
     @pytest.fixture
@@ -221,7 +228,7 @@ class TestContainers:
 
 
 def test_an_image_that_is_missing_is_one_clear_line_and_leaves_no_cluster(tmp_path: Path) -> None:
-    if reason := without_engine():
+    if reason := docker_skip_reason():
         pytest.skip(reason)
     with pytest.raises(ClusterError, match=r"image synod:nowhere is missing: .*cluster image"):
         Cluster.create(tmp_path / "c", driver="docker", image="synod:nowhere", base_port=0)
@@ -238,7 +245,7 @@ def test_an_engine_that_does_not_run_is_one_clear_line(tmp_path: Path, monkeypat
 
 @pytest.mark.docker
 def test_a_build_that_fails_says_so_in_plain_text_and_leaves_no_container(tmp_path: Path) -> None:
-    if reason := without_image():
+    if reason := image_skip_reason():
         pytest.skip(reason)
     mark = f"synod-test-{os.getpid()}"
     (tmp_path / "pyproject.toml").touch()

@@ -10,12 +10,12 @@ from replica.transport import LinkFault
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.integration.node.test_membership import change
 from tests.support.etcd import call
-from tests.support.nodes import PATIENT_ELECTIONS, nodes
+from tests.support.nodes import LONG_ELECTION_TIMEOUTS, nodes
 
 
 @pytest.fixture(params=["multipaxos", "raft"])
 async def cluster(tmp_path, request):
-    settings = {"protocol__name": request.param, "protocol__options": PATIENT_ELECTIONS}
+    settings = {"protocol__name": request.param, "protocol__options": LONG_ELECTION_TIMEOUTS}
     async with nodes(tmp_path, etcd__enabled=True, **settings) as made:
         await made.start()
         await made.ready()

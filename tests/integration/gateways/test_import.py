@@ -251,7 +251,7 @@ async def test_an_import_resumes_after_a_restart_and_survives_the_loss_of_the_le
         await stopping[0]
         assert (report.resumed, report.counted) == (512, 3000)
         await cluster.start(leader, bootstrap=False)
-        await cluster.agree()
+        await cluster.converge()
         assert await dump(cluster.members[leader][1]) == (report.revision, items)
 
 

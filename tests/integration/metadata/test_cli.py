@@ -16,14 +16,14 @@ from replica.cli.md.runs import plot_lines
 from replica.client import connect
 from replica.metadata import Metadata, Point
 from replica.metadata.rendering.graphs import NoGraphviz, dot, svg, tree
-from tests.support.alone import replica_alone
+from tests.support.replica_process import replica_process
 
 Run = Callable[..., Any]
 
 
 @pytest.fixture(scope="module")
 def endpoint(tmp_path_factory):
-    with replica_alone(tmp_path_factory.mktemp("md")) as address:
+    with replica_process(tmp_path_factory.mktemp("md")) as address:
         with connect(address) as store:
             md = Metadata(store, actor="tester")
             md.define_type("Data", properties={"rows": int}, index=["rows"])

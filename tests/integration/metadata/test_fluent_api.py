@@ -37,9 +37,9 @@ EXAMPLE = """
 
 def run_twice_at_once(lab, **variables):
     trainings = [lab.start(EXAMPLE, **variables) for _ in range(2)]
-    runs = [int(each.hear()) for each in trainings]
+    runs = [int(each.read_line()) for each in trainings]
     for each in trainings:
-        each.go_on()
+        each.resume()
     for each in trainings:
         each.succeeds()
     found = lab.md.find("synod.run", "name = 'mnist' AND params.opt.lr = 0.25 AND state = 'COMPLETE'")
@@ -98,14 +98,14 @@ def test_the_local_replica_ends_when_idle_and_comes_back_after_kill_9(laptop, tm
         """,
         SYNOD_LOCAL_IDLE_S="2",
     )
-    run = int(training.hear())
+    run = int(training.read_line())
     address = directory / "address.json"
     assert stat.S_IMODE(address.stat().st_mode) == 0o600
     stranger = synod.connect(re.search(r"127\.0\.0\.1:\d+", address.read_text())[0])
     with stranger, pytest.raises(synod.Unauthenticated):
         stranger.get("k")
     os.kill(local_replica_pid(directory), signal.SIGKILL)
-    training.go_on()
+    training.resume()
     training.succeeds()
     wait_until(lambda: local_replica_pid(directory) is None, "the idle replica ends")
     assert (laptop.md.get(run).state, laptop.steps(run)) == ("COMPLETE", [0, 1])

@@ -26,7 +26,7 @@ async def test_old_revisions_are_given_up_on_all_replicas_and_a_watch_is_told_wh
                 lambda: all(node.engine.state.machine.compacted == 30 - KEPT for node in replicas),
                 "the compaction on all of them",
             )
-            await cluster.agree()
+            await cluster.converge()
             with pytest.raises(Compacted) as compacted:
                 await store.watch(revision=1).next()
             assert compacted.value.revision == 30 - KEPT + 1

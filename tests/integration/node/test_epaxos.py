@@ -8,7 +8,7 @@ from typing import Any
 from replica.client import connect_async
 from tests.support.nodes import Nodes, eventually, nodes
 
-from .test_keyed import ready, settled, state, urls
+from .test_per_key_protocols import converge, ready, state, urls
 
 WRITERS = 8
 WRITES = 20
@@ -31,7 +31,7 @@ async def test_many_writers_of_one_key_on_all_replicas_get_one_order(tmp_path):
                     await store.put("last", f"{number}-{write}")
 
         await asyncio.gather(*(writer(number) for number in range(WRITERS)))
-        await settled(cluster)
+        await converge(cluster)
         async with connect_async(urls(cluster)) as store:
             counter = await store.get("counter")
             last = await store.get("last")
@@ -86,5 +86,5 @@ async def test_a_replica_that_missed_everything_catches_up(tmp_path):
             lambda: cluster.running[3].engine.started and state(cluster, 3).applied == state(cluster, 1).applied,
             "catch-up",
         )
-        await settled(cluster)
+        await converge(cluster)
         assert cluster.running[3].engine.metrics.snapshots_installed > 0

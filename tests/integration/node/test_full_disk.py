@@ -49,7 +49,7 @@ async def test_a_follower_without_room_rests_and_then_makes_up_for_it(tmp_path: 
         await cluster.start()
         await cluster.ready()
         await write(cluster, 10)
-        await cluster.agree()
+        await cluster.converge()
         follower = (await cluster.followers())[0]
         pretend(follower, "the disk is full")
         await eventually(lambda: Condition.LOW_DISK in follower.engine.availability, "the lack of room noticed")
@@ -63,7 +63,7 @@ async def test_a_follower_without_room_rests_and_then_makes_up_for_it(tmp_path: 
         assert not follower.failed.done()
         pretend(follower, None)
         await cluster.ready()
-        await cluster.agree()
+        await cluster.converge()
         assert state_of(follower).applied > standing
         follower.housekeeper.refresh_gauges()
         assert follower.engine.metrics.values()["resting"] == 0
@@ -88,7 +88,7 @@ async def test_a_leader_without_room_is_relieved_by_others(tmp_path: Path, proto
         cluster.running[leader.config.replica] = leader
         pretend(leader, None)
         await cluster.ready()
-        await cluster.agree()
+        await cluster.converge()
 
 
 async def test_two_replicas_without_room_stop_the_cluster_and_nothing_is_lost(tmp_path: Path) -> None:
@@ -109,7 +109,7 @@ async def test_two_replicas_without_room_stop_the_cluster_and_nothing_is_lost(tm
         await cluster.ready()
         async with await cluster.session() as session:
             assert await session.get(b"key 9") == b"value"
-        await cluster.agree()
+        await cluster.converge()
 
 
 async def test_a_disk_that_is_filled_by_somebody_else_is_survived(tmp_path: Path, small_disk: Path) -> None:
@@ -136,7 +136,7 @@ async def test_a_disk_that_is_filled_by_somebody_else_is_survived(tmp_path: Path
         assert not small.failed.done()
         ballast.unlink()
         await cluster.ready()
-        await cluster.agree()
+        await cluster.converge()
 
 
 async def test_a_follower_without_room_for_a_snapshot_goes_on_and_fetches_it_again(
@@ -164,7 +164,7 @@ async def test_a_follower_without_room_for_a_snapshot_goes_on_and_fetches_it_aga
         monkeypatch.setattr(StateDirectory, "set_pending", full_once)
         await cluster.start(away)
         back = cluster.running[away]
-        await cluster.agree()
+        await cluster.converge()
         assert refused
         assert back.engine.metrics.snapshots_installed == 1
         assert not back.failed.done()

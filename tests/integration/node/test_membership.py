@@ -156,7 +156,7 @@ async def test_who_comes_has_everything_before_it_votes(tmp_path: Path, protocol
         async with await cluster.session() as again:
             assert await again.get(b"during 19") == b"value"
             await again.put(b"after", b"value")
-        await cluster.agree()
+        await cluster.converge()
 
 
 async def test_a_lesson_that_breaks_changes_nothing_and_is_begun_again(tmp_path: Path, monkeypatch: Any) -> None:
@@ -184,7 +184,7 @@ async def test_a_lesson_that_breaks_changes_nothing_and_is_begun_again(tmp_path:
         assert reply.epoch == 2
         assert len(begun) >= 2
         await cluster.ready()
-        await cluster.agree()
+        await cluster.converge()
         await eventually(lambda: not teaching.feeds, "the end of the lesson")
 
 
@@ -210,7 +210,7 @@ async def test_a_leader_that_is_deposed_while_it_teaches_has_changed_nothing(tmp
         await eventually(lambda: not leader.engine.learners.feeds, "the end of the lesson")
         assert await change(await cluster.leader(), add=4, peer_address=peer, client_address=client)
         await cluster.ready()
-        await cluster.agree()
+        await cluster.converge()
 
 
 async def test_a_refusal_of_what_a_replica_was_before_it_became_a_member_does_not_end_it(tmp_path: Path) -> None:

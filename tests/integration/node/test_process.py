@@ -23,7 +23,7 @@ from replica.client import connect
 from replica.kv import operations as kv
 from replica.wire import typed as wire
 from replica.wire.v1.admin_pb2_grpc import AdminStub
-from tests.support.nodes import PATIENCE_S, RawSession, free_addresses
+from tests.support.nodes import WAIT_TIMEOUT_S, RawSession, free_addresses
 
 ROOT = Path(__file__).resolve().parents[3]
 SYNOD = [sys.executable, "-c", "from replica.cli import main; main()"]
@@ -102,7 +102,7 @@ def test_a_replica_says_when_it_listens_and_when_it_is_ready_and_stops_when_told
         assert said["cluster"] == "test"
         asyncio.run(put_and_get(said["client"], b"key", b"value"))
         process.send_signal(signal.SIGTERM)
-        _, errors = process.communicate(timeout=PATIENCE_S)
+        _, errors = process.communicate(timeout=WAIT_TIMEOUT_S)
         assert process.returncode == 0
         lines = [json.loads(line) for line in errors.splitlines()]
         events = [line["event"] for line in lines]
@@ -140,7 +140,7 @@ def test_health_reflection_and_metrics_are_there(configuration):
             (listed,) = reflection.ServerReflectionInfo(iter([request]))
             names = {service.name for service in listed.list_services_response.service}
             assert {"synod.v1.Session", "synod.v1.Admin", "grpc.health.v1.Health"} <= names
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
             with urllib.request.urlopen(f"http://{said['metrics']}/metrics") as response:
                 text = response.read().decode()
@@ -232,7 +232,7 @@ def test_a_stream_of_a_replica_that_stops_is_told_so(configuration, operation):
         closing = asyncio.run(until_told(process, said["client"]))
         assert closing is not None
         assert closing.code == wire.Code.UNAVAILABLE
-        assert process.wait(PATIENCE_S) == 0
+        assert process.wait(WAIT_TIMEOUT_S) == 0
 
 
 def test_a_replica_told_to_read_its_configuration_again_goes_on_and_says_what_changed(configuration, tmp_path):
@@ -285,7 +285,7 @@ def test_a_date_that_jumps_ends_no_lease_and_stops_nobody(configuration, tmp_pat
     )
     with (
         serving("--config", configuration, "--bootstrap", program=(sys.executable, "-c", program)) as (process, said),
-        connect(said["client"], timeout_s=PATIENCE_S) as store,
+        connect(said["client"], timeout_s=WAIT_TIMEOUT_S) as store,
     ):
         with store.lease(60.0) as held:
             store.put("held", "value", lease=held.id)

@@ -28,10 +28,10 @@ from replica.storage.errors import StorageFull
 from replica.storage.snapshots.transfer import SnapshotSource
 from replica.wire import typed as wire
 from tests.support.nodes import (
-    PATIENCE_S,
+    WAIT_TIMEOUT_S,
     Nodes,
     RawSession,
-    Refused,
+    RequestRejected,
     admin,
     attach,
     eventually,
@@ -64,7 +64,7 @@ async def test_when_the_leader_stops_another_leads_and_nothing_is_lost(tmp_path,
             await session.put(b"after", b"takeover")
         await cluster.start(first.config.replica)
         await cluster.ready()
-        await cluster.agree()
+        await cluster.converge()
 
 
 async def test_a_cluster_that_was_stopped_goes_on_from_its_disks(tmp_path):
@@ -76,11 +76,11 @@ async def test_a_cluster_that_was_stopped_goes_on_from_its_disks(tmp_path):
                 for earlier in range(round_number):
                     assert await session.get(b"round%d" % earlier) == b"done"
                 await session.put(b"round%d" % round_number, b"done")
-            digest = await cluster.agree()
+            digest = await cluster.converge()
             await cluster.stop()
         await cluster.start()
         await cluster.leader()
-        assert await cluster.agree() == digest
+        assert await cluster.converge() == digest
         assert all(node.disk.storage.incarnation == 4 for node in cluster.running.values())
         assert not any(node.disk.storage.state_rebuilt for node in cluster.running.values())
 
@@ -117,13 +117,13 @@ async def test_a_snapshot_truncates_the_log_and_a_replica_that_was_away_catches_
                 assert reply.bytes > 0
         await cluster.start(away.config.replica)
         back = cluster.running[away.config.replica]
-        await cluster.agree()
+        await cluster.converge()
         assert back.engine.metrics.snapshots_installed == 1
         await cluster.stop()
         await cluster.start()
         async with await cluster.session() as session:
             assert await session.get(b"key19") == b"value199"
-        await cluster.agree()
+        await cluster.converge()
 
 
 async def test_what_follows_a_snapshot_is_still_there_when_it_has_been_sent(tmp_path, monkeypatch):
@@ -131,7 +131,7 @@ async def test_what_follows_a_snapshot_is_still_there_when_it_has_been_sent(tmp_
 
     def slow(source: SnapshotSource, size: int) -> bytes:
         begun.set()
-        released.wait(timeout=PATIENCE_S)
+        released.wait(timeout=WAIT_TIMEOUT_S)
         return read(source, size)
 
     monkeypatch.setattr(SnapshotSource, "read", slow)
@@ -151,7 +151,7 @@ async def test_what_follows_a_snapshot_is_still_there_when_it_has_been_sent(tmp_
             for number in range(100):
                 await session.put(b"key%d" % number, b"another")
         released.set()
-        await cluster.agree()
+        await cluster.converge()
         assert cluster.running[away.config.replica].engine.metrics.snapshots_installed == 1
 
 
@@ -176,7 +176,7 @@ async def test_a_snapshot_asked_of_a_replica_that_has_failed_does_not_keep_half_
         node.disk.storage.state.put("left over", b"by", b"a turn that failed")
         node.engine.fail(NodeFailure("in the middle of a turn"))
         with pytest.raises(NodeFailure, match="has stopped"):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(WAIT_TIMEOUT_S):
                 await node.snapshots.take()
         await cluster.stop()
         await cluster.start()
@@ -272,7 +272,7 @@ async def test_a_member_is_replaced_and_the_old_one_retires(tmp_path):
         peer, client = free_addresses(2)
         new = await cluster.join(4, peer, client)
         assert new.links.readiness_problem().endswith("to be made a member of the cluster")
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RequestRejected) as refused:
             await attach(new, session=1)
         assert (refused.value.code, refused.value.definite) == (wire.Code.UNAVAILABLE, True)
         request = wire.ReplaceMemberRequest(remove=old.config.replica, add=4, peer_address=peer, client_address=client)
@@ -290,7 +290,7 @@ async def test_a_member_is_replaced_and_the_old_one_retires(tmp_path):
             assert await session.get(b"key29") == b"value"
             assert 4 in {endpoint.replica for endpoint in session.welcome.endpoints}
             await session.put(b"in epoch two", b"yes")
-        await cluster.agree()
+        await cluster.converge()
         assert new.disk.storage.log.admitted
         assert new.engine.driver.configuration.retired == (old.config.replica,), "though it never met that one"
         # One of the old members goes: the new one is needed for a majority.
@@ -328,7 +328,7 @@ async def test_the_leader_itself_can_be_replaced(tmp_path):
         await cluster.ready()
         async with await cluster.session() as session:
             assert await session.get(b"key") == b"value"
-        await cluster.agree()
+        await cluster.converge()
 
 
 async def test_a_leader_that_is_replaced_says_so_though_the_others_have_gone_on_before_it(tmp_path, monkeypatch):
@@ -346,7 +346,7 @@ async def test_a_leader_that_is_replaced_says_so_though_the_others_have_gone_on_
         async def write_slowly(task: Any) -> Any:
             if task.manifest.configuration.epoch == 1:
                 return await write(task)  # for the newcomer
-            await asyncio.wait_for(refused.wait(), PATIENCE_S)
+            await asyncio.wait_for(refused.wait(), WAIT_TIMEOUT_S)
             return await write(task)
 
         monkeypatch.setattr(leader.host, "_refused", once_refused)
@@ -383,7 +383,7 @@ async def test_a_replica_that_missed_a_change_of_members_follows_by_snapshot(tmp
         await cluster.ready()
         async with await cluster.session() as session:
             await session.put(b"key", b"value")
-        await cluster.agree()
+        await cluster.converge()
 
 
 @pytest.mark.parametrize(
@@ -578,7 +578,7 @@ async def test_a_log_that_is_nearly_full_refuses_and_a_snapshot_makes_room(tmp_p
         await cluster.start()
         leader = await cluster.leader()
         async with await attach(leader) as session:
-            with pytest.raises(Refused) as refused:
+            with pytest.raises(RequestRejected) as refused:
                 await fill(session, leader)
             assert (refused.value.code, refused.value.definite) == (wire.Code.STORAGE_FULL, True)
             assert "the log uses" in str(refused.value)
@@ -602,12 +602,12 @@ async def test_a_state_that_is_nearly_full_can_still_be_emptied(tmp_path):
         await cluster.start()
         leader = await cluster.leader()
         async with await attach(leader) as session:
-            with pytest.raises(Refused) as refused:
+            with pytest.raises(RequestRejected) as refused:
                 await fill_state(session, leader)
             assert (refused.value.code, refused.value.definite) == (wire.Code.STORAGE_FULL, True)
             assert "the state uses" in str(refused.value)
             for adding in ([kv.Put(b"k", b"v")], [kv.Delete(b"k"), kv.Put(b"k", b"v")], [kv.Add(b"k", 1)]):
-                with pytest.raises(Refused) as refused:
+                with pytest.raises(RequestRejected) as refused:
                     await session.run(*adding)
                 assert (refused.value.code, refused.value.definite) == (wire.Code.STORAGE_FULL, True)
         # Whoever comes to make room may be somebody else.

@@ -18,7 +18,7 @@ from replica.node.persistence.scans import ScanCancelled
 from replica.node.replica import Replica
 from replica.node.telemetry.stages import STAGES
 from replica.wire import typed as wire
-from tests.support.nodes import RawSession, Refused, admin, attach, eventually, nodes, state_of
+from tests.support.nodes import RawSession, RequestRejected, admin, attach, eventually, nodes, state_of
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -41,7 +41,7 @@ async def test_what_is_put_can_be_read_on_every_replica(tmp_path, sync_mode):
             assert revisions == sorted(set(revisions))
             assert await session.get(b"key3") == b"value"
             assert await session.get(b"absent") is None
-        await cluster.agree()
+        await cluster.converge()
         for follower in await cluster.followers():
             async with await attach(follower, nonce=b"") as reader:
                 assert await reader.get(b"key3", wire.Consistency.STALE) == b"value"
@@ -89,16 +89,16 @@ async def test_a_follower_names_the_leader_and_says_that_nothing_was_proposed(cl
         name = session.session
     for follower in await cluster.followers():
         await follower.engine.loop.until(partial(_knows_a_leader, follower))
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RequestRejected) as refused:
             await attach(follower)
         assert (refused.value.code, refused.value.definite) == (wire.Code.NOT_LEADER, True)
         assert refused.value.leader_address == address
         async with await attach(follower, session=name) as session:
             assert session.welcome.leader_address == address
-            with pytest.raises(Refused) as refused:
+            with pytest.raises(RequestRejected) as refused:
                 await session.put(b"key", b"value")
             assert (refused.value.code, refused.value.definite) == (wire.Code.NOT_LEADER, True)
-            with pytest.raises(Refused) as refused:
+            with pytest.raises(RequestRejected) as refused:
                 await session.get(b"key")
             assert refused.value.code == wire.Code.NOT_LEADER
             assert await session.get(b"key", wire.Consistency.STALE) is None
@@ -109,10 +109,10 @@ async def test_a_read_through_the_log_is_answered_like_any_other(cluster):
         await session.put(b"key", b"value")
         assert await session.get(b"key", wire.Consistency.LOG) == b"value"
         assert await session.get(b"key", wire.Consistency.READ_INDEX) == b"value"
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RequestRejected) as refused:
             await session.get(b"key", wire.Consistency.QUORUM)
         assert (refused.value.code, refused.value.definite) == (wire.Code.UNSUPPORTED, True)
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RequestRejected) as refused:
             await session.read(kv.Put(b"key", b"sneaked in"), consistency=wire.Consistency.LOG)
         assert refused.value.code == wire.Code.INVALID
         assert await session.get(b"key") == b"value"
@@ -134,7 +134,7 @@ async def test_what_is_too_large_or_malformed_is_refused_before_it_is_proposed(c
     leader = await cluster.leader()
     async with await attach(leader) as session:
         applied = state_of(leader).applied
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RequestRejected) as refused:
             await session.run(*operations)
         assert (refused.value.code, refused.value.definite) == (code, True)
         assert "\n" not in str(refused.value)
@@ -145,7 +145,7 @@ async def test_what_is_too_large_or_malformed_is_refused_before_it_is_proposed(c
 async def test_bytes_that_are_no_operations_are_refused_and_the_stream_goes_on(cluster):
     async with await cluster.session() as session:
         for junk in (b"", b"\xc1", b"\x91\x91\x01", b"\x92" * 40, b"\xdd\xff\xff\xff\xff"):
-            with pytest.raises(Refused) as refused:
+            with pytest.raises(RequestRejected) as refused:
                 await session.run_encoded(junk, 1)
             assert (refused.value.code, refused.value.definite) == (wire.Code.INVALID, True)
         assert await session.put(b"key", b"value")
@@ -165,7 +165,7 @@ async def test_a_frame_beyond_the_limit_ends_the_stream_and_nothing_else(cluster
 
 async def test_a_client_of_another_version_is_told_so(cluster):
     leader = await cluster.leader()
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RequestRejected) as refused:
         await attach(leader, wire_version=99)
     assert refused.value.code == wire.Code.WIRE_VERSION
     assert "version 99" in str(refused.value)
@@ -173,7 +173,7 @@ async def test_a_client_of_another_version_is_told_so(cluster):
 
 
 async def test_a_client_of_another_cluster_is_told_so(cluster):
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RequestRejected) as refused:
         await cluster.session(cluster="elsewhere")
     assert refused.value.code == wire.Code.WRONG_CLUSTER
     async with await cluster.session(cluster="test") as session:
@@ -266,7 +266,7 @@ async def test_one_operation_a_command_can_be_asked_for(tmp_path):
         async with await attach(leader) as session:
             results = await session.run(*(kv.Add(b"counter", 1) for _ in range(20)))
             assert [result.value for result in results] == list(range(1, 21))
-        await cluster.agree()
+        await cluster.converge()
 
 
 async def test_a_full_queue_refuses_before_proposing(tmp_path):
@@ -274,7 +274,7 @@ async def test_a_full_queue_refuses_before_proposing(tmp_path):
         await cluster.start()
         leader = await cluster.leader()
         async with await attach(leader) as session:
-            with pytest.raises(Refused) as refused:
+            with pytest.raises(RequestRejected) as refused:
                 await session.run(*(kv.Put(b"k%d" % number, b"v") for number in range(11)))
             assert (refused.value.code, refused.value.definite) == (wire.Code.OVERLOADED, True)
             assert state_of(leader).revision == 0
@@ -310,7 +310,7 @@ async def test_a_full_disk_refuses_before_proposing_and_goes_on_when_there_is_ro
     async with admin(leader) as operator, await attach(leader) as session:
         await session.put(b"key", b"before")
         await operator.InjectFaults(wire.InjectFaultsRequest(disk_full=True))
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RequestRejected) as refused:
             await session.put(b"key", b"never")
         assert (refused.value.code, refused.value.definite) == (wire.Code.STORAGE_FULL, True)
         assert await session.get(b"key") == b"before"

@@ -78,7 +78,7 @@ async def test_what_follows_a_large_delete_waits_for_all_of_it_while_the_protoco
             assert await count in {0, 1}
             assert len((await watch.next()).events) == 6000
             await snapshot
-        await cluster.agree()
+        await cluster.converge()
         assert all(largest_slice(node) <= 2 * applier.SLICE_COST for node in cluster.running.values())
 
 

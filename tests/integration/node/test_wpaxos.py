@@ -16,7 +16,7 @@ from replica.client import AsyncStore, connect_async
 from replica.client.errors import Unsupported
 from tests.support.nodes import Nodes, eventually, nodes
 
-from .test_keyed import ready, settled, state, urls, value
+from .test_per_key_protocols import converge, ready, state, urls, value
 
 WRITERS = 6
 WRITES = 20
@@ -48,7 +48,7 @@ async def test_many_writers_of_one_key_on_all_replicas_get_one_order(tmp_path):
                     await store.put("last", f"{number}-{write}")
 
         await asyncio.gather(*(writer(number) for number in range(WRITERS)))
-        await settled(cluster)
+        await converge(cluster)
         async with connect_async(urls(cluster)) as store:
             assert await value(store, "counter") == b"%d" % (WRITERS * WRITES)
             last = await store.get("last")
@@ -73,7 +73,7 @@ async def test_a_key_moves_to_where_it_is_used_with_its_value_and_its_sessions(t
                         for _ in range(ACCESSES):
                             total += 1
                             assert (await other.add("n", 1)).value == total
-            await settled(cluster)
+            await converge(cluster)
             record = state(cluster, 3).find(b"n")
             assert record is not None
             assert sessions.keys() < record.sessions.keys()
@@ -102,7 +102,7 @@ async def test_what_a_lost_zone_owned_is_written_again_and_the_rest_goes_on(tmp_
             assert await value(store, "lost") == b"2"
             await cluster.start(*lost)
             await ready(cluster)
-            await settled(cluster)
+            await converge(cluster)
             assert await value(store, "lost") == b"2"
             assert await value(store, "kept") == b"2"
 
@@ -116,7 +116,7 @@ async def test_a_replica_that_missed_everything_is_handed_every_key(tmp_path):
             await asyncio.gather(*(store.put(f"k{write % 30}", str(write)) for write in range(300)))
         await cluster.start(3)
         await ready(cluster)
-        await settled(cluster)
+        await converge(cluster)
         async with connect_async(urls(cluster, 3)) as store:
             assert await value(store, "k7") is not None
 

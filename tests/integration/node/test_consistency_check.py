@@ -38,7 +38,7 @@ async def fill(cluster: Nodes, count: int) -> None:
         for first in range(0, count, 250):
             numbers = range(first, min(first + 250, count))
             await session.run(*(kv.Put(b"key%d" % number, b"value-%d" % number) for number in numbers))
-    await cluster.agree()
+    await cluster.converge()
 
 
 async def test_replicas_that_hold_the_same_are_said_to(tmp_path):

@@ -26,7 +26,7 @@ PROGRAM = textwrap.dedent(
 
 
 @contextmanager
-def replica_alone(folder: Path) -> Iterator[str]:
+def replica_process(folder: Path) -> Iterator[str]:
     """The client address of a replica that lives as long as the block."""
     process = subprocess.Popen(
         [sys.executable, "-c", PROGRAM, str(folder)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

@@ -13,7 +13,7 @@ from replica.client.errors import Unsupported
 from replica.kv.objects import ObjectMachine
 from replica.kv.operations import VALUE_BYTES_MAX, Add, Delete, KeyValue, Put, Transaction, Written
 from replica.wire import typed as wire
-from tests.support.nodes import PATIENCE_S, Nodes, Refused, admin, attach, eventually, nodes
+from tests.support.nodes import WAIT_TIMEOUT_S, Nodes, RequestRejected, admin, attach, eventually, nodes
 from tests.support.packages import install
 
 KEYS = 40
@@ -62,7 +62,7 @@ async def overwrite(store: AsyncStore) -> None:
         transaction.put("a", b"1")
 
 
-async def settled(cluster: Nodes) -> str:
+async def converge(cluster: Nodes) -> str:
     """The one digest of all replicas, once they stand alike."""
 
     digests: list[Any] = []
@@ -86,7 +86,7 @@ async def test_a_protocol_from_another_package_serves_clients_on_any_replica(tmp
             items = await asyncio.gather(*(store.get(f"n/{key}") for key in range(KEYS)))
             assert {item.value for item in items if isinstance(item, KeyValue)} == {b"3"}
             assert {item.mod_revision for item in items if isinstance(item, KeyValue)} == {3}
-        await settled(cluster)
+        await converge(cluster)
 
 
 async def test_what_was_applied_is_there_after_every_replica_was_started_again(tmp_path, partitioned):
@@ -95,11 +95,11 @@ async def test_what_was_applied_is_there_after_every_replica_was_started_again(t
         await ready(cluster)
         async with connect_async(urls(cluster)) as store:
             await asyncio.gather(*(store.put(f"k/{key}", b"%d" % key) for key in range(KEYS)))
-            before = await settled(cluster)
+            before = await converge(cluster)
         await cluster.stop()
         await cluster.start()
         await ready(cluster)
-        assert await settled(cluster) == before
+        assert await converge(cluster) == before
         async with connect_async(urls(cluster)) as store:
             assert await value(store, "k/7") == b"7"
             assert await store.put("k/7", b"again") == Written(2)
@@ -140,9 +140,9 @@ async def test_many_large_registers_at_once_are_more_than_a_frame_and_pass_all_t
         await cluster.start()
         await ready(cluster)
         large = bytes(VALUE_BYTES_MAX)
-        async with connect_async(urls(cluster, 1), timeout_s=PATIENCE_S) as store:
+        async with connect_async(urls(cluster, 1), timeout_s=WAIT_TIMEOUT_S) as store:
             await asyncio.gather(*(store.put(f"k/{key}", large) for key in range(6)))
-        async with connect_async(urls(cluster, 2), timeout_s=PATIENCE_S) as store:
+        async with connect_async(urls(cluster, 2), timeout_s=WAIT_TIMEOUT_S) as store:
             items = await asyncio.gather(*(store.get(f"k/{key}") for key in range(6)))
         assert [item.value == large for item in items if isinstance(item, KeyValue)] == [True] * 6
         assert not any(node.failed.done() for node in cluster.running.values())
@@ -201,7 +201,7 @@ async def test_transactions_and_ranges_over_keys_that_are_ordered_one_by_one(tmp
             assert [(item.key, item.value) for item in await everything(other)] == [(b"from", b"80"), (b"to", b"20")]
             with pytest.raises(Unsupported, match="one revision for all keys"):
                 await one.get("from", revision=1)
-        await settled(cluster)
+        await converge(cluster)
 
 
 def owned_by(*replicas: int) -> list[str]:
@@ -225,7 +225,7 @@ async def test_a_replica_that_missed_everything_fetches_the_state_of_others(tmp_
                 await asyncio.gather(*(store.put(name, b"%d" % number) for name in owned_by(1, 2)))
         await cluster.start(3)
         await ready(cluster)
-        await settled(cluster)
+        await converge(cluster)
 
 
 async def test_a_session_id_that_was_made_up_does_not_use_up_the_clock_of_the_replicas(tmp_path, partitioned):
@@ -245,7 +245,7 @@ async def test_a_transaction_whose_keys_would_overfill_a_peer_message_is_refused
         await cluster.start()
         await ready(cluster)
         async with await attach(cluster.running[1]) as session:
-            with pytest.raises(Refused, match="split the transaction"):
+            with pytest.raises(RequestRejected, match="split the transaction"):
                 await session.run(Transaction((), (*map(Delete, keys[1:]), Put(b"k", bytes(1_900_000)))))
             [done] = await session.run(Transaction((), (*map(Delete, keys[:31]), Put(b"k", bytes(VALUE_BYTES_MAX)))))
             assert done.succeeded

@@ -51,7 +51,7 @@ async def test_disks_that_were_all_put_back_to_different_moments_recover_from_th
             for replica in cluster.members:
                 for _ in range(10):
                     await session.put(b"key", b"%d" % replica)
-                await cluster.agree()
+                await cluster.converge()
                 shutil.copytree(tmp_path / "data" / f"replica-{replica}", tmp_path / "copies" / f"replica-{replica}")
         await cluster.stop()
         shutil.rmtree(tmp_path / "data")
@@ -62,6 +62,6 @@ async def test_disks_that_were_all_put_back_to_different_moments_recover_from_th
             force_new_cluster(folder, "new", find_protocol("multipaxos"), [2, 3])
         await cluster.start(2, 3, cluster="new")
         await cluster.ready()
-        await cluster.agree()
+        await cluster.converge()
         async with await cluster.session() as session:
             assert await session.get(b"key") == b"3"

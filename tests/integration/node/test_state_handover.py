@@ -14,7 +14,7 @@ from replica.client.options import Consistency
 from replica.node.errors import NotAMember
 from replica.node.replica import Replica
 from replica.wire import typed as wire
-from tests.support.nodes import PATIENCE_S, Nodes, eventually, free_addresses, nodes
+from tests.support.nodes import WAIT_TIMEOUT_S, Nodes, eventually, free_addresses, nodes
 
 KEYS = 300
 
@@ -43,7 +43,7 @@ async def holds(cluster: Nodes, value: bytes, *replicas: int) -> bool:
     """Have all keys this value? Where replicas agree in the end, they are given the time."""
     agrees_in_the_end = cluster.settings["protocol.name"] == "dynamo"
     consistency: Consistency = "stale" if agrees_in_the_end else "linearizable"
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + WAIT_TIMEOUT_S
     async with connect_async(urls(cluster, *replicas), consistency=consistency) as store:
         while True:
             items = await asyncio.gather(*(store.get(f"key {number}") for number in range(KEYS)))
