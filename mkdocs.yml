@@ -101,4 +101,5 @@ nav:
       - internals/client.md
       - internals/metadata.md
       - internals/simulator.md
+      - internals/benchmark-harness.md
   - Glossary: glossary.md

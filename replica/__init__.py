@@ -11,4 +11,4 @@ from replica.aliases import AliasFinder
 
 __version__ = "0.1.0"
 
-sys.meta_path.append(AliasFinder())
+sys.meta_path.insert(0, AliasFinder())

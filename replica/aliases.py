@@ -5,16 +5,16 @@ A package whose public modules have moved lists them in its ``_compat`` module::
     MOVED = {"replica.kv.old": "replica.kv.new"}
     RENAMED = {"replica.kv.old": {"OldName": "NewName"}}  # optional; "other.module:Name" if it lives elsewhere now
 
-Importing an old path yields the new module itself, so classes are the same objects and old pickles load. The hook comes
-last in ``sys.meta_path``: it is consulted only for modules that do not exist.
+Importing an old path yields the new module itself, so classes are the same objects and old pickles load. Modules that
+exist are left to the standard finders.
 """
 
 from __future__ import annotations
 
 import importlib
 import sys
-from collections.abc import Mapping
-from importlib.machinery import ModuleSpec
+from collections.abc import Mapping, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 
 _ROOTS = ("replica.", "bench.", "deploy.")
@@ -41,17 +41,27 @@ class _AliasLoader:
 class AliasFinder:
     """Resolves a missing module through the ``_compat`` module of its second-level package, or of its root."""
 
-    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         """Return a spec for an old module path, or None if ``name`` is not one."""
         if not name.startswith(_ROOTS) or name.endswith("._compat"):
             return None
-        parts = name.split(".")
-        for package in (parts[:2], parts[:1]) if len(parts) > 2 else (parts[:1],):
-            compat = _compat_of(".".join(package))
+        parent, _, child = name.rpartition(".")
+        real_parent = getattr(sys.modules.get(parent), "__name__", parent)
+        if real_parent == parent and PathFinder.find_spec(name, path):
+            return None
+        parts = parent.split(".")
+        for package in dict.fromkeys((".".join(parts[:2]), parts[0])):
+            compat = _compat_of(package)
             if compat and name in getattr(compat, "MOVED", ()):
-                loader = _AliasLoader(compat.MOVED[name], getattr(compat, "RENAMED", {}).get(name, {}))
-                return ModuleSpec(name, loader)  # type: ignore[arg-type]  # importlib.abc is slow to import
+                return _alias(name, compat.MOVED[name], getattr(compat, "RENAMED", {}).get(name, {}))
+        # Under a moved package, the standard finder would load a second copy of a module that kept its file name.
+        if real_parent != parent and PathFinder.find_spec(name, path):
+            return _alias(name, f"{real_parent}.{child}", {})
         return None
+
+
+def _alias(name: str, target: str, renamed: Mapping[str, str]) -> ModuleSpec:
+    return ModuleSpec(name, _AliasLoader(target, renamed))  # type: ignore[arg-type]  # importlib.abc is slow to import
 
 
 def _compat_of(package: str) -> ModuleType | None:

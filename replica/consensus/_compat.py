@@ -11,6 +11,8 @@ MOVED = {
     "replica.consensus.merged": "replica.consensus.composition.merged_logs",
     "replica.consensus.rounds": "replica.consensus.leader.read_index",
     "replica.consensus.succession": "replica.consensus.handover",
+    "replica.consensus.succession.choice": "replica.consensus.handover.agreement",
+    "replica.consensus.succession.inheritance": "replica.consensus.handover.transfer",
     "replica.consensus.tail": "replica.consensus.slots.retention",
     "replica.consensus.turn": "replica.consensus.step",
     "replica.consensus.values": "replica.consensus.slots.values",
@@ -30,7 +32,9 @@ RENAMED = {
     "replica.consensus.homes": {"Homes": "PreferredLeaders"},
     "replica.consensus.rounds": {"ReadRounds": "ReadIndexQueue"},
     "replica.consensus.succession": {
-        name: f"replica.consensus.handover._compat:{name}" for name in ("Choice", "Estate", "Inheritance")
+        "Choice": "ConfigurationAgreement",
+        "Estate": "HandoverState",
+        "Inheritance": "StateHandover",
     },
     "replica.consensus.tail": {"Tail": "LogRetention"},
     "replica.consensus.turn": {"TurnState": "StepState"},

@@ -1,8 +1,5 @@
 """Module paths and class names of earlier releases; see `replica.aliases`."""
 
-import sys
-from importlib import import_module
-
 MOVED = {
     f"replica.node.{old}": f"replica.node.{new}"
     for old, new in {
@@ -26,10 +23,6 @@ MOVED = {
         "upkeep.gauges": "maintenance.gauges",
     }.items()
 }
-
-# These kept their file names, so the import system would load a second copy through the aliased package's path.
-for _old in ("turns.inbox", "turns.loop", "turns.timers", "upkeep.gauges"):
-    sys.modules[f"replica.node.{_old}"] = import_module(MOVED[f"replica.node.{_old}"])
 
 RENAMED = {
     "replica.node.core": {"Core": "Engine"},

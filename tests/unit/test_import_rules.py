@@ -46,11 +46,10 @@ EXEMPT = {
     "replica.consensus": {
         "registry.py": {"importlib", "importlib.metadata", "importlib.util"},
         "planting.py": {"importlib"},
-        "handover/_compat.py": {"importlib"},
     }
 }
 """Files of a pure package that may import by name: the registry finds installed protocols (no protocol imports it, see
-below), `planting` loads overrides when a test asks for a bug, and `_compat` serves old module paths.
+below), and `planting` loads overrides when a test asks for a bug.
 """
 
 
@@ -64,7 +63,7 @@ def imports_of(source: str) -> Iterator[tuple[int, str]]:
             case ast.Import(names=names):
                 yield from ((node.lineno, alias.name) for alias in names)
             case ast.ImportFrom(module=module, level=0, names=names):
-                # `from replica import kv` imports a module, too: judge the longer name.
+                # `from replica import kv` imports a module, too: check the longer name.
                 if module in {"replica", "bench", "deploy"}:
                     yield from ((node.lineno, f"{module}.{alias.name}") for alias in names)
                 else:
@@ -77,7 +76,7 @@ def imports_of(source: str) -> Iterator[tuple[int, str]]:
                 pass
 
 
-def offences(package: str, source: str, exempt: frozenset[str] = frozenset()) -> list[tuple[int, str]]:
+def violations(package: str, source: str, exempt: frozenset[str] = frozenset()) -> list[tuple[int, str]]:
     """The imports of the source that a module of the package may not have."""
     found = []
     for line, module in imports_of(source):
@@ -95,7 +94,7 @@ def test_a_pure_package_imports_only_what_it_is_allowed(package):
     found = {}
     for path in sorted(root.rglob("*.py")):
         exempt = EXEMPT.get(package, {}).get(str(path.relative_to(root)), set())
-        if wrong := offences(package, path.read_text(encoding="utf-8"), frozenset(exempt)):
+        if wrong := violations(package, path.read_text(encoding="utf-8"), frozenset(exempt)):
             found[str(path.relative_to(ROOT))] = wrong
     assert not found
 
@@ -112,14 +111,14 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.platforms",
     )
     for path in sorted((ROOT / "replica/metadata").rglob("*.py")):
-        # Three use the package that reads and writes data; the port of the local store names the client's frames.
-        door = ("replica.datasets.content",) if path.name in {"contents.py", "sync.py", "files.py"} else ()
+        # Four use the package that reads and writes data; the port of the local store names the client's frames.
+        door = ("replica.datasets.content",) if path.name in {"contents.py", "store.py", "sync.py", "files.py"} else ()
         door += ("replica.wire.typed",) if path.name == "local.py" else ()
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8")) if module[:8] == "replica."}
         assert all(module.startswith(allowed + door) for module in modules), path
 
 
-def test_the_grpc_engine_imports_nobody_of_the_project():
+def test_the_grpc_engine_imports_no_other_package():
     """And its protocol has no clock, randomness, I/O or threads."""
     pure = {"bounds.py", "connection.py", "frames.py", "headers.py", "sending.py", "status.py", "stream.py"}
     for path in sorted((ROOT / "replica/rpc").rglob("*.py")):
@@ -151,7 +150,7 @@ def test_no_protocol_imports_the_registry():
     ],
 )
 def test_a_forbidden_import_in_consensus_is_found(statement):
-    assert offences("replica.consensus", statement)
+    assert violations("replica.consensus", statement)
 
 
 @pytest.mark.parametrize(
@@ -165,7 +164,7 @@ def test_a_forbidden_import_in_consensus_is_found(statement):
     ],
 )
 def test_an_allowed_import_in_consensus_passes(statement):
-    assert not offences("replica.consensus", statement)
+    assert not violations("replica.consensus", statement)
 
 
 @pytest.mark.parametrize(

@@ -212,6 +212,11 @@ def test_an_old_module_path_is_the_new_module_itself(path):
         assert [name for name in names if not hasattr(importlib.import_module(old), name)] == []
 
 
+def test_a_module_under_a_moved_package_is_not_loaded_twice():
+    old = importlib.import_module("replica.consensus.succession.messages")
+    assert old is importlib.import_module("replica.consensus.handover.messages")
+
+
 @pytest.mark.parametrize("module", ["replica.missing", "replica.kv.missing", "replica.kv.objects.missing"])
 def test_a_module_that_never_existed_is_not_found(module):
     with pytest.raises(ModuleNotFoundError, match=module):
