@@ -1,17 +1,18 @@
-"""Malformed and random input on every port of replicas that run: ``make fuzz``, or ``python -m tests.fuzz``.
+"""Fuzzer for every port of a running cluster: ``make fuzz``, or ``python -m tests.fuzz``.
 
-A cluster of three processes is started; the third is stopped, and the fuzzer takes its place towards the other two,
-with its disk and a later incarnation, so that what it sends passes the greeting. Inputs are drawn from a seed:
+Starts three replica processes, stops the third, and impersonates it, with its disk id and a later incarnation, so that
+the other two accept the handshake. Inputs are generated from a seed:
 
-- *clients' port*: frames that are random bytes, golden frames with bytes changed, cut off or repeated, and sound frames
-  whose operations are such; calls of `Admin` likewise; greetings that make no sense; bytes that are no HTTP/2;
-- *peers' port*: the same for greetings, frames and snapshot requests; within sound frames, messages that do not decode
-  and messages of other epochs. What decodes and lies is not sent: no protocol here claims to withstand a liar;
-- *etcd's interface* there: requests with bytes changed, and such as JSON;
-- *metrics' port*: bytes that are no HTTP, requests that make no sense.
+- *client port*: random bytes, mutated golden frames, and valid frames with mutated operations; malformed `Admin` calls
+  and handshakes; bytes that are not HTTP/2;
+- *peer port*: malformed handshakes, frames and snapshot requests; valid frames with undecodable messages or messages of
+  other epochs. Decodable messages of the current epoch are never sent, because no protocol here tolerates Byzantine
+  faults;
+- *etcd API*, on the client port: mutated requests, as gRPC and as JSON;
+- *metrics port*: bytes that are not HTTP, and malformed requests.
 
-All through it clients write and read. At the end every replica must be the process that it was, must have logged no
-failure, must hold no more memory than it did after the first fifth, but for a bound, and must serve.
+A client writes throughout. At the end each replica must still be the same process, have logged no failure, have grown
+by less than `GROWTH_BYTES_MAX` since the first fifth of the inputs, and serve.
 """
 
 from __future__ import annotations
@@ -45,17 +46,17 @@ from tests.golden.file import load
 from tests.support.etcd import Requests
 
 GROWTH_BYTES_MAX = 48 << 20
-"""What a replica may hold more than after the first fifth: its log and its caches grow with what clients write."""
+"""Memory growth allowed after the first fifth of the inputs: the log and caches grow with the client's writes."""
 
-FRAMES_A_STREAM = 200
+FRAMES_PER_STREAM = 200
 CONCURRENT = 8
 CALL_TIMEOUT_S = 10.0
 
 FAILURES = ("failed to handle a client frame", "raised in core", "raised by servicer", "Fatal", "failed")
-"""What a replica says that did not stand an input. gRPC reports as raised what does not decode, which is no failure."""
+"""Log fragments that show a replica failed on an input. gRPC also logs decode errors as raised; those are ignored."""
 
-OPENINGS = (b"", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"GET /metrics HTTP/1.1\r\n", b"\x16\x03\x01")
-"""How connections begin: like HTTP/2, HTTP, TLS, or like nothing."""
+PREFIXES = (b"", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"GET /metrics HTTP/1.1\r\n", b"\x16\x03\x01")
+"""Connection prefixes: none, HTTP/2, HTTP/1.1 and TLS."""
 
 NODE = {"log": {"level": "error"}, "etcd": {"enabled": True}}
 
@@ -63,7 +64,7 @@ _IDENTITY: Callable[[bytes], bytes] = bytes
 
 
 class Fuzzer:
-    """Draws inputs and sends them; counts what was sent where."""
+    """Generates and sends inputs, and counts them by destination."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
         self.random = random.Random(seed)
@@ -80,71 +81,67 @@ class Fuzzer:
         self.operations = [data for name, data in known.items() if name.startswith("kv/operation/")]
         self.codec = Codec(find_protocol(cluster.layout.protocol))
 
-    # ---------------------------------------------------------------------------------------------------- what is sent
+    # ---------------------------------------------------------------------------------------------------------- inputs
 
     def noise(self) -> bytes:
-        """Random bytes, mostly few."""
+        """Return random bytes, usually few."""
         return self.random.randbytes(int(self.random.expovariate(1 / 60)))
 
     def mutated(self, data: bytes) -> bytes:
-        """Sound bytes, made unsound (or not)."""
-        drawn, changed = self.random, bytearray(data)
-        for _ in range(1 + int(drawn.expovariate(1.0))):
-            at = drawn.randrange(len(changed) + 1)
-            match drawn.randrange(5):
+        """Return ``data`` with random mutations. The result may still be valid."""
+        rng, changed = self.random, bytearray(data)
+        for _ in range(1 + int(rng.expovariate(1.0))):
+            at = rng.randrange(len(changed) + 1)
+            match rng.randrange(5):
                 case 0 if at < len(changed):
-                    changed[at] = drawn.randrange(256)
+                    changed[at] = rng.randrange(256)
                 case 1:
                     del changed[at:]
                 case 2:
-                    changed[at:at] = changed[: drawn.randrange(len(changed) + 1)]
+                    changed[at:at] = changed[: rng.randrange(len(changed) + 1)]
                 case 3:
                     changed[at:at] = self.noise()
                 case _:
-                    changed[at:at] = b"\xff" * drawn.randrange(12)
+                    changed[at:at] = b"\xff" * rng.randrange(12)
         return bytes(changed)
 
     def frame(self) -> bytes:
-        """A frame for either port."""
+        """Return a random or mutated frame for either port."""
         return self.noise() if self.random.random() < 0.3 else self.mutated(self.random.choice(self.frames))
 
     def client_frame(self) -> bytes:
-        """A frame that a client might send after its greeting."""
-        drawn = self.random
-        if drawn.random() < 0.2:
+        """Return a frame for a client stream after its handshake."""
+        rng = self.random
+        if rng.random() < 0.2:
             return self.frame()
-        count = drawn.choice([0, 1, 1, 1, 2, 5000, (1 << 32) - 1])
-        made = self.mutated(drawn.choice(self.operations)) if drawn.random() < 0.7 else self.noise()
-        operations = b"\x91" + made if drawn.random() < 0.7 else made
+        count = rng.choice([0, 1, 1, 1, 2, 5000, (1 << 32) - 1])
+        made = self.mutated(rng.choice(self.operations)) if rng.random() < 0.7 else self.noise()
+        operations = b"\x91" + made if rng.random() < 0.7 else made
         frame = wire.ClientFrame()
-        match drawn.randrange(4):
+        match rng.randrange(4):
             case 0:
-                frame.runs.add(first_sequence=drawn.choice([0, 1, 1 << 63]), count=count, operations=operations)
+                frame.runs.add(first_sequence=rng.choice([0, 1, 1 << 63]), count=count, operations=operations)
             case 1:
-                frame.reads.add(id=1, consistency=drawn.randrange(6), count=count, operations=operations)
+                frame.reads.add(id=1, consistency=rng.randrange(6), count=count, operations=operations)
             case 2:
-                frame.watches.add(
-                    id=drawn.randrange(3), first=self.noise(), last=self.noise(), revision=drawn.randrange(9)
-                )
+                frame.watches.add(id=rng.randrange(3), first=self.noise(), last=self.noise(), revision=rng.randrange(9))
             case _:
-                frame.unwatch.append(drawn.randrange(1 << 40))
+                frame.unwatch.append(rng.randrange(1 << 40))
         return frame.SerializeToString()
 
     def peer_frame(self) -> bytes:
-        """A frame that a peer might send after its greeting, with nothing in it that would be believed."""
-        drawn = self.random
-        if drawn.random() < 0.4:
-            return self.frame_that_says_nothing()
-        epoch = drawn.choice([1, 1, 1, 0, 2, (1 << 64) - 1])
-        messages = [
-            self.noise() if drawn.random() < 0.4 else self.mutated(drawn.choice(self.messages)) for _ in range(3)
-        ]
+        """Return a frame for a peer stream after its handshake, with no message that the protocol would accept."""
+        rng = self.random
+        if rng.random() < 0.4:
+            return self.frame_without_messages()
+        epoch = rng.choice([1, 1, 1, 0, 2, (1 << 64) - 1])
+        messages = [self.noise() if rng.random() < 0.4 else self.mutated(rng.choice(self.messages)) for _ in range(3)]
         if epoch == 1:
             messages = [data for data in messages if not self.decodes(data)]
         return wire.PeerFrame(messages=wire.Messages(epoch=epoch, messages=messages)).SerializeToString()
 
-    def frame_that_says_nothing(self) -> bytes:
-        """A frame in which no message of the present epoch would be found."""
+    def frame_without_messages(self) -> bytes:
+        """Return a frame that contains no decodable protocol message."""
         while True:
             data = self.frame()
             try:
@@ -154,8 +151,8 @@ class Fuzzer:
             if not any(self.decodes(each) for each in frame.messages.messages):
                 return data
 
-    def goes_on(self, data: bytes) -> bool:
-        """Does a client's stream go on behind that frame?"""
+    def keeps_stream_open(self, data: bytes) -> bool:
+        """Return True if a client stream stays open after this frame."""
         try:
             frame = wire.ClientFrame.FromString(data)
         except DecodeError:
@@ -163,29 +160,29 @@ class Fuzzer:
         return not frame.HasField("hello") and not frame.goodbye
 
     def decodes(self, data: bytes) -> bool:
-        """Is it a message of the protocol?"""
+        """Return True if ``data`` is a valid protocol message."""
         try:
             self.codec.decode_message(data)
         except MalformedValue:
             return False
         return True
 
-    # ---------------------------------------------------------------------------------------------------- where it goes
+    # ---------------------------------------------------------------------------------------------------------- sending
 
     async def attach(self, address: str, frames: list[bytes]) -> None:
-        """Frames on a stream of the clients' service, behind a sound greeting or none."""
+        """Send frames on a client stream, usually after a valid handshake."""
         hello = wire.Hello(wire_version=wire.WIRE_VERSION, nonce=self.random.randbytes(16), client="fuzz")
-        # What a stream ends with comes last, so that what is counted was looked at.
-        sound = [frame for frame in frames if self.goes_on(frame)]
-        sent = [wire.ClientFrame(hello=hello).SerializeToString(), *sound, self.frame()]
+        # A frame that may close the stream goes last, so that every counted frame is processed.
+        valid = [frame for frame in frames if self.keeps_stream_open(frame)]
+        sent = [wire.ClientFrame(hello=hello).SerializeToString(), *valid, self.frame()]
         if self.random.random() < 0.1:
             sent = [self.frame()]
         await self._stream(address, wire.method_path(wire.SESSION, "Attach"), sent)
 
     async def connect(self, address: str, recipient: int, frames: list[bytes]) -> None:
-        """Frames on a stream of the peers' service, behind a sound greeting or none."""
+        """Send frames on a peer stream, usually after a valid handshake."""
         self.incarnation += 1
-        greeting = wire.Greeting(
+        handshake = wire.Greeting(
             wire_version=wire.WIRE_VERSION,
             cluster=self.cluster.layout.cluster,
             replica=self.impersonated.replica,
@@ -197,7 +194,7 @@ class Fuzzer:
             protocol=self.cluster.layout.protocol,
             admitted=True,
         )
-        sent = [wire.PeerFrame(greeting=greeting).SerializeToString(), *frames]
+        sent = [wire.PeerFrame(greeting=handshake).SerializeToString(), *frames]
         if self.random.random() < 0.1:
             sent = frames[:1]
         await self._stream(address, wire.method_path(wire.PEER, "Connect"), sent)
@@ -216,7 +213,7 @@ class Fuzzer:
             call.cancel()
 
     async def call(self, address: str, service: str, methods: list[str], count: int) -> None:
-        """Calls of single methods with requests that make no sense."""
+        """Call random methods with malformed requests."""
         async with grpc.aio.insecure_channel(address, options=[("grpc.use_local_subchannel_pool", 1)]) as channel:
             for _ in range(count):
                 path = wire.method_path(service, self.random.choice(methods))
@@ -230,7 +227,7 @@ class Fuzzer:
                 call.cancel()
 
     async def call_as_etcd(self, address: str, count: int) -> None:
-        """Calls of etcd's interface, by gRPC and as JSON. None that may delete what others wait for."""
+        """Send mutated etcd requests as gRPC and as JSON. Deletes are left out: they could remove the checked key."""
         known = {
             "KV/Put": "kv/put",
             "KV/Range": "kv/range",
@@ -239,23 +236,23 @@ class Fuzzer:
         }
         async with Channel(address) as channel:
             while count:
-                asked = next(iter(self.requests))
-                method = asked.path.removeprefix("/etcdserverpb.")
+                sample = next(iter(self.requests))
+                method = sample.path.removeprefix("/etcdserverpb.")
                 if method not in known:
                     continue
                 count -= 1
-                self.sent["etcd's interface"] += 1
+                self.sent["etcd API"] += 1
                 with suppress(RpcError):
-                    data = self.mutated(asked.request.SerializeToString())
-                    await channel.unary(asked.path, data, timeout_s=CALL_TIMEOUT_S)
-                body = self.mutated(json.write(asked.request))
+                    data = self.mutated(sample.request.SerializeToString())
+                    await channel.unary(sample.path, data, timeout_s=CALL_TIMEOUT_S)
+                body = self.mutated(json.write(sample.request))
                 head = f"POST /v3/{known[method]} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {len(body)}\r\n\r\n"
                 await self._send(address, head.encode() + body)
 
     async def raw(self, address: str, count: int) -> None:
-        """Bytes on a bare connection."""
+        """Send random bytes on plain TCP connections."""
         for _ in range(count):
-            await self._send(address, self.random.choice(OPENINGS) + self.noise())
+            await self._send(address, self.random.choice(PREFIXES) + self.noise())
 
     async def _send(self, address: str, data: bytes) -> None:
         host, _, port = address.rpartition(":")
@@ -272,14 +269,14 @@ class Fuzzer:
                 finally:
                     writer.transport.abort()
 
-    async def some(self) -> None:
-        """One of the ways, on one of the replicas."""
+    async def send_random(self) -> None:
+        """Send one random kind of input to a random replica."""
         target = self.random.choice(self.targets)
         chosen = self.random.random()
         if chosen < 0.45:
-            await self.attach(target.client, [self.client_frame() for _ in range(FRAMES_A_STREAM)])
+            await self.attach(target.client, [self.client_frame() for _ in range(FRAMES_PER_STREAM)])
         elif chosen < 0.85:
-            await self.connect(target.peer, target.replica, [self.peer_frame() for _ in range(FRAMES_A_STREAM)])
+            await self.connect(target.peer, target.replica, [self.peer_frame() for _ in range(FRAMES_PER_STREAM)])
         elif chosen < 0.90:
             methods = ["Status", "Digest", "MeasureLinks", "InjectFaults", "ReplaceMember", "Nonsense"]
             await self.call(target.client, wire.ADMIN, methods, 5)
@@ -292,7 +289,7 @@ class Fuzzer:
 
 
 async def fuzz(cluster: Cluster, inputs: int, seed: int, report: Callable[[str], None]) -> Counter[str]:
-    """Send so many inputs. Raises `AssertionError` when a replica did not stand them."""
+    """Send at least ``inputs`` inputs. Raises `AssertionError` if a replica fails."""
     fuzzer = Fuzzer(cluster, seed)
     processes = {each.replica: each.process for each in fuzzer.targets}
     endpoints = ",".join(each.client for each in fuzzer.targets)
@@ -301,11 +298,11 @@ async def fuzz(cluster: Cluster, inputs: int, seed: int, report: Callable[[str],
         served = 0
         began = time.monotonic()
         while (sent := fuzzer.sent.total()) < inputs:
-            some: list[Awaitable[Any]] = [fuzzer.some() for _ in range(CONCURRENT)]
+            sends: list[Awaitable[Any]] = [fuzzer.send_random() for _ in range(CONCURRENT)]
             served += 1
-            await asyncio.gather(*some, store.put("served", str(served)))
+            await asyncio.gather(*sends, store.put("served", str(served)))
             if not early and fuzzer.sent.total() >= inputs / 5:
-                early = {replica: resident(process) for replica, process in processes.items()}
+                early = {replica: resident_bytes(process) for replica, process in processes.items()}
             if served % 50 == 0:
                 report(f"{sent} inputs, {sent / (time.monotonic() - began):.0f} a second")
         found = await store.get("served")
@@ -319,21 +316,21 @@ async def fuzz(cluster: Cluster, inputs: int, seed: int, report: Callable[[str],
         (status,) = [each for each in cluster.status() if each.replica == target.replica]
         assert status.running, f"{name} is gone: {lines[-3:]}"
         assert cluster.layout.replica(target.replica).process == process
-        growth = resident(process) - early[target.replica]
+        growth = resident_bytes(process) - early[target.replica]
         report(f"{name}: {early[target.replica] >> 20} MiB after a fifth, {growth / (1 << 20):+.1f} MiB since")
         assert growth < GROWTH_BYTES_MAX, f"{name} holds {growth >> 20} MiB more than after the first fifth"
     return fuzzer.sent
 
 
-def resident(process: int) -> int:
-    """Memory of a process in bytes."""
+def resident_bytes(process: int) -> int:
+    """Return the resident memory of a process in bytes."""
     pages = int(Path(f"/proc/{process}/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGESIZE")
 
 
-def fuzzed_cluster(folder: Path, inputs: int, seed: int, report: Callable[[str], None]) -> Counter[str]:
-    """Start a cluster, fuzz it, and take it down."""
-    cluster = Cluster.create(folder, replicas=3, base_port=0, metrics=True, node=NODE)
+def fuzz_new_cluster(directory: Path, inputs: int, seed: int, report: Callable[[str], None]) -> Counter[str]:
+    """Start a cluster, fuzz it, and stop it."""
+    cluster = Cluster.create(directory, replicas=3, base_port=0, metrics=True, node=NODE)
     try:
         cluster.up()
         cluster.stop(3)
@@ -352,11 +349,11 @@ def main() -> int:
     parser.add_argument("--inputs", type=int, default=100_000)
     parser.add_argument("--seed", type=int, default=1)
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder:
-        sent = fuzzed_cluster(Path(folder) / "cluster", arguments.inputs, arguments.seed, _report)
+    with tempfile.TemporaryDirectory() as directory:
+        sent = fuzz_new_cluster(Path(directory) / "cluster", arguments.inputs, arguments.seed, _report)
     for where, count in sorted(sent.items()):
         sys.stdout.write(f"{count:8d}  {where}\n")
-    sys.stdout.write(f"{sent.total():8d}  inputs with seed {arguments.seed}: every replica stood them\n")
+    sys.stdout.write(f"{sent.total():8d}  inputs with seed {arguments.seed}: no replica failed\n")
     return 0
 
 

@@ -1,1 +1,1 @@
-"""Real nodes under real faults: kills, pauses, partitions, full disks, power cuts."""
+"""Fault injection tests on real replica processes: kills, pauses, partitions, full disks and power cuts."""

@@ -1,10 +1,10 @@
-"""Runs inside the emulated machine: a three-replica cluster on the machine's disk, and a load until the power goes.
+"""Guest program for the power-cut tests: runs a three-replica cluster under load in the emulated machine.
 
     python -m tests.faults.guest_cluster BOOT DURABILITY EXPECTATIONS
 
-brings the cluster in ``/data/cluster`` up (creating it at the first boot), audits what earlier boots were told
-(``EXPECTATIONS``: a JSON file with their outcomes), prints ``{"audit": …}``, and then loads it as client ``boot-N``,
-printing every acknowledgement as it comes.
+Starts the cluster in ``/data/cluster`` (created at the first boot), audits the outcomes of earlier boots (the JSON file
+``EXPECTATIONS``) and prints ``{"audit": …}``. Then writes as client ``boot-N`` until the power is cut, printing each
+acknowledgement.
 """
 
 from __future__ import annotations
@@ -22,30 +22,29 @@ from bench.load.increments import MARKERS, Outcome, audit, marker, run_increment
 from deploy import Cluster, ClusterError
 from replica.client import connect_async
 
-FOLDER = Path("/data/cluster")
+DIRECTORY = Path("/data/cluster")
 IN_FLIGHT = 32
 READY_TIMEOUT_S = 900.0
 STALL_S = 60.0
 OPERATION_TIMEOUT_S = 240.0
 SLOW_MACHINE = {"heartbeat_s": 0.5, "election_timeout_min_s": 5.0, "election_timeout_max_s": 10.0}
-"""The emulated processor is an order of magnitude slower than a real one."""
+"""Protocol timeouts for the emulated CPU, which is an order of magnitude slower than a real one."""
 
 
 def report(value: object) -> None:
-    """One line, whole: the guest's port takes 32 KiB a write, and Python's unbuffered output drops the rest."""
+    """Print one JSON line in a loop: the port takes 32 KiB per write, and unbuffered output drops the rest."""
     rest = msgspec.json.encode(value) + b"\n"
     while rest:
         rest = rest[os.write(sys.stdout.fileno(), rest) :]
 
 
-def missing(outcomes: list[Outcome]) -> list[str]:
-    """Acknowledged operations of which no file of any replica holds a trace.
+def missing_operations(outcomes: list[Outcome]) -> list[str]:
+    """Return the acknowledged operations that appear in no file of any replica.
 
-    A replica that ran without syncing refuses to start after such an end. What its files hold says whether it had
-    cause to.
+    A replica that ran without syncing refuses to start after a power cut, so its files are searched directly.
     """
     found: set[bytes] = set()
-    for path in FOLDER.rglob("*"):
+    for path in DIRECTORY.rglob("*"):
         if path.is_file():
             found.update(re.findall(re.escape(MARKERS) + rb"[a-z0-9-]+/[0-9]{10}", path.read_bytes()))
     return [
@@ -57,17 +56,17 @@ def missing(outcomes: list[Outcome]) -> list[str]:
 
 
 async def main(boot: int, durability: str, outcomes: list[Outcome]) -> None:
-    """See the module's text."""
-    if Cluster.exists(FOLDER):
-        cluster = Cluster.open(FOLDER)
+    """Start the cluster, audit earlier boots, and write until the power is cut."""
+    if Cluster.exists(DIRECTORY):
+        cluster = Cluster.open(DIRECTORY)
     else:
         cluster = Cluster.create(
-            FOLDER, base_port=0, options=dict(SLOW_MACHINE), node={"durability": durability, "sync_mode": "inline"}
+            DIRECTORY, base_port=0, options=dict(SLOW_MACHINE), node={"durability": durability, "sync_mode": "inline"}
         )
     try:
         cluster.up(timeout_s=READY_TIMEOUT_S)
     except ClusterError as error:
-        report({"failed": str(error), "missing": missing(outcomes)})
+        report({"failed": str(error), "missing": missing_operations(outcomes)})
         return
     async with connect_async(",".join(cluster.endpoints), timeout_s=OPERATION_TIMEOUT_S, stall_s=STALL_S) as store:
         report({"audit": await audit(store, outcomes)})

@@ -1,18 +1,17 @@
-"""Runs inside the emulated machine: a cluster in network namespaces, links shaped by the kernel, and what they achieve.
+"""Guest program for the netem tests: measures latencies between network namespaces in the emulated machine.
 
     python -m tests.faults.guest_network links|cluster|benchmark TOPOLOGY
 
-prints, one JSON object a line:
+Prints one JSON object per line:
 
-- with ``links``, ``{"lost": …}``, the packets that were lost while links were shaped again, and ``{"pings": …}``, the
-  round trips that the kernel achieves between namespaces, of replicas and of clients;
-- with ``cluster``, ``{"shaping": …}`` once it serves, ``{"links": …}`` with the round trips that the replicas measure
-  over their streams, and one ``{"region": …}`` for a few puts from each region;
-- with ``benchmark``, ``{"run": …}``, what ``synod bench run`` found with clients in all regions;
-- with each, ``{"left": …}``, what is left of the network in the end.
+- ``links``: ``{"lost": …}``, the packets lost while links were reshaped, and ``{"pings": …}``, the round trips between
+  the namespaces of replicas and clients;
+- ``cluster``: ``{"shaping": …}`` once the cluster serves, ``{"links": …}`` with the round trips that replicas measure
+  on their streams, and one ``{"region": …}`` with the put latency of each region;
+- ``benchmark``: ``{"run": …}``, the result of ``synod bench run`` with clients in all regions;
+- always: ``{"left": …}``, the namespaces and devices that remain after cleanup.
 
-The machine's clock goes by what its processor executes, and the host takes several times as long for it: whatever
-waits here looks seldom.
+The guest's clock counts instructions, and the host needs several times as long to execute them, so poll rarely.
 """
 
 from __future__ import annotations
@@ -34,14 +33,15 @@ from deploy.layout import PlaceLayout
 from deploy.topology import load_topology
 from tests.faults.guest_cluster import READY_TIMEOUT_S, SLOW_MACHINE, report
 
-FOLDER = Path("/data/cluster")
+DIRECTORY = Path("/data/cluster")
 RESULTS = Path("/data/results")
 MODULES = ("veth", "bridge", "sch_htb", "sch_netem", "cls_u32")
 PINGS = 5
 ROUNDS_MAX = 12
 TOLERANCE = 0.05
-"""What an emulated processor, and a host that wakes it late, may add: 3 to 7 ms of 500 to 1500 were seen on a host with
-up to five times as much to do as it has cores."""
+"""Relative latency that the emulated CPU and late wake-ups may add. Measured: 3 to 7 ms of 500 to 1500 ms, on a host
+with a load of up to five times its cores.
+"""
 
 
 POLL_S = 0.5
@@ -66,55 +66,55 @@ print(json.dumps(statistics.median(taken)))
 """
 
 
-def inside(namespace: str, *command: str) -> str:
-    """What a command prints in a replica's network."""
+def run_in_namespace(namespace: str, *command: str) -> str:
+    """Run a command in a network namespace and return its output."""
     done = subprocess.run(["ip", "netns", "exec", namespace, *command], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr or done.stdout
     return done.stdout
 
 
 def ping(namespace: str, address: str, declared_ms: float) -> float:
-    """The shortest round trip in milliseconds: what the link takes, without what an emulated processor adds.
+    """Return the minimum round trip in milliseconds, which excludes the emulated CPU's overhead.
 
-    On a host that is busy with other things nearly all of them are late, so they are repeated until one is not.
+    On a busy host nearly all pings are late, so they are repeated until one is within the tolerance.
     """
     shortest = math.inf
     for _ in range(ROUNDS_MAX):
-        said = inside(namespace, "busybox", "ping", "-c", str(PINGS), address)
-        shortest = min(shortest, *(float(found) for found in re.findall(r"time=([0-9.]+) ms", said)))
+        output = run_in_namespace(namespace, "busybox", "ping", "-c", str(PINGS), address)
+        shortest = min(shortest, *(float(found) for found in re.findall(r"time=([0-9.]+) ms", output)))
         if shortest <= (1 + TOLERANCE) * declared_ms:
             break
     return shortest
 
 
 def links(topology: str) -> None:
-    """Namespaces and what shapes them, and nobody in them: the kernel's own round trips."""
-    cluster = Cluster.create(FOLDER, driver="namespace", topology=topology)
+    """Report the kernel's round trips between shaped namespaces, without starting replicas."""
+    cluster = Cluster.create(DIRECTORY, driver="namespace", topology=topology)
     layout = cluster.layout
     driver, shape = NamespaceDriver(), load_topology(topology)
     for replica in layout.replicas:
         driver.make_network(layout, replica)
-    driver.in_network(FOLDER, layout, layout.replicas[0], netem.probe_script())
+    driver.in_network(DIRECTORY, layout, layout.replicas[0], netem.probe_script())
     layout.shaped_by = "netem"
-    shaping.shape(driver, FOLDER, layout, shape, layout.replicas)
-    # The longest link always has a packet under way while it is shaped again, and while a client comes to it.
+    shaping.shape(driver, DIRECTORY, layout, shape, layout.replicas)
+    # A packet is always in flight on the longest link while it is reshaped and a client namespace is added.
     far, near = layout.replicas[-1], layout.replicas[-2]
     command = ["ip", "netns", "exec", far.unit, "busybox", "ping", "-c", str(2 * PINGS), near.address]
-    watched = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-    assert watched.stdout is not None
-    shown = watched.stdout.readline() + watched.stdout.readline()  # the first has come back
-    shaping.shape(driver, FOLDER, layout, shape, layout.replicas)
+    pinger = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    assert pinger.stdout is not None
+    output = pinger.stdout.readline() + pinger.stdout.readline()  # the first reply has arrived
+    shaping.shape(driver, DIRECTORY, layout, shape, layout.replicas)
     unit = f"{layout.replicas[0].unit}-clients"
     place = PlaceLayout(region=shape.region_of(0), address=place_address(layout, 0), unit=unit)
     layout.places = [place]
     assert driver.make_place(layout, place) == ""
-    shaping.shape(driver, FOLDER, layout, shape, layout.replicas)
-    shaping.shape_places(driver, FOLDER, layout, shape)
-    under_way = watched.poll() is None
-    shown += watched.communicate(timeout=READY_TIMEOUT_S)[0]
-    assert under_way, shown
-    back = {int(found) for found in re.findall(r"seq=([0-9]+) ", shown)}
-    report({"lost": sorted(set(range(PINGS)) - back)})  # for its last ones the program does not wait long enough
+    shaping.shape(driver, DIRECTORY, layout, shape, layout.replicas)
+    shaping.shape_places(driver, DIRECTORY, layout, shape)
+    in_flight = pinger.poll() is None
+    output += pinger.communicate(timeout=READY_TIMEOUT_S)[0]
+    assert in_flight, output
+    replies = {int(found) for found in re.findall(r"seq=([0-9]+) ", output)}
+    report({"lost": sorted(set(range(PINGS)) - replies)})  # ping exits before its last replies arrive
     pings = {}
     for index, one in enumerate(layout.replicas):
         for other in layout.replicas[index + 1 :]:
@@ -124,38 +124,38 @@ def links(topology: str) -> None:
         declared_ms = shape.round_trip(place.region, replica.region)
         pings[f"{place.region}.{replica.region}.client"] = ping(place.unit, replica.address, declared_ms)
     report({"pings": pings})
-    driver.release(FOLDER, layout, wipe=True)
-    report_left()
+    driver.release(DIRECTORY, layout, wipe=True)
+    report_leftovers()
 
 
-def loaded(topology: str) -> None:
-    """A cluster, what its replicas measure, and a few puts from each region."""
+def measure_cluster(topology: str) -> None:
+    """Start a cluster, and report its measured round trips and the put latency from each region."""
     cluster = Cluster.create(
-        FOLDER, driver="namespace", topology=topology, options=dict(SLOW_MACHINE), shaping="auto",
+        DIRECTORY, driver="namespace", topology=topology, options=dict(SLOW_MACHINE), shaping="auto",
         node={"sync_mode": "inline"},
     )  # fmt: skip
-    for replica in cluster.layout.replicas:  # one after the other: a slow processor would have all of them time out
+    for replica in cluster.layout.replicas:  # sequentially, or all would time out on the slow CPU
         cluster.start(replica.replica, wait=False, timeout_s=READY_TIMEOUT_S)
     cluster.up(timeout_s=READY_TIMEOUT_S)
     report({"shaping": cluster.layout.shaped_by, "notes": cluster.notes})
     report({"links": [msgspec.to_builtins(row) for row in cluster.round_trips()]})
     for replica in cluster.layout.replicas:
         leader = cluster.leader()
-        said = inside(replica.unit, sys.executable, "-c", PUTS, ",".join(cluster.endpoints))
+        output = run_in_namespace(replica.unit, sys.executable, "-c", PUTS, ",".join(cluster.endpoints))
         report(
             {
                 "region": replica.region,
-                "put_ms": float(said),
+                "put_ms": float(output),
                 "leader": leader and cluster.layout.replica(leader).region,
             }
         )
     cluster.down(timeout_s=120.0)
-    report_left()
+    report_leftovers()
 
 
 def benchmark(topology: str) -> None:
-    """A benchmark of MultiPaxos with clients in the namespaces of all regions."""
-    from bench.cli import bench  # here, because the others would wait a minute for what it imports
+    """Benchmark MultiPaxos with clients in the namespaces of all regions."""
+    from bench.cli import bench  # imported late: it takes a minute in the guest
     from bench.results import merged_latencies, percentile_ms, read_results
 
     options = [word for name, value in SLOW_MACHINE.items() for word in ("--option", f"{name}={value}")]
@@ -180,11 +180,11 @@ def benchmark(topology: str) -> None:
             }
         }
     )
-    report_left()
+    report_leftovers()
 
 
-def report_left() -> None:
-    """What is left of the network."""
+def report_leftovers() -> None:
+    """Report the namespaces and devices that were not cleaned up."""
     left = subprocess.run(["ip", "netns", "list"], capture_output=True, text=True, check=True).stdout.split()
     devices = subprocess.run(["ip", "-br", "link"], capture_output=True, text=True, check=True).stdout
     report({"left": [*left, *(line for line in devices.splitlines() if "synod" in line)]})
@@ -194,4 +194,4 @@ if __name__ == "__main__":
     for module in MODULES:
         subprocess.run(["modprobe", module], check=True)
     deploy.supervisor.POLL_S = POLL_S
-    {"links": links, "cluster": loaded, "benchmark": benchmark}[sys.argv[1]](sys.argv[2])
+    {"links": links, "cluster": measure_cluster, "benchmark": benchmark}[sys.argv[1]](sys.argv[2])

@@ -1,6 +1,6 @@
-"""A program for an emulated machine: says which numbers an LMDB environment kept, then writes the next ones.
+"""Guest program for the emulator's own tests: verifies the numbers in an LMDB environment, then writes more.
 
-    lmdb_writer.py FOLDER synced | unsynced | read
+    lmdb_writer.py DIRECTORY synced | unsynced | read
 
 Standard output: "kept COUNT", then "acknowledged NUMBER" after each commit. Each number is one transaction.
 `unsynced` syncs only the first SYNCED_PROLOGUE transactions. A damaged environment ends the program with an error.
@@ -15,15 +15,15 @@ SYNCED_PROLOGUE = 10
 VALUE_BYTES = 200
 
 
-def main(folder: str, mode: str) -> None:
+def main(directory: str, mode: str) -> None:
     synced = mode == "synced"
-    with lmdb.open(folder, map_size=64 << 20, sync=synced) as environment:
+    with lmdb.open(directory, map_size=64 << 20, sync=synced) as environment:
         with environment.begin() as transaction:
             kept = transaction.stat()["entries"]
             for number in range(kept):
                 if transaction.get(_key(number)) != _value(number):
                     sys.exit(f"number {number} of {kept} is missing or damaged")
-        _say("kept", kept)
+        _report("kept", kept)
         if mode == "read":
             return
         for number in itertools.count(kept):
@@ -31,10 +31,10 @@ def main(folder: str, mode: str) -> None:
                 transaction.put(_key(number), _value(number))
             if not synced and number < SYNCED_PROLOGUE:
                 environment.sync(True)
-            _say("acknowledged", number)
+            _report("acknowledged", number)
 
 
-def _say(word: str, number: int) -> None:
+def _report(word: str, number: int) -> None:
     sys.stdout.write(f"{word} {number}\n")
     sys.stdout.flush()
 

@@ -1,7 +1,7 @@
-"""A program for an emulated machine: says which numbers a log kept, then commits the next ones.
+"""Guest program for the storage power-cut test: verifies the numbers in a protocol log, then commits more.
 
-Standard output: "kept COUNT", then "acknowledged NUMBER" after each commit. The log's tail is so short that it is taken
-over every few commits, and the commits are small and large. A log that lacks anything ends the program with an error.
+Prints "kept COUNT", then "acknowledged NUMBER" after each commit. Commits vary in size, and the WAL is so small that it
+is checkpointed every few commits. Exits with an error if the log is incomplete.
 """
 
 import itertools
@@ -14,18 +14,18 @@ from replica.storage.disk.files import make_directory
 from replica.storage.log.log import LogEnvironment
 from tests.unit.storage.support import IDENTITY, SPEC, Vote, manifest_of, reopened, slot
 
-TAIL_BYTES = 256 << 10
+WAL_BYTES = 256 << 10
 KEPT = 100
-"""Older numbers are discarded, as many at a time."""
+"""Older numbers are discarded, this many at a time."""
 
 
 def value_of(number: int) -> bytes:
-    """What is written for a number: sometimes a few bytes, sometimes several blocks."""
+    """Return the value for a number, from a few bytes to several blocks."""
     return b"%d." % number * (1, 40, 3000)[number % 3]
 
 
 def writes_of(number: int) -> list[Write]:
-    """The group of a number."""
+    """Return the group of writes for a number."""
     writes: list[Write] = [
         Put("votes", slot(number), Vote(number, value_of(number))),
         Put("promises", b"p", Vote(number)),
@@ -35,34 +35,34 @@ def writes_of(number: int) -> list[Write]:
     return writes
 
 
-def kept(log: LogEnvironment) -> int:
-    """How many numbers the log holds or has held. Exits when it isn't what so many groups leave."""
+def verify_log(log: LogEnvironment) -> int:
+    """Return how many numbers were committed. Exit if the log's contents do not match that count."""
     last = log.reader(SPEC).get("promises", b"p")
     count = last.ballot + 1 if isinstance(last, Vote) else 0
     floor = max(0, (count - 1) // KEPT * KEPT - KEPT)
     expected = [(slot(number), Vote(number, value_of(number))) for number in range(floor, count)]
     if list(log.reader(SPEC).scan("votes", b"", LAST_KEY)) != expected:
-        sys.exit(f"the log isn't what {count} groups leave")
+        sys.exit(f"the log does not match {count} committed groups")
     return count
 
 
-def main(folder: str) -> None:
-    """Check, and write on."""
-    path = Path(folder)
+def main(directory: str) -> None:
+    """Verify the log, then commit until the power is cut."""
+    path = Path(directory)
     if not (path / "made").exists():
         make_directory(path)
         LogEnvironment.create(path, IDENTITY, manifest_of())
         make_directory(path / "made")
-    log = reopened(path, wal_bytes=TAIL_BYTES)
-    count = kept(log)
-    say("kept", count)
+    log = reopened(path, wal_bytes=WAL_BYTES)
+    count = verify_log(log)
+    report("kept", count)
     for number in itertools.count(count):
         log.commit([writes_of(number)])
-        say("acknowledged", number)
+        report("acknowledged", number)
 
 
-def say(word: str, number: int) -> None:
-    """A line for whoever cuts the power."""
+def report(word: str, number: int) -> None:
+    """Print a line for the test on the host."""
     sys.stdout.write(f"{word} {number}\n")
     sys.stdout.flush()
 

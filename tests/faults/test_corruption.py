@@ -1,4 +1,4 @@
-"""What a disk has changed or lost is not served: on real processes, with their files changed beneath them."""
+"""Corruption tests: replica processes never serve state that was modified or truncated on disk."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from replica.client import connect
 from replica.kv.layout import HISTORY, prefix_of
 from replica.storage.recovery import open_storage
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 LARGE = 3000
-"""Bytes of a value that replicas don't keep in memory beside the state."""
+"""Value size in bytes, too large for replicas to cache in memory."""
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def eventually(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < deadline, what
         time.sleep(0.05)
@@ -62,12 +62,12 @@ def data_of(cluster: Cluster, replica: int) -> Path:
 
 
 def state_files(data: Path) -> list[Path]:
-    """Where the state lies: its top and what was frozen, then the layers."""
+    """Return the state's files: the writable and frozen layers, then the snapshot layers."""
     return [*sorted((data / "state").glob("0*/data.mdb")), *sorted((data / "snapshots" / "layers").glob("*"))]
 
 
 def change_value(data: Path, number: int) -> Path:
-    """Change one character of a value wherever it lies on the disk, so that it looks like another; where that was."""
+    """Change one character in every on-disk copy of a value, and return the last file changed."""
     wrong = value_of(number)[:-1] + b"!"
     for path in state_files(data):
         content = path.read_bytes()
@@ -91,7 +91,7 @@ def problem_of(cluster: Cluster, replica: int) -> str:
 
 def is_serving(cluster: Cluster, replica: int) -> bool:
     with grpc.insecure_channel(cluster.layout.replica(replica).client) as channel:
-        reply = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=PATIENCE_S)
+        reply = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=TIMEOUT_S)
     return bool(reply.status == health_pb2.HealthCheckResponse.SERVING)
 
 
@@ -100,11 +100,11 @@ def follower(cluster: Cluster) -> int:
     return next(replica.replica for replica in cluster.layout.replicas if replica.replica != leader)
 
 
-def assert_withdrawn(cluster: Cluster, victim: int) -> None:
-    """It says what is the matter and what to do, wherever one looks, and the others go on."""
-    eventually(lambda: "the state is damaged" in problem_of(cluster, victim), "nothing was noticed")
+def assert_quarantined(cluster: Cluster, victim: int) -> None:
+    """Assert that the victim reports the corruption in status, health, metrics and log, and the others still serve."""
+    eventually(lambda: "the state is damaged" in problem_of(cluster, victim), "the corruption was not detected")
     assert f"synod member replace {victim}" in problem_of(cluster, victim)
-    eventually(lambda: not is_serving(cluster, victim), "it is healthy still")
+    eventually(lambda: not is_serving(cluster, victim), "the replica still reports healthy")
     assert "synod_damaged 1.0" in admin.metrics(cluster.layout.replica(victim).client)
     log = (data_of(cluster, victim).parent / "log").read_text()
     assert "stopped serving" in log
@@ -116,7 +116,7 @@ def assert_withdrawn(cluster: Cluster, victim: int) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("layered", [False, True], ids=["top", "layer"])
-def test_a_value_that_the_disk_changed_is_not_served(cluster: Cluster, layered: bool) -> None:
+def test_a_value_corrupted_on_disk_is_not_served(cluster: Cluster, layered: bool) -> None:
     fill(cluster)
     victim = follower(cluster)
     endpoint = cluster.layout.replica(victim).client
@@ -128,11 +128,11 @@ def test_a_value_that_the_disk_changed_is_not_served(cluster: Cluster, layered: 
 
     with connect(endpoint, consistency="stale", timeout_s=5.0) as store:
         assert store.get("key/116").value == value_of(116)
-        assert store.get("key/117").value == value_of(117), "another replica gives the true one"
-    assert_withdrawn(cluster, victim)
+        assert store.get("key/117").value == value_of(117), "another replica serves the correct value"
+    assert_quarantined(cluster, victim)
 
     cluster.kill(victim)
-    if layered:  # the log behind the snapshot is gone
+    if layered:  # the log before the snapshot was truncated
         with pytest.raises(ClusterError, match="replace the replica"):
             cluster.start(victim)
     else:
@@ -143,7 +143,7 @@ def test_a_value_that_the_disk_changed_is_not_served(cluster: Cluster, layered: 
 
 
 @pytest.mark.timeout(300)
-def test_a_value_that_nobody_reads_is_found_by_the_scrub(tmp_path: Path) -> None:
+def test_the_scrubber_finds_a_corrupt_value_that_is_never_read(tmp_path: Path) -> None:
     cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0, node={"integrity": {"scrub_every_s": 0.5}})
     try:
         cluster.up()
@@ -151,25 +151,25 @@ def test_a_value_that_nobody_reads_is_found_by_the_scrub(tmp_path: Path) -> None
         victim = follower(cluster)
         admin.take_snapshot(cluster.layout.replica(victim).client)
         change_value(data_of(cluster, victim), 17)
-        assert_withdrawn(cluster, victim)
+        assert_quarantined(cluster, victim)
     finally:
         cluster.down(timeout_s=5.0)
 
 
 @pytest.mark.timeout(300)
-def test_a_state_that_is_cut_short_under_a_running_replica_ends_in_words(cluster: Cluster) -> None:
+def test_a_running_replica_reports_a_truncated_state_file(cluster: Cluster) -> None:
     fill(cluster)
     victim = follower(cluster)
     eventually(lambda: is_on_disk(cluster, victim, 199), "the value is not in the state")
     (top,) = state_files(data_of(cluster, victim))
-    time.sleep(1.5)  # it looks at the lengths once a second, and has to have seen this one
+    time.sleep(1.5)  # file sizes are polled once a second, and this one must have been seen
     os.truncate(top, top.stat().st_size - 4096)
-    assert_withdrawn(cluster, victim)
+    assert_quarantined(cluster, victim)
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("share", [None, 0.0, 0.5], ids=["missing", "empty", "half"])
-def test_a_replica_builds_its_state_anew_when_it_finds_it_cut_short(cluster: Cluster, share: float | None) -> None:
+def test_a_replica_rebuilds_a_truncated_state_at_startup(cluster: Cluster, share: float | None) -> None:
     fill(cluster)
     victim = follower(cluster)
     cluster.stop(victim)
@@ -187,8 +187,8 @@ def test_a_replica_builds_its_state_anew_when_it_finds_it_cut_short(cluster: Clu
     assert "rebuilding the state from snapshot and log" in log
 
 
-def forge(data: Path, key: bytes, value: bytes) -> None:
-    """Have a replica that is down hold another value, checksums and all: what is wrong with it no disk did."""
+def make_diverge(data: Path, key: bytes, value: bytes) -> None:
+    """Change a value on a stopped replica with valid checksums, so that only a comparison can detect it."""
     with open_storage(data, verify=False) as storage:
         record_key, record = storage.state.seek(HISTORY, prefix_of(key)) or (b"", b"")
         assert value in record
@@ -196,31 +196,31 @@ def forge(data: Path, key: bytes, value: bytes) -> None:
 
 
 def verify(cluster: Cluster) -> tuple[int, str]:
-    """What `synod verify` says."""
+    """Return the exit status and output of `synod verify`."""
     command = [sys.executable, "-m", "replica.cli", "verify", "--endpoints", ",".join(cluster.endpoints)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     return done.returncode, done.stdout + done.stderr
 
 
 @pytest.mark.timeout(300)
-def test_a_replica_that_holds_something_else_is_named_and_serves_no_more(cluster: Cluster) -> None:
+def test_a_diverged_replica_is_identified_and_stops_serving(cluster: Cluster) -> None:
     fill(cluster)
-    status, said = verify(cluster)
-    assert (status, said.splitlines()[-1]) == (0, "all replicas hold the same")
+    status, output = verify(cluster)
+    assert (status, output.splitlines()[-1]) == (0, "all replicas hold the same")
 
     victim = follower(cluster)
     cluster.stop(victim)
-    status, said = verify(cluster)
-    assert status == 5, said
-    assert f"replica {victim}  took no part" in said
+    status, output = verify(cluster)
+    assert status == 5, output
+    assert f"replica {victim}  took no part" in output
 
-    forge(data_of(cluster, victim), b"key/117", value_of(117))
+    make_diverge(data_of(cluster, victim), b"key/117", value_of(117))
     cluster.start(victim)
     cluster.wait_ready()
-    status, said = verify(cluster)
-    assert status == 4, said
-    assert said.splitlines()[-1] == "the replicas differ from revision 118 on"
-    eventually(lambda: not is_serving(cluster, victim), "it is healthy still")
+    status, output = verify(cluster)
+    assert status == 4, output
+    assert output.splitlines()[-1] == "the replicas differ from revision 118 on"
+    eventually(lambda: not is_serving(cluster, victim), "the replica still reports healthy")
     assert f"synod member replace {victim}" in problem_of(cluster, victim)
     cluster.kill(victim)
     with pytest.raises(ClusterError, match="differs from"):

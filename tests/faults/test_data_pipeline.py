@@ -1,4 +1,4 @@
-"""From a published table over its errors to a model, on a cluster that loses its leader at every step."""
+"""End-to-end test of publishing a table, detecting its errors and training a model, across leader failures."""
 
 import pytest
 
@@ -22,7 +22,7 @@ def cluster(tmp_path, monkeypatch):
         cluster.down(timeout_s=5.0)
 
 
-def lose_leader(cluster):
+def kill_leader(cluster):
     leader = cluster.leader()
     assert leader is not None
     cluster.kill(leader)
@@ -30,7 +30,7 @@ def lose_leader(cluster):
 
 
 @pytest.mark.timeout(300)
-def test_lineage_leads_from_the_data_over_the_findings_to_a_model_without_the_wrong_rows(cluster, tmp_path):
+def test_lineage_links_the_data_its_findings_and_a_model_trained_without_the_wrong_rows(cluster, tmp_path):
     from replica.datasets.detection import annotate, detect, wrong_rows
     from replica.datasets.inspection import Records, inspect, words
 
@@ -42,7 +42,7 @@ def test_lineage_leads_from_the_data_over_the_findings_to_a_model_without_the_wr
         md.define_type("Train", kind="execution")
         version = md.publish(md.draft("dataset", "orders", data=dirty))
 
-        lost = lose_leader(cluster)
+        lost = kill_leader(cluster)
         data = md.open("orders@1.0.0")
         note = annotate(md, version, detect(data, labelled(dirty, clean, range(20))))
         cluster.restart(lost)
@@ -50,7 +50,7 @@ def test_lineage_leads_from_the_data_over_the_findings_to_a_model_without_the_wr
         table, wrong = data.to_arrow(), set(wrong_rows(note))
         assert wrong
         with md.execution("Train", inputs={"data": version, "errors": note}, ttl_s=60) as run:
-            lose_leader(cluster)
+            kill_leader(cluster)
             kept = [row for row in range(len(table)) if row not in wrong]
             output = run.output("Model", name="orders", properties={"rows": len(table.take(kept))})
         model = output.artifact

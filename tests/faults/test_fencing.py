@@ -1,4 +1,4 @@
-"""A holder of a lock that is paused, loses the lock, wakes late, and acts as if nothing had happened."""
+"""Fencing tests: a lock holder that is paused until its lease expires cannot write when it resumes."""
 
 import os
 import signal
@@ -29,7 +29,7 @@ HOLDER = textwrap.dedent(
         print(lock.acquire(), flush=True)
         fence = lock.condition
         sys.stdin.readline()
-        # It has slept over the end of its lease. Its own clock tells it; the store does not rely on that.
+        # The lease expired during the pause. The holder's clock shows that, but the store does not rely on it.
         print(try_to(lock.check), flush=True)
         print(try_to(lambda: lock.transaction([Put(b"guarded", b"late")])), flush=True)
         print(store.transaction([fence], [Put(b"guarded", b"late")]).succeeded, flush=True)
@@ -38,7 +38,7 @@ HOLDER = textwrap.dedent(
 
 
 class Resource:
-    """Something outside the store that a lock protects: it remembers the largest token it has seen."""
+    """An external resource that a lock protects. It rejects tokens below the largest that it has seen."""
 
     def __init__(self) -> None:
         self.token = 0
@@ -65,7 +65,7 @@ def test_a_fencing_token_stops_a_paused_holder_that_wakes_up_late(tmp_path):
             paused_token = int(holder.stdout.readline())
             assert resource.write(paused_token, "by the first holder")
             os.kill(holder.pid, signal.SIGSTOP)
-            with store.lock("shared") as lock:  # once the lease of the paused one has run out
+            with store.lock("shared") as lock:  # blocks until the paused holder's lease expires
                 assert lock.token > paused_token
                 lock.transaction([Put(b"guarded", b"by the second holder")])
                 assert resource.write(lock.token, "by the second holder")
@@ -86,13 +86,13 @@ def test_a_fencing_token_stops_a_paused_holder_that_wakes_up_late(tmp_path):
 
 
 def test_without_the_fence_the_late_write_would_have_happened(tmp_path):
-    """The fence is what stops it: the same write without the condition takes effect."""
+    """Control: the same write succeeds without the fencing condition."""
     with connect("memory:") as store:
         lease = store.lease(60, keep_alive=False)
         lock = store.lock("shared", lease=lease)
         lock.acquire()
         fence = lock.condition
-        store.revoke_lease(lease.id)  # as if its time had run out: the holder has not heard of it
+        store.revoke_lease(lease.id)  # simulates an expiry that the holder has not noticed
         with store.lock("shared") as other:
             other.transaction([Put(b"guarded", b"second")])
             with pytest.raises(LockLost):

@@ -1,4 +1,4 @@
-"""``kill -9`` under load: what was acknowledged is there, and everything took effect once."""
+"""Crash tests for MultiPaxos and Raft: under ``kill -9``, acknowledged writes survive and apply exactly once."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ACKNOWLEDGED_BETWEEN_KILLS = 1_000
 
 @pytest.fixture
 def protocol() -> str:
-    """What the cluster runs, unless a test is parametrised with something else."""
+    """The default protocol, which a test may override by parametrisation."""
     return "multipaxos"
 
 
@@ -39,50 +39,50 @@ def cluster(tmp_path: Path, protocol: str) -> Iterator[Cluster]:
         found.down(timeout_s=5.0)
 
 
-def kill_leader(cluster: Cluster, randomness: random.Random) -> list[int]:
-    """Kill whoever leads; returns the victims."""
+def kill_leader(cluster: Cluster, rng: random.Random) -> list[int]:
+    """Kill the leader and return the victims."""
     while (leader := cluster.leader()) is None:
         time.sleep(0.02)
     cluster.kill(leader)
     return [leader]
 
 
-def kill_anyone(cluster: Cluster, randomness: random.Random) -> list[int]:
-    """Kill any replica; returns the victims."""
-    victim = randomness.choice([replica.replica for replica in cluster.layout.replicas])
+def kill_random(cluster: Cluster, rng: random.Random) -> list[int]:
+    """Kill a random replica and return the victims."""
+    victim = rng.choice([replica.replica for replica in cluster.layout.replicas])
     cluster.kill(victim)
     return [victim]
 
 
-def kill_everyone(cluster: Cluster, randomness: random.Random) -> list[int]:
-    """Kill all replicas, in random order, as close together as can be."""
+def kill_all(cluster: Cluster, rng: random.Random) -> list[int]:
+    """Kill all replicas at once, in random order, and return the victims."""
     victims = [replica.replica for replica in cluster.layout.replicas]
-    randomness.shuffle(victims)
+    rng.shuffle(victims)
     for victim in victims:
         cluster.kill(victim)
     return victims
 
 
-def run_kills(cluster: Cluster, kills: int, strike: object, seed: int) -> tuple[list[Outcome], list[float]]:
-    """Load from two processes, ``kills`` strikes at random moments, each after further acknowledgements.
+def run_kills(cluster: Cluster, kills: int, kill: object, seed: int) -> tuple[list[Outcome], list[float]]:
+    """Call ``kill`` ``kills`` times at random moments under load from two processes, with progress in between.
 
-    Returns what the clients know, and the length of the gap after each strike in seconds.
+    Return the clients' outcomes, and the longest gap between acknowledgements after each kill, in seconds.
     """
-    randomness = random.Random(seed)
-    strikes = []
+    rng = random.Random(seed)
+    kill_times = []
     with ExitStack() as stack:
         clients = [
             stack.enter_context(IncrementClient(cluster, name, in_flight=IN_FLIGHT // len(CLIENTS))) for name in CLIENTS
         ]
         for _ in range(kills):
             before = sum(client.acknowledged for client in clients)
-            extra = randomness.randrange(ACKNOWLEDGED_BETWEEN_KILLS // 2)
+            extra = rng.randrange(ACKNOWLEDGED_BETWEEN_KILLS // 2)
             while sum(client.acknowledged for client in clients) < before + ACKNOWLEDGED_BETWEEN_KILLS + extra:
                 for client in clients:
                     client.wait_acknowledged(client.acknowledged + 1)
-            time.sleep(randomness.uniform(0, 0.05))  # the moment within a turn is to be anywhere
-            strikes.append(time.monotonic())
-            for victim in strike(cluster, randomness):  # type: ignore[operator]
+            time.sleep(rng.uniform(0, 0.05))  # so that the kill falls anywhere in an iteration
+            kill_times.append(time.monotonic())
+            for victim in kill(cluster, rng):  # type: ignore[operator]
                 cluster.start(victim, wait=False)
         cluster.wait_ready()
         after = sum(client.acknowledged for client in clients)
@@ -92,15 +92,18 @@ def run_kills(cluster: Cluster, kills: int, strike: object, seed: int) -> tuple[
         outcomes = [client.finish() for client in clients]
     times = [t for outcome in outcomes for t in outcome.times]
     end = max(times)
-    gaps = [longest_gap(times, begin, following) for begin, following in zip(strikes, [*strikes[1:], end], strict=True)]
+    gaps = [
+        longest_gap(times, begin, following)
+        for begin, following in zip(kill_times, [*kill_times[1:], end], strict=True)
+    ]
     return outcomes, gaps
 
 
 def digests_at_one_position(cluster: Cluster) -> list[str]:
-    """What each replica's state comes to, once all stand at the same position.
+    """Return each replica's state digest, once all have applied the same position.
 
-    An attempt of a run that was executed already may still be on its way when its client has all answers; it changes
-    nothing but when the session was used last, which is part of the state as well.
+    A retry of an executed batch may still be in flight after its client has all replies. It changes only the session's
+    last-used time, but that is part of the state.
     """
     while True:
         frontier = max(status.applied for status in cluster.wait_ready())
@@ -110,16 +113,16 @@ def digests_at_one_position(cluster: Cluster) -> list[str]:
 
 
 def verify(cluster: Cluster, outcomes: list[Outcome], gaps: list[float]) -> Audit:
-    """The store agrees with the clients, and the replicas with each other."""
+    """Assert that the store agrees with the clients' outcomes, and the replicas with each other."""
 
     async def read_back() -> Audit:
         async with connect_async(",".join(cluster.endpoints)) as store:
             return await audit(store, outcomes)
 
     found = asyncio.run(read_back())
-    shown = " ".join(f"{gap * 1e3:.0f}" for gap in gaps)
+    gaps_ms = " ".join(f"{gap * 1e3:.0f}" for gap in gaps)
     sys.stdout.write(
-        f"\n{found.acknowledged} acknowledged, {found.unknown} unknown, total {found.total}; gaps in ms: {shown}\n"
+        f"\n{found.acknowledged} acknowledged, {found.unknown} unknown, total {found.total}; gaps in ms: {gaps_ms}\n"
     )
     assert not found.lost
     assert not found.resurrected
@@ -133,7 +136,7 @@ def verify(cluster: Cluster, outcomes: list[Outcome], gaps: list[float]) -> Audi
 @pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
 @pytest.mark.parametrize("kills", [3, pytest.param(20, marks=pytest.mark.slow)])
 @pytest.mark.timeout(600)
-def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_again_and_again(cluster: Cluster, kills: int) -> None:
+def test_no_acknowledged_write_is_lost_when_the_leader_is_killed_repeatedly(cluster: Cluster, kills: int) -> None:
     outcomes, gaps = run_kills(cluster, kills, kill_leader, seed=kills)
     verify(cluster, outcomes, gaps)
 
@@ -141,8 +144,8 @@ def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_again_and_again(
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
 @pytest.mark.timeout(600)
-def test_nothing_acknowledged_is_lost_when_any_replica_is_killed_again_and_again(cluster: Cluster) -> None:
-    outcomes, gaps = run_kills(cluster, 20, kill_anyone, seed=20)
+def test_no_acknowledged_write_is_lost_when_random_replicas_are_killed(cluster: Cluster) -> None:
+    outcomes, gaps = run_kills(cluster, 20, kill_random, seed=20)
     verify(cluster, outcomes, gaps)
 
 
@@ -155,19 +158,19 @@ def test_nothing_acknowledged_is_lost_when_any_replica_is_killed_again_and_again
     ],
 )
 @pytest.mark.timeout(600)
-def test_nothing_acknowledged_is_lost_when_all_replicas_are_killed_at_once(cluster: Cluster, kills: int) -> None:
-    outcomes, gaps = run_kills(cluster, kills, kill_everyone, seed=kills)
+def test_no_acknowledged_write_is_lost_when_all_replicas_are_killed_at_once(cluster: Cluster, kills: int) -> None:
+    outcomes, gaps = run_kills(cluster, kills, kill_all, seed=kills)
     verify(cluster, outcomes, gaps)
 
 
-def test_the_search_for_traces_finds_what_killed_replicas_have_synced(
+def test_the_file_search_finds_the_writes_that_killed_replicas_synced(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with IncrementClient(cluster, "traced", in_flight=8) as client:
         client.wait_acknowledged(100)
         outcome = client.finish()
-    kill_everyone(cluster, random.Random(0))
-    monkeypatch.setattr(guest_cluster, "FOLDER", cluster.folder)
-    assert guest_cluster.missing([outcome]) == []
+    kill_all(cluster, random.Random(0))
+    monkeypatch.setattr(guest_cluster, "DIRECTORY", cluster.folder)
+    assert guest_cluster.missing_operations([outcome]) == []
     never = Outcome(client="traced", acknowledged=[9_999_999_999])
-    assert guest_cluster.missing([never]) == ["traced/9999999999"]
+    assert guest_cluster.missing_operations([never]) == ["traced/9999999999"]

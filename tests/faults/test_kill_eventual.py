@@ -1,8 +1,8 @@
-"""``kill -9`` under load of a cluster whose replicas agree in the end, and promise no more (Dynamo).
+"""Crash tests for Dynamo: an eventually consistent cluster converges after ``kill -9`` under load.
 
-Each worker writes a key of its own through one replica, ever higher numbers, and waits for that replica when it is
-killed: another one might not know of its last write yet, and the next would lose to that. Whatever it is told was
-written must not be replaced by anything older, and in the end everybody has the same.
+Each writer writes increasing numbers to its own key through one replica, and waits for that replica if it is killed:
+another replica might lack the last write, which would then win over the next. An acknowledged value must never be
+replaced by an older one, and all replicas must converge.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         found.down(timeout_s=5.0)
 
 
-class Faithful(GrpcPort):
-    """The way to one replica, whatever others there are."""
+class PinnedPort(GrpcPort):
+    """A port that connects to one replica and never fails over."""
 
     async def attach(self, endpoint: str, hello: Hello) -> GrpcStream:
         if endpoint not in self.endpoints:
@@ -44,19 +44,19 @@ class Faithful(GrpcPort):
 
 
 class Writer:
-    """One worker."""
+    """Writes increasing numbers to one key through one replica."""
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
         self.key = f"written/{endpoint}"
         self.acknowledged = 0
-        """The last number that was."""
+        """The last acknowledged number."""
         self.tried = 0
         self.stopping = False
 
     async def work(self) -> None:
         """Write until `stopping`."""
-        async with AsyncStore(self.endpoint, make_options({"timeout_s": 5.0}), opener=Faithful) as store:
+        async with AsyncStore(self.endpoint, make_options({"timeout_s": 5.0}), opener=PinnedPort) as store:
             while not self.stopping:
                 self.tried += 1
                 try:
@@ -73,8 +73,8 @@ async def read(endpoint: str, key: str) -> int:
         return 0 if item is None else int(item.value)
 
 
-async def agreed(cluster: Cluster, key: str) -> int:
-    """What all replicas have under a key, once they have the same."""
+async def converged_value(cluster: Cluster, key: str) -> int:
+    """Wait until all replicas hold the same value for a key, and return it."""
     while True:
         found = {await read(endpoint, key) for endpoint in cluster.endpoints}
         if len(found) == 1:
@@ -83,15 +83,15 @@ async def agreed(cluster: Cluster, key: str) -> int:
 
 
 async def kill_under_load(cluster: Cluster, kills: int) -> list[Writer]:
-    draw = random.Random(5)
+    rng = random.Random(5)
     writers = [Writer(endpoint) for endpoint in cluster.endpoints]
     tasks = [asyncio.create_task(writer.work()) for writer in writers]
     for _ in range(kills):
-        aim = sum(writer.acknowledged for writer in writers) + WRITTEN_BETWEEN_KILLS
-        while sum(writer.acknowledged for writer in writers) < aim:
+        target = sum(writer.acknowledged for writer in writers) + WRITTEN_BETWEEN_KILLS
+        while sum(writer.acknowledged for writer in writers) < target:
             assert not any(task.done() for task in tasks), [task.exception() for task in tasks if task.done()]
             await asyncio.sleep(0.005)
-        victim = draw.choice(cluster.layout.replicas).replica
+        victim = rng.choice(cluster.layout.replicas).replica
         cluster.kill(victim)
         await asyncio.to_thread(cluster.start, victim, wait=False)
     await asyncio.to_thread(cluster.wait_ready)
@@ -103,17 +103,15 @@ async def kill_under_load(cluster: Cluster, kills: int) -> list[Writer]:
 
 @pytest.mark.parametrize("kills", [6, pytest.param(20, marks=pytest.mark.slow)])
 @pytest.mark.timeout(600)
-def test_replicas_agree_in_the_end_and_nothing_older_replaces_what_was_acknowledged(
-    cluster: Cluster, kills: int
-) -> None:
+def test_replicas_converge_and_no_older_value_replaces_an_acknowledged_one(cluster: Cluster, kills: int) -> None:
     writers = asyncio.run(kill_under_load(cluster, kills))
     for writer in writers:
-        assert writer.acknowledged <= asyncio.run(agreed(cluster, writer.key)) <= writer.tried
+        assert writer.acknowledged <= asyncio.run(converged_value(cluster, writer.key)) <= writer.tried
     assert sum(writer.acknowledged for writer in writers) > kills * WRITTEN_BETWEEN_KILLS
 
 
 @pytest.mark.timeout(120)
-def test_a_read_that_is_to_be_linearizable_is_refused_with_the_way_out(cluster: Cluster) -> None:
+def test_a_linearizable_read_is_rejected_with_a_hint(cluster: Cluster) -> None:
     async def ask() -> None:
         async with connect_async(cluster.endpoints[0]) as store:
             await store.put("a", "1")

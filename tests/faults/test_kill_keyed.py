@@ -1,13 +1,12 @@
-"""``kill -9`` of any replica under load, for the protocols that `test_kill` leaves out.
+"""Crash tests for the protocols that `test_kill` omits: histories stay linearizable under ``kill -9``.
 
-Clients on all replicas read and write a few keys together, every value once, and write down what they saw. Whatever is
-killed meanwhile, afterwards their history has to be linearizable, a last read of every key included: so nothing that
-was acknowledged is lost, and no read ever goes back. Where the protocol executes a command once however often it is
-asked, they count, too; where it has transactions, they write two keys at once, which nobody may see apart.
+Clients on all replicas read and write a few shared keys with unique values, and record a history that ends with a read
+of every key. It must be linearizable, so no acknowledged write is lost and no read is stale. If the protocol is
+exactly-once, clients also increment counters. If it has transactions, they write two keys atomically, and no read may
+see them differ.
 
-Every second victim stays dead until the others have gone on without it, for as many operations as between kills: what
-it owned or had begun is stolen or recovered by then. The others are started again at once, and may be killed while
-they learn what they missed.
+Every second victim stays down while the others complete as many operations as between kills, so its objects are stolen
+and its unfinished commands recovered. The other victims restart at once, and may be killed while catching up.
 """
 
 from __future__ import annotations
@@ -35,10 +34,10 @@ from tests.support.packages import install
 
 KEYS = 6
 COUNTERS = 3
-LOOK_S = 5.0
-"""Without progress for so long it is looked whether anybody died who was not killed."""
+STALL_S = 5.0
+"""After this long without progress, check whether a replica crashed on its own."""
 KILLS_THAT_INTERRUPT = 20
-"""So many cannot all have missed what was owned or under way."""
+"""With this many kills, at least one hits a replica that owns an object or has a command in flight."""
 WORKERS = 9
 ACKNOWLEDGED_BETWEEN_KILLS = 300
 TIMEOUT_S = 5.0
@@ -46,37 +45,37 @@ TIMEOUT_S = 5.0
 
 @dataclass(frozen=True)
 class Case:
-    """A cluster, and who is killed together."""
+    """A cluster configuration and its kill pattern."""
 
     protocol: str
     replicas: int
     options: dict[str, int | float | str | bool] = field(default_factory=dict)
     together: int = 1
-    """Replicas that are killed at once: those whose ids are alike modulo the number of zones."""
-    goes_on: bool = True
-    """Whether the others serve all keys without those that are killed."""
-    replaces: str = ""
-    """What the protocol counts when it goes on without somebody who owned or had begun something."""
+    """Replicas killed at once: those with equal ids modulo the number of zones."""
+    stays_available: bool = True
+    """Whether the survivors serve all keys."""
+    takeover_counter: str = ""
+    """The protocol's counter of takeovers from a failed replica."""
 
 
-# The quorums that follow from these: ABD any two of three; EPaxos f = e = 1 of three, f = e = 2 of five, or f = 2 and
-# e = 0, where the fast path needs all five; WPaxos f_z = 1 and f_n = 0 in three zones of one replica, f_z = f_n = 1 in
-# three zones of three, of which a whole zone is killed at a time; VPaxos and WanKeeper outlive a region, too.
+# Resulting quorums. ABD: any two of three. EPaxos: f = e = 1 of three, f = e = 2 of five, or f = 2 and e = 0, where the
+# fast path needs all five. WPaxos: f_z = 1 and f_n = 0 in three zones of one replica, or f_z = f_n = 1 in three zones
+# of three, where a whole zone is killed at a time. VPaxos and WanKeeper also survive the loss of a region.
 CASES = {
     "abd": Case("abd", 3),
-    "epaxos": Case("epaxos", 3, replaces="recoveries"),
-    "wpaxos": Case("wpaxos", 3, replaces="steals"),
-    "epaxos-of-five": Case("epaxos", 5, replaces="recoveries"),
-    "epaxos-of-five-slowly": Case("epaxos", 5, {"e": 0, "f": 2}, replaces="recoveries"),
-    "wpaxos-of-nine": Case("wpaxos", 9, {"zones": 3}, together=3, replaces="steals"),
+    "epaxos": Case("epaxos", 3, takeover_counter="recoveries"),
+    "wpaxos": Case("wpaxos", 3, takeover_counter="steals"),
+    "epaxos-of-five": Case("epaxos", 5, takeover_counter="recoveries"),
+    "epaxos-of-five-slowly": Case("epaxos", 5, {"e": 0, "f": 2}, takeover_counter="recoveries"),
+    "wpaxos-of-nine": Case("wpaxos", 9, {"zones": 3}, together=3, takeover_counter="steals"),
     "sdpaxos": Case("sdpaxos", 3),
     "sdpaxos-of-five": Case("sdpaxos", 5),
     "vpaxos": Case("vpaxos", 3),
     "vpaxos-of-nine": Case("vpaxos", 9, {"zones": 3}, together=3),
     "wankeeper": Case("wankeeper", 3),
     **{name: Case(name, 3) for name in ("pigpaxos", "mencius", "kpaxos", "chain", "craq", "caspaxos")},
-    "m2paxos": Case("m2paxos", 3, replaces="steals"),
-    "partitioned": Case("partitioned", 3, goes_on=False),
+    "m2paxos": Case("m2paxos", 3, takeover_counter="steals"),
+    "partitioned": Case("partitioned", 3, stays_available=False),
 }
 QUICK = ("abd", "epaxos", "wpaxos")
 
@@ -102,77 +101,79 @@ def cluster(tmp_path: Path, case: Case, monkeypatch: pytest.MonkeyPatch) -> Iter
 
 
 class Load:
-    """Workers that read and write, each by way of one replica for a start."""
+    """Workers that read and write, each initially through a different replica."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
-        can = find_protocol(cluster.layout.protocol).capabilities
-        self.counts, self.transacts = can.exactly_once, can.transactions
+        capabilities = find_protocol(cluster.layout.protocol).capabilities
+        self.counts, self.transacts = capabilities.exactly_once, capabilities.transactions
         self.counted = Counter[str]()
         """Increments that were acknowledged."""
         self.uncertain = Counter[str]()
         """Increments that may have taken effect."""
-        self.replaced: dict[tuple[int, int], int] = {}
-        """What the protocol counted when it went on without somebody, by replica and epoch: since its start."""
+        self.takeovers: dict[tuple[int, int], int] = {}
+        """The highest takeover count seen, by replica and epoch."""
         self.torn: list[tuple[bytes | None, ...]] = []
-        """What was read of the two keys that are written together, where they differed."""
+        """Reads in which the two atomically written keys differed."""
         self.recorder = Recorder(Header(model="register"))
         self.acknowledged = 0
         self.stopping = False
         self._cluster = cluster
-        self._draw = random.Random(seed)
+        self._rng = random.Random(seed)
         self._values = 0
 
-    def look(self, name: str) -> None:
-        """Ask those who are alive what they have counted under ``name``."""
+    def sample_counter(self, name: str) -> None:
+        """Record the protocol counter ``name`` of every ready replica."""
         for status in self._cluster.status():
             if status.ready:
                 counted = counters_of(admin.metrics(status.client))
-                who = status.replica, status.epoch  # who was killed meanwhile counts from nothing again
-                self.replaced[who] = max(self.replaced.get(who, 0), int(counted.get(f"synod_protocol_{name}", 0)))
+                source = status.replica, status.epoch  # counters reset on restart
+                self.takeovers[source] = max(
+                    self.takeovers.get(source, 0), int(counted.get(f"synod_protocol_{name}", 0))
+                )
 
     async def work(self, worker: int) -> None:
-        """One worker, until `stopping`."""
+        """Run one worker until `stopping`."""
         endpoints = self._cluster.endpoints
         first = worker % len(endpoints)
         async with connect_async(",".join(endpoints[first:] + endpoints[:first]), timeout_s=TIMEOUT_S) as store:
             while not self.stopping:
-                key = f"k{self._draw.randrange(KEYS)}"
-                choice = self._draw.random()
+                key = f"k{self._rng.randrange(KEYS)}"
+                choice = self._rng.random()
                 if choice < 0.1 and self.counts:
-                    await self.count(store, f"n{self._draw.randrange(COUNTERS)}")
+                    await self.count(store, f"n{self._rng.randrange(COUNTERS)}")
                 elif choice < 0.2 and self.transacts:
                     await (self.write_both(store) if choice < 0.15 else self.read_both(store))
                 else:
                     await (self.read(store, worker, key) if choice > 0.6 else self.write(store, worker, key))
 
     async def read(self, store: AsyncStore, worker: int, key: str) -> None:
-        """One read."""
-        asked = self.recorder.invoke(worker, "read", time.monotonic(), key=key)
+        """Read a key and record the result."""
+        invocation = self.recorder.invoke(worker, "read", time.monotonic(), key=key)
         try:
             item = await store.get(key)
         except NotCommitted as error:
-            self.recorder.fail(asked, time.monotonic(), str(error))
+            self.recorder.fail(invocation, time.monotonic(), str(error))
             return
         self.acknowledged += 1
-        self.recorder.ok(asked, time.monotonic(), {"value": None if item is None else item.value.decode()})
+        self.recorder.ok(invocation, time.monotonic(), {"value": None if item is None else item.value.decode()})
 
     async def write(self, store: AsyncStore, worker: int, key: str) -> None:
-        """One write, of a value that nobody has written before."""
+        """Write a unique value and record the result."""
         self._values += 1
         value = str(self._values)
-        asked = self.recorder.invoke(worker, "write", time.monotonic(), key=key, arguments={"value": value})
+        invocation = self.recorder.invoke(worker, "write", time.monotonic(), key=key, arguments={"value": value})
         try:
             await store.put(key, value)
         except Indefinite as error:
-            self.recorder.unknown(asked, time.monotonic(), str(error))
+            self.recorder.unknown(invocation, time.monotonic(), str(error))
         except NotCommitted as error:
-            self.recorder.fail(asked, time.monotonic(), str(error))
+            self.recorder.fail(invocation, time.monotonic(), str(error))
         else:
             self.acknowledged += 1
-            self.recorder.ok(asked, time.monotonic())
+            self.recorder.ok(invocation, time.monotonic())
 
     async def count(self, store: AsyncStore, counter: str) -> None:
-        """One increment."""
+        """Increment a counter."""
         try:
             await store.add(counter, 1)
         except Indefinite:
@@ -184,7 +185,7 @@ class Load:
             self.counted[counter] += 1
 
     async def write_both(self, store: AsyncStore) -> None:
-        """One value for two keys."""
+        """Write one value to two keys atomically."""
         self._values += 1
         value = str(self._values).encode()
         with contextlib.suppress(NotCommitted, Indefinite):
@@ -192,7 +193,7 @@ class Load:
             self.acknowledged += 1
 
     async def read_both(self, store: AsyncStore) -> None:
-        """The two keys at once."""
+        """Read the two keys atomically."""
         with contextlib.suppress(NotCommitted, Indefinite):
             done = await store.transaction((), (Get(b"left"), Get(b"right")))
             seen = tuple(got.item.value if isinstance(got, Got) and got.item else None for got in done.results)
@@ -200,7 +201,7 @@ class Load:
                 self.torn.append(seen)
 
     async def end(self) -> None:
-        """Once the workers are done: every replica is asked for every key, and has counted what was acknowledged."""
+        """After the workers stop, read every key from every replica and check the counters."""
         for number, endpoint in enumerate(self._cluster.endpoints):
             async with connect_async(endpoint) as store:
                 for key in range(KEYS):
@@ -214,37 +215,37 @@ class Load:
 
 async def kills_under_load(cluster: Cluster, case: Case, kills: int) -> Load:
     load = Load(cluster, kills)
-    draw = random.Random(f"kills {kills}")
+    rng = random.Random(f"kills {kills}")
     workers = [asyncio.create_task(load.work(number)) for number in range(WORKERS)]
 
     async def progress(more: int, killed: Sequence[int] = ()) -> None:
-        aim = load.acknowledged + more
-        looked = time.monotonic()
-        while load.acknowledged < aim:
+        target = load.acknowledged + more
+        checked_at = time.monotonic()
+        while load.acknowledged < target:
             if any(worker.done() for worker in workers):
                 await asyncio.gather(*workers)
-            if time.monotonic() > looked + LOOK_S:
+            if time.monotonic() > checked_at + STALL_S:
                 running = {each.replica for each in await asyncio.to_thread(cluster.status) if each.running}
                 died = {each.replica for each in cluster.layout.replicas} - running - set(killed)
                 assert not died, "\n".join(line for replica in died for line in cluster.log_tail(replica))
-                looked = time.monotonic()
+                checked_at = time.monotonic()
             await asyncio.sleep(0.005)
 
-    alike = case.replicas // case.together
-    zones = [[each.replica for each in cluster.layout.replicas[first::alike]] for first in range(alike)]
+    zone_count = case.replicas // case.together
+    zones = [[each.replica for each in cluster.layout.replicas[first::zone_count]] for first in range(zone_count)]
     for number in range(kills):
         await progress(ACKNOWLEDGED_BETWEEN_KILLS)
-        stays_dead = case.goes_on and number % 2 == 0
+        stays_dead = case.stays_available and number % 2 == 0
         if stays_dead or case.together > 1:
-            await asyncio.to_thread(cluster.wait_ready)  # or too many are missing for anything to go on
-        victims = draw.choice(zones)
+            await asyncio.to_thread(cluster.wait_ready)  # otherwise the kill could leave no quorum
+        victims = rng.choice(zones)
         for victim in victims:
             cluster.kill(victim)
         if stays_dead:
             await progress(ACKNOWLEDGED_BETWEEN_KILLS, victims)
-            await asyncio.to_thread(load.look, case.replaces)
+            await asyncio.to_thread(load.sample_counter, case.takeover_counter)
         else:
-            await asyncio.sleep(draw.uniform(0.0, 0.5))
+            await asyncio.sleep(rng.uniform(0.0, 0.5))
         for victim in victims:
             await asyncio.to_thread(cluster.start, victim, wait=False)
     await asyncio.to_thread(cluster.wait_ready)
@@ -257,15 +258,15 @@ async def kills_under_load(cluster: Cluster, case: Case, kills: int) -> Load:
 
 @pytest.mark.parametrize("kills", [3, pytest.param(20, marks=pytest.mark.slow)])
 @pytest.mark.timeout(600)
-def test_what_clients_saw_is_linearizable_whoever_is_killed(cluster: Cluster, case: Case, kills: int) -> None:
+def test_the_history_is_linearizable_whichever_replica_is_killed(cluster: Cluster, case: Case, kills: int) -> None:
     load = asyncio.run(kills_under_load(cluster, case, kills))
     report = check(load.recorder.history())
     assert report.verdict is Verdict.OK, report.explanation
     assert load.acknowledged >= ACKNOWLEDGED_BETWEEN_KILLS * (kills + 1)
     assert not load.torn
-    replaced = sum(load.replaced.values())
+    takeovers = sum(load.takeovers.values())
     counted = f"{sum(load.counted.values())} increments counted once" if load.counts else "no increments"
-    replacing = f"{case.replaces} {replaced}" if case.replaces else "nobody to replace"
+    replacing = f"{case.takeover_counter} {takeovers}" if case.takeover_counter else "no takeovers"
     sys.stdout.write(f"\n{case}: {kills} kills, {load.acknowledged} acknowledged, {counted}, {replacing}\n")
     if kills >= KILLS_THAT_INTERRUPT:
-        assert replaced or not case.replaces
+        assert takeovers or not case.takeover_counter

@@ -1,4 +1,4 @@
-"""Large requests on real processes: the leader stays, no other client fails, and every slice stays within its budget.
+"""Large requests on real processes: the leader is stable, other clients succeed, and slices keep their budget.
 
 Run with ``-s`` to see, for each case, its duration, the slowest put of another client, event-loop lag and memory.
 """
@@ -42,6 +42,7 @@ def cluster(tmp_path):
 
 
 def samples(endpoint):
+    """Scrape a replica's metrics, keyed by name and histogram bucket."""
     families = text_string_to_metric_families(admin.metrics(endpoint, timeout_s=60))
     return {(each.name, each.labels.get("le", "")): each.value for family in families for each in family.samples}
 
@@ -54,7 +55,7 @@ def highest_bucket(name, before, after):
 
 @asynccontextmanager
 async def undisturbed(cluster, name):
-    """Another client writes and reads meanwhile; it must not fail, and no replica may see another leader."""
+    """Assert that a concurrent client never fails, the leader does not change, and slices keep their budget."""
     latencies = []
 
     async def bystander(store):
@@ -92,7 +93,7 @@ async def undisturbed(cluster, name):
 
 
 def heaps(cluster):
-    """The anonymous memory of each replica in bytes, without the mapped files; 0 where the system does not say."""
+    """Return each replica's anonymous memory in bytes, which excludes mapped files; 0 if unavailable."""
     found = []
     for lock in cluster.folder.rglob("LOCK"):
         status = Path(f"/proc/{lock.read_text().strip()}/status")
@@ -113,7 +114,7 @@ async def fill(store, prefix, count, size):
 
 
 async def etcd(endpoint, method, request, response):
-    """Call through gRPC's own client."""
+    """Call an etcd method through grpcio."""
     async with grpc.aio.insecure_channel(endpoint, [("grpc.max_receive_message_length", -1)]) as channel:
         call = channel.unary_unary(f"/etcdserverpb.{method}", type(request).SerializeToString, response.FromString)
         return await call(request, timeout=300)

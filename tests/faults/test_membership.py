@@ -1,4 +1,4 @@
-"""Members that come and go under load, until nobody is left of those that founded the cluster."""
+"""Reconfiguration under load: members are added and removed until none of the initial members remains."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PROGRESS = 100
 
 
 def slow(*protocols: str) -> list[Any]:
-    """These, for those who have the time."""
+    """Return the protocols as parameters that are marked slow."""
     return [pytest.param(protocol, marks=pytest.mark.slow) for protocol in protocols]
 
 
@@ -35,14 +35,14 @@ def cluster(tmp_path: Path, protocol: str) -> Iterator[Cluster]:
         found.down(timeout_s=5.0)
 
 
-async def exchanged_under_load(cluster: Cluster, founders: int) -> Load:
-    """Add one and remove a founder, so many times, while workers read and write."""
+async def replace_members_under_load(cluster: Cluster, founders: int) -> Load:
+    """Add a member and remove an initial one, ``founders`` times, while workers read and write."""
     load = Load(cluster, founders)
     workers = [asyncio.create_task(load.work(number)) for number in range(WORKERS)]
 
     async def progress() -> None:
-        aim = load.acknowledged + PROGRESS
-        while load.acknowledged < aim:
+        target = load.acknowledged + PROGRESS
+        while load.acknowledged < target:
             if any(worker.done() for worker in workers):
                 await asyncio.gather(*workers)
             await asyncio.sleep(0.005)
@@ -67,10 +67,10 @@ async def exchanged_under_load(cluster: Cluster, founders: int) -> Load:
 @pytest.mark.parametrize("protocol", ["multipaxos", *slow("raft", "sdpaxos")])
 @pytest.mark.parametrize("founders", [1, pytest.param(3, marks=pytest.mark.slow)])
 @pytest.mark.timeout(600)
-def test_founders_leave_one_after_another_and_nothing_is_lost(cluster: Cluster, founders: int) -> None:
+def test_replacing_the_initial_members_one_by_one_loses_nothing(cluster: Cluster, founders: int) -> None:
     with IncrementClient(cluster, "load", in_flight=8) as client:
         client.wait_acknowledged(50)
-        load = asyncio.run(exchanged_under_load(cluster, founders))
+        load = asyncio.run(replace_members_under_load(cluster, founders))
         outcome = client.finish()
     members = {replica.replica for replica in cluster.layout.replicas}
     assert members == set(range(founders + 1, founders + 4))
@@ -94,8 +94,8 @@ def test_founders_leave_one_after_another_and_nothing_is_lost(cluster: Cluster, 
 
 @pytest.mark.parametrize("protocol", slow("epaxos", "wpaxos", "vpaxos", "wankeeper"))
 @pytest.mark.timeout(600)
-def test_the_same_where_every_key_has_an_order_of_its_own(cluster: Cluster) -> None:
-    load = asyncio.run(exchanged_under_load(cluster, 3))
+def test_protocols_with_per_key_order_replace_all_members_under_load(cluster: Cluster) -> None:
+    load = asyncio.run(replace_members_under_load(cluster, 3))
     assert {replica.replica for replica in cluster.layout.replicas} == {4, 5, 6}
     report = check(load.recorder.history())
     assert report.verdict is Verdict.OK, report.explanation

@@ -1,4 +1,4 @@
-"""Many processes write metadata while replicas are killed; afterwards the checker walks over everything."""
+"""Metadata store consistency: many processes write while replicas are killed, then the checker verifies everything."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from tests.support import metadata_writers
     [(3, 15, 2), pytest.param(16, 60, 8, marks=pytest.mark.slow)],
     ids=["three processes", "sixteen processes"],
 )
-def test_every_promise_holds_after_many_wrote_while_replicas_were_killed(
+def test_invariants_hold_after_concurrent_writes_while_replicas_are_killed(
     tmp_path: Path, processes: int, rounds: int, kills: int
 ) -> None:
     cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0)
-    draw = random.Random(processes)
+    rng = random.Random(processes)
     writers: list[subprocess.Popen[str]] = []
     try:
         cluster.up()
@@ -44,13 +44,13 @@ def test_every_promise_holds_after_many_wrote_while_replicas_were_killed(
                 writers.append(process)
             total = processes * rounds
             for number in range(kills):
-                # Not by the clock: each kill when its share of the work is done.
+                # Kills are spaced by progress, not by time.
                 while sum(len(log.read_text().splitlines()) for log in logs) < total * number // kills:
                     if all(process.poll() is not None for process in writers):
                         break
                     time.sleep(0.05)
                 leader = cluster.leader()
-                victim = leader if leader is not None and number % 3 != 2 else draw.choice([1, 2, 3])
+                victim = leader if leader is not None and number % 3 != 2 else rng.choice([1, 2, 3])
                 cluster.kill(victim)
                 cluster.restart(victim)
             assert [process.wait() for process in writers] == [0] * processes

@@ -16,15 +16,15 @@ from tests.support.releases import LAST_AT_BASE_LEVEL, environment_of, released_
 
 from .test_kill import digests_at_one_position
 from .test_kill_keyed import Load
-from .test_upgrade import WORKERS, assert_as_if_one_after_the_other
+from .test_upgrade import WORKERS, assert_linearizable
 
 NEW = {bytes(KEY_BYTES_MAX): b"long", b"large": bytes(VALUE_BYTES_MAX)}
-LOG_TAIL_MIB = 12
-"""More than a leader keeps of its log behind a snapshot."""
+BACKLOG_MIB = 12
+"""More log than a leader retains before a snapshot."""
 
 
 class Upgrade:
-    """The steps of the upgrade. They block, and run beside the load."""
+    """The blocking steps of the upgrade, which run in a thread next to the load."""
 
     def __init__(self, cluster, sources):
         self.cluster = cluster
@@ -50,7 +50,7 @@ class Upgrade:
         self.cluster.stop(replica)
         others = [each for each in (1, 2, 3) if each != replica]
         with self.connect(*others) as store:
-            for number in range(LOG_TAIL_MIB):
+            for number in range(BACKLOG_MIB):
                 key = (b"old/%d/%02d" % (replica, number)).ljust(BASE_KEY_BYTES_MAX, b"\x00")
                 self.written[key] = bytes([number]) * BASE_VALUE_BYTES_MAX
                 store.put(key, self.written[key])
@@ -64,14 +64,14 @@ class Upgrade:
             admin.digest(self.cluster.layout.replica(replica).client, frontier, timeout_s=120)
             assert any("snapshot installed" in line for line in self.cluster.log_tail(replica, 200))
 
-    def assert_refused(self):
+    def assert_new_limits_rejected(self):
         for replica in (1, 2, 3):
             with self.connect(replica) as store:
                 for key, value in NEW.items():
                     with pytest.raises(TooLarge, match="finish the upgrade"):
                         store.put(key, value)
 
-    def assert_holds(self):
+    def assert_data_intact(self):
         with self.connect(1, 2, 3) as store:
             assert all(store.get(key).value == value for key, value in self.written.items())
             if self.capabilities.transactions:  # each page ends at a key of the old maximum length
@@ -81,16 +81,16 @@ class Upgrade:
     def run(self):
         self.leave_behind(1)
         self.catch_up(1)  # upgraded, from the snapshot of an old replica
-        self.assert_refused()
-        self.assert_holds()
+        self.assert_new_limits_rejected()
+        self.assert_data_intact()
 
         self.cluster.restart(2)
         self.leave_behind(3)
         with self.old_release():
             self.catch_up(3)  # still old, from the snapshot of an upgraded replica
         assert self.levels() == [1, 1, 0]
-        self.assert_refused()
-        self.assert_holds()
+        self.assert_new_limits_rejected()
+        self.assert_data_intact()
 
         self.cluster.restart(3)
         while self.levels() != [2, 2, 2]:
@@ -99,7 +99,7 @@ class Upgrade:
             for key, value in NEW.items():
                 store.put(key, value)
         self.written |= NEW
-        self.assert_holds()
+        self.assert_data_intact()
 
         if self.capabilities.reconfiguration:
             with self.old_release(), pytest.raises(ClusterError, match="replica 4 runs an earlier release"):
@@ -130,4 +130,4 @@ async def test_new_limits_wait_for_the_last_replica_and_snapshots_pass_both_ways
             worker.cancel()
         cluster.down(timeout_s=5.0)
     assert load.acknowledged
-    assert_as_if_one_after_the_other(load)
+    assert_linearizable(load)

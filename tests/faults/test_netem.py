@@ -1,4 +1,4 @@
-"""Links shaped by a kernel for real, in the emulated machine: few machines that run tests have netem."""
+"""Tests of link shaping by netem. They run in the emulated machine, because few test hosts have netem."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ pytestmark = [pytest.mark.emulator, pytest.mark.timeout(1_800)]
 
 PROJECT = Path(__file__).parents[2]
 DISK_BYTES = 1 << 30
-LIFE_S = 1_700.0
+LIFETIME_S = 1_700.0
 EARLY = 0.01
-"""What a measured time may lack of what the links take: figures are rounded."""
+"""Relative shortfall allowed in a measurement, because figures are rounded."""
 
 FAR = str(Path(__file__).with_name("guest_topology.toml"))
 
@@ -30,15 +30,20 @@ def _emulator() -> None:
         pytest.skip(f"no emulated machine: {reason}")
 
 
-def boot(folder: Path, what: str, topology: str) -> list[dict[str, Any]]:
-    """What the guest reported, line by line."""
-    disk = Disk.create(folder / "disk", DISK_BYTES)
+def boot(directory: Path, what: str, topology: str) -> list[dict[str, Any]]:
+    """Run the guest program and return its reports."""
+    disk = Disk.create(directory / "disk", DISK_BYTES)
     command = [sys.executable, "-m", "tests.faults.guest_network", what, topology]
     with Emulator.boot(
-        disk, command, timeout_s=LIFE_S, records=folder / "boot", working_folder=PROJECT, own_time=True
+        disk,
+        command,
+        timeout_s=LIFETIME_S,
+        records=directory / "boot",
+        working_directory=PROJECT,
+        instruction_clock=True,
     ) as machine:
         try:
-            outcome = machine.wait(timeout_s=LIFE_S)
+            outcome = machine.wait(timeout_s=LIFETIME_S)
         except MachineEnded as ended:
             pytest.fail(str(ended))
         lines: list[dict[str, Any]] = [msgspec.json.decode(line) for line in machine.lines()]
@@ -47,39 +52,38 @@ def boot(folder: Path, what: str, topology: str) -> list[dict[str, Any]]:
     return lines
 
 
-def said(lines: list[dict[str, Any]], field: str) -> Any:
+def reported(lines: list[dict[str, Any]], field: str) -> Any:
     return next(line[field] for line in lines if field in line)
 
 
 def commit_ms(topology: Topology, region: str, leader: str) -> float:
-    """What the network makes a put from ``region`` take: the way to the leader, and the leader's to its nearest peer,
-    who makes two of three."""
+    """Return the network latency of a put: the round trip to the leader, plus the leader's to its nearest peer."""
     nearest_ms = min(topology.round_trip(leader, name) for name in topology.regions.names if name != leader)
     return topology.round_trip(region, leader) + nearest_ms
 
 
 def assert_close(achieved_ms: float, declared_ms: float, what: object) -> None:
-    """No faster than the links, and with no more on top than an emulated processor needs."""
+    """Assert that a latency is at least the declared one, and exceeds it only by the emulation's overhead."""
     assert (1 - EARLY) * declared_ms <= achieved_ms <= (1 + TOLERANCE) * declared_ms, what
 
 
-def test_the_kernel_makes_the_round_trips_that_the_topology_declares(tmp_path: Path) -> None:
+def test_kernel_round_trips_match_the_topology(tmp_path: Path) -> None:
     lines = boot(tmp_path, "links", FAR)
     topology = load_topology(FAR)
-    assert said(lines, "lost") == [], "links that are as declared stay when they are shaped again"
-    pings = said(lines, "pings")
+    assert reported(lines, "lost") == [], "reshaping unchanged links drops no packets"
+    pings = reported(lines, "pings")
     assert len(pings) == 5, "three between replicas, two from clients"
     for pair, achieved_ms in pings.items():
         declared_ms = topology.round_trip(*pair.split(".")[:2])
         assert_close(achieved_ms, declared_ms, pair)
-    assert said(lines, "left") == []
+    assert reported(lines, "left") == []
 
 
-def test_a_cluster_on_links_of_the_kernel_takes_what_its_topology_makes_it_take(tmp_path: Path) -> None:
+def test_cluster_latencies_under_netem_match_the_topology(tmp_path: Path) -> None:
     lines = boot(tmp_path, "cluster", FAR)
     topology = load_topology(FAR)
-    assert said(lines, "shaping") == "netem"
-    links = said(lines, "links")
+    assert reported(lines, "shaping") == "netem"
+    links = reported(lines, "links")
     assert len(links) == 3
     for link in links:
         assert_close(link["achieved_ms"], link["declared_ms"], link)
@@ -87,13 +91,13 @@ def test_a_cluster_on_links_of_the_kernel_takes_what_its_topology_makes_it_take(
     assert {put["region"] for put in puts} == set(topology.regions.names)
     for put in puts:
         assert_close(put["put_ms"], commit_ms(topology, put["region"], put["leader"]), put)
-    assert said(lines, "left") == []
+    assert reported(lines, "left") == []
 
 
-def test_a_benchmark_on_links_of_the_kernel_finds_the_latencies_of_its_topology(tmp_path: Path) -> None:
+def test_benchmark_latencies_under_netem_match_the_topology(tmp_path: Path) -> None:
     lines = boot(tmp_path, "benchmark", FAR)
     topology = load_topology(FAR)
-    run = said(lines, "run")
+    run = reported(lines, "run")
     assert run["shaping"] == "netem"
     assert run["leaders"] == [LEADER, LEADER]
     assert len(run["links"]) == 3 + 9, "between replicas, and from the clients of each region to each replica"
@@ -105,4 +109,4 @@ def test_a_benchmark_on_links_of_the_kernel_finds_the_latencies_of_its_topology(
         assert_close(put_ms, commit_ms(topology, region, LEADER), region)
         assert run["slow_ms"][region] <= (1 + 2 * TOLERANCE) * commit_ms(topology, region, LEADER), region
     assert run["verdict"] == ["ok", "agree"]
-    assert said(lines, "left") == []
+    assert reported(lines, "left") == []

@@ -1,4 +1,4 @@
-"""Replicas that missed everything, and replicas that lost their disk, under load."""
+"""Recovery under load: catch-up by state transfer, and replacement of a replica that lost its disk."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.load import IncrementClient
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    # A short tail, so that a snapshot is what brings a late replica up to date.
+    # Retain little log, so that a lagging replica needs a snapshot.
     found = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0, options={"tail_slots": 16})
     try:
         found.up()
@@ -27,7 +27,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def follower(cluster: Cluster) -> int:
-    """Some replica that does not lead."""
+    """Return a replica that is not the leader."""
     leader = cluster.leader()
     return next(replica.replica for replica in cluster.layout.replicas if replica.replica != leader)
 
@@ -44,7 +44,7 @@ def verify(cluster: Cluster, outcome: Outcome) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_a_replica_that_was_down_while_the_log_was_truncated_comes_back_by_snapshot(cluster: Cluster) -> None:
+def test_a_replica_that_was_down_during_log_truncation_catches_up_by_snapshot(cluster: Cluster) -> None:
     late = follower(cluster)
     with IncrementClient(cluster, "load", in_flight=32) as client:
         client.wait_acknowledged(200)
@@ -77,7 +77,7 @@ def test_a_wiped_disk_is_refused_under_its_old_id_and_replaced_with_one_call(clu
         with pytest.raises(ClusterError, match="does not exist; format it first"):
             cluster.start(victim)
 
-        layout.formatted = False  # whoever formats it again by hand gets no further
+        layout.formatted = False  # reformatting under the old id is rejected too
         with pytest.raises(ClusterError, match="is on record here with disk"):
             cluster.start(victim)
 

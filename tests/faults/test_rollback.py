@@ -1,7 +1,7 @@
-"""A replica whose data folder was put back to an older copy may neither vote nor serve until it is replaced.
+"""Rollback detection: a replica restored to an older copy of its data directory can neither vote nor serve.
 
-The way in which acknowledged writes were lost before that was so: a write reaches two of three replicas; one of them is
-put back to before it, the other is down, and the third, which was down, comes up. Those two would decide without it.
+Without detection, acknowledged writes could be lost. A write reaches two of three replicas. One of them is rolled back,
+the other is down, and the third restarts. The two running replicas then form a quorum that lacks the write.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ WRITES = 20
 
 @dataclass(frozen=True)
 class Case:
-    """Which cluster, who goes back, and when the copy was made."""
+    """The protocol, which replica is rolled back, and when its copy is made."""
 
     protocol: str
     leader: bool = False
     running: bool = False
-    """The folder was copied while its replica ran."""
+    """Whether the data directory is copied while its replica runs."""
 
 
 CASES = {
@@ -58,7 +58,7 @@ def cluster(tmp_path: Path, case: Case) -> Iterator[Cluster]:
         found.down(timeout_s=5.0)
 
 
-def folder_of(cluster: Cluster, replica: int) -> Path:
+def data_directory(cluster: Cluster, replica: int) -> Path:
     return cluster.folder.resolve() / f"replica-{replica}" / "data"
 
 
@@ -75,42 +75,42 @@ def has(cluster: Cluster, name: str) -> bool:
 
 
 @pytest.mark.timeout(300)
-def test_a_disk_that_went_back_is_refused_for_good_and_nothing_is_lost(
+def test_a_rolled_back_disk_is_rejected_permanently_and_nothing_is_lost(
     cluster: Cluster, case: Case, tmp_path: Path
 ) -> None:
     victim = (cluster.leader() if case.leader else None) or 3
-    witness, other = [replica.replica for replica in cluster.layout.replicas if replica.replica != victim]
+    observer, other = [replica.replica for replica in cluster.layout.replicas if replica.replica != victim]
     copy = tmp_path / "copy"
 
     write(cluster, "first")
     if not case.running:
         cluster.stop(victim)
-    shutil.copytree(folder_of(cluster, victim), copy)
+    shutil.copytree(data_directory(cluster, victim), copy)
     if not case.running:
         cluster.start(victim)
     write(cluster, "second")
-    cluster.stop(witness)
-    write(cluster, "third")  # on the disks of the victim and the other alone
+    cluster.stop(observer)
+    write(cluster, "third")  # reaches only `victim` and `other`
     cluster.stop(other)
     cluster.stop(victim)
 
-    shutil.rmtree(folder_of(cluster, victim))
-    shutil.copytree(copy, folder_of(cluster, victim))
-    cluster.start(witness, wait=False)
+    shutil.rmtree(data_directory(cluster, victim))
+    shutil.copytree(copy, data_directory(cluster, victim))
+    cluster.start(observer, wait=False)
     with pytest.raises(ClusterError, match=rf"rolled back: .*older copy.*`synod member replace {victim}`"):
         cluster.start(victim)
-    cluster.stop(witness)
+    cluster.stop(observer)
     with pytest.raises(ClusterError, match=r"is an older copy of what this disk held: .*`synod member replace"):
-        cluster.start(victim)  # whoever is up
+        cluster.start(victim)  # even with no peer running
 
-    cluster.start(witness, wait=False)
+    cluster.start(observer, wait=False)
     cluster.start(other)
     assert has(cluster, "first")
     assert has(cluster, "second")
     assert has(cluster, "third")
     status = next(status for status in cluster.status() if status.replica == victim)
     assert "rolled back to an older copy: replace it" in status.problem
-    endpoint = cluster.layout.replica(witness).client
+    endpoint = cluster.layout.replica(observer).client
     assert counters_of(admin.metrics(endpoint))["synod_members_to_replace"] == 1
 
     if find_protocol(case.protocol).capabilities.reconfiguration:
@@ -123,7 +123,7 @@ def test_a_disk_that_went_back_is_refused_for_good_and_nothing_is_lost(
 
 @pytest.mark.parametrize("case", [CASES["multipaxos"]], ids=["multipaxos"], indirect=False)
 @pytest.mark.timeout(300)
-def test_a_replica_that_is_killed_at_any_moment_of_its_start_comes_back(cluster: Cluster) -> None:
+def test_a_replica_killed_at_any_point_of_startup_restarts(cluster: Cluster) -> None:
     write(cluster, "first")
     for delay_s in (0.0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.8, 1.0):
         cluster.kill(3)

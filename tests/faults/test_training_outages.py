@@ -1,4 +1,4 @@
-"""Trainings on three replicas while the cluster loses its quorum, is down, or is cut off from the client."""
+"""Experiment tracking during outages: the cluster loses its quorum, is down, or is partitioned from the client."""
 
 import json
 import socket
@@ -65,7 +65,7 @@ def test_an_outage_fails_no_run_and_every_point_is_stored_once(lab, cluster, dow
     wait_until(lambda: lab.steps(run), "the first points")
     for replica in down:
         cluster.kill(replica)
-    time.sleep(outage_s)  # the fault itself
+    time.sleep(outage_s)  # the outage
     for replica in down:
         cluster.restart(replica, wait=False)
     wait_until(lambda: len(lab.steps(run)) > 100 * outage_s, "the backlog arrives")
@@ -79,7 +79,7 @@ def test_an_outage_fails_no_run_and_every_point_is_stored_once(lab, cluster, dow
     assert training.stderr.count("the store cannot be written") == 1
 
 
-def test_a_result_that_meets_an_outage_waits_for_sync_and_so_does_a_run_that_starts_in_one(lab, cluster):
+def test_runs_that_end_or_start_during_an_outage_are_uploaded_by_sync(lab, cluster):
     ending = lab.start("""
         with typed(exit_timeout_s=2) as run:
             say(run.id)
@@ -134,7 +134,7 @@ class Link(socketserver.ThreadingTCPServer):
             sink.shutdown(socket.SHUT_RDWR)
 
 
-def test_a_run_whose_lease_ends_while_it_is_cut_off_goes_on_without_reclaim(tmp_path):
+def test_a_run_whose_lease_expires_during_a_partition_continues_without_the_reclaim_option(tmp_path):
     lab = Workstation(tmp_path, f"local:{tmp_path / 'store'}")
     try:
         lab.md.define_type("Train", kind="execution")
@@ -151,7 +151,7 @@ def test_a_run_whose_lease_ends_while_it_is_cut_off_goes_on_without_reclaim(tmp_
             link.cut = True
             wait_until(lab.md.reap, "the lease ends")
             link.cut = False
-            wait_until(lambda: lab.md.get(run).state == "RUNNING", "the run is taken back")
+            wait_until(lambda: lab.md.get(run).state == "RUNNING", "the run is reclaimed")
             training.resume()
             count, _ = training.read_line().split()
             training.succeeds()

@@ -1,4 +1,4 @@
-"""What happens to the record of a training when its process is signalled, paused, forked or killed."""
+"""Experiment tracking when the training process is signalled, paused, forked or killed."""
 
 import shutil
 import signal
@@ -179,7 +179,7 @@ def test_a_run_without_a_block_ends_with_its_program(lab, ending, state):
 
 @slow
 @pytest.mark.timeout(600)
-def test_a_run_at_all_its_limits_is_stored_whole(tmp_path):
+def test_a_run_at_all_its_limits_is_stored_completely(tmp_path):
     lab = Workstation(tmp_path, f"local:{tmp_path / 'store'}")
     try:
         lab.md.define_type("Train", kind="execution")
@@ -320,7 +320,7 @@ HOLD_THE_GIL = "import ctypes; ctypes.PyDLL(None).read(0, ctypes.create_string_b
 
 
 def pause(lab, how, *, reclaim):
-    """Start a training and pause it until its lease has ended. Returns it, its run, and what wakes it."""
+    """Start a training and pause it until its lease expires. Return it, its run id, and a function to resume it."""
     training = lab.start(PAUSED.format(reclaim=reclaim, pause=how))
     run = int(training.read_line())
     wait_until(lambda: lab.md.get(run).state == "FAILED", "the lease ends")
@@ -348,7 +348,7 @@ def test_a_paused_process_reclaims_its_run(lab, how, reaped):
 
 @slow
 @pytest.mark.parametrize("meanwhile", ["resumed", "cancelled", "deleted"])
-def test_a_run_that_was_taken_away_is_not_reclaimed(lab, meanwhile):
+def test_a_resumed_cancelled_or_deleted_run_is_not_reclaimed(lab, meanwhile):
     training, run, wake = pause(lab, SIGSTOP, reclaim=True)
     if meanwhile == "resumed":
         with lab.md.resume(run):
@@ -382,7 +382,7 @@ def test_without_reclaim_a_paused_process_is_fenced_and_warned_at_once(lab, how)
 
 
 @slow
-def test_what_kill_9_left_is_uploaded_once(lab, tmp_path):
+def test_the_spool_of_a_killed_process_is_uploaded_once(lab, tmp_path):
     training = lab.start("""
         with synod.start_run() as run:
             for step in range(3000):
@@ -401,7 +401,7 @@ def test_what_kill_9_left_is_uploaded_once(lab, tmp_path):
 
 
 @slow
-def test_resuming_first_uploads_what_kill_9_left(lab):
+def test_resuming_first_uploads_the_spool_of_a_killed_process(lab):
     training = lab.start("""
         with synod.start_run() as run:
             say(run.id)

@@ -1,7 +1,7 @@
-"""A rolling upgrade under load: replicas of the first release make way for present ones, one after the other.
+"""Rolling upgrade under load, from the first release to this checkout.
 
-Clients of both releases go on all the while. Nothing that was acknowledged may be lost or done twice, and what readers
-and writers saw has to be linearizable.
+Clients of both releases run throughout. No acknowledged write may be lost or duplicated, and the history must be
+linearizable.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ def sources(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def cluster(tmp_path: Path, sources: Path, protocol: str) -> Iterator[Cluster]:
-    """Three replicas of the first release, started by its own program."""
-    folder = tmp_path / "cluster"
-    up = ["cluster", "up", "--folder", str(folder), "--protocol", protocol, "--base-port", "0"]
+    """Three replicas of the first release, started by that release's CLI."""
+    directory = tmp_path / "cluster"
+    up = ["cluster", "up", "--folder", str(directory), "--protocol", protocol, "--base-port", "0"]
     subprocess.run(
         [sys.executable, "-m", "replica.cli", *up],
         cwd=sources,
@@ -46,7 +46,7 @@ def cluster(tmp_path: Path, sources: Path, protocol: str) -> Iterator[Cluster]:
         check=True,
         stdout=subprocess.DEVNULL,
     )
-    found = Cluster.open(folder)
+    found = Cluster.open(directory)
     try:
         yield found
     finally:
@@ -54,19 +54,19 @@ def cluster(tmp_path: Path, sources: Path, protocol: str) -> Iterator[Cluster]:
 
 
 def formats(cluster: Cluster) -> set[int]:
-    """Of the data folders: each has that of the last release that was started on it."""
+    """Return the format versions of the data directories. Each has that of the last release that ran on it."""
     return {
         read_identity(cluster.folder / f"replica-{each.replica}" / "data").format for each in cluster.layout.replicas
     }
 
 
-async def upgraded_under_load(cluster: Cluster) -> Load:
+async def upgrade_under_load(cluster: Cluster) -> Load:
     load = Load(cluster, 1)
     workers = [asyncio.create_task(load.work(number)) for number in range(WORKERS)]
 
     async def progress() -> None:
-        aim = load.acknowledged + ACKNOWLEDGED_BETWEEN
-        while load.acknowledged < aim:
+        target = load.acknowledged + ACKNOWLEDGED_BETWEEN
+        while load.acknowledged < target:
             if any(worker.done() for worker in workers):
                 await asyncio.gather(*workers)
             await asyncio.sleep(0.01)
@@ -82,19 +82,19 @@ async def upgraded_under_load(cluster: Cluster) -> Load:
     return load
 
 
-def assert_as_if_one_after_the_other(load: Load) -> None:
+def assert_linearizable(load: Load) -> None:
     report = check(load.recorder.history())
     assert report.verdict is Verdict.OK, report.explanation
     assert not load.torn
 
 
-def among_the_slow(*protocols: str) -> list[object]:
+def slow(*protocols: str) -> list[object]:
     return [pytest.param(name, marks=pytest.mark.slow) for name in protocols]
 
 
-@pytest.mark.parametrize("protocol", ["multipaxos", *among_the_slow("raft", "fpaxos", "epaxos")])
+@pytest.mark.parametrize("protocol", ["multipaxos", *slow("raft", "fpaxos", "epaxos")])
 @pytest.mark.timeout(600)
-def test_replicas_are_upgraded_one_by_one_while_clients_of_both_releases_go_on(cluster: Cluster, sources: Path) -> None:
+def test_replicas_are_upgraded_one_by_one_while_clients_of_both_releases_run(cluster: Cluster, sources: Path) -> None:
     assert formats(cluster) == {1}
     with (
         IncrementClient(cluster, "old", in_flight=8, sources=sources) as old,
@@ -102,7 +102,7 @@ def test_replicas_are_upgraded_one_by_one_while_clients_of_both_releases_go_on(c
     ):
         for client in (old, new):
             client.wait_acknowledged(100)
-        load = asyncio.run(upgraded_under_load(cluster))
+        load = asyncio.run(upgrade_under_load(cluster))
         for client in (old, new):
             client.wait_acknowledged(client.acknowledged + 100)
         outcomes = [old.finish(), new.finish()]
@@ -114,14 +114,14 @@ def test_replicas_are_upgraded_one_by_one_while_clients_of_both_releases_go_on(c
             assert found.clean, found
 
     asyncio.run(read_back())
-    assert_as_if_one_after_the_other(load)
+    assert_linearizable(load)
     assert len(set(digests_at_one_position(cluster))) == 1
 
 
-@pytest.mark.parametrize("protocol", among_the_slow("wpaxos", "abd"))
+@pytest.mark.parametrize("protocol", slow("wpaxos", "abd"))
 @pytest.mark.timeout(600)
 def test_replicas_without_transactions_across_keys_are_upgraded_one_by_one_under_load(cluster: Cluster) -> None:
     assert formats(cluster) == {1}
-    load = asyncio.run(upgraded_under_load(cluster))
+    load = asyncio.run(upgrade_under_load(cluster))
     assert formats(cluster) == {FORMAT_VERSION}
-    assert_as_if_one_after_the_other(load)
+    assert_linearizable(load)

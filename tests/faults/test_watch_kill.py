@@ -1,4 +1,4 @@
-"""``kill -9`` while somebody watches: every revision once and in order, held against what was written."""
+"""Watches under ``kill -9``: every revision arrives once, in order, and matches what was written."""
 
 import asyncio
 import random
@@ -13,40 +13,39 @@ from tests.support.nodes import WAIT_TIMEOUT_S, eventually
 
 WRITES_BETWEEN_KILLS = 300
 
-THE_END = b"the end"
-"""The key that is written last. A watch may be told of it before the writer has its answer."""
+LAST_KEY = b"the end"
+"""The key that is written last. A watch may deliver it before the writer gets its reply."""
 
 
-async def follow(store: AsyncStore, seen: dict[int, WatchBatch], draw: random.Random) -> None:
-    """Watch from the beginning to the end; slowly at times, and from the revision to resume from where something is
-    compacted."""
+async def follow(store: AsyncStore, seen: dict[int, WatchBatch], rng: random.Random) -> None:
+    """Watch from revision 1 until `LAST_KEY`, with random pauses, and resume after compactions."""
     watch = store.watch(revision=1)
     last = 0
-    while last not in seen or seen[last].events[0].key != THE_END:
+    while last not in seen or seen[last].events[0].key != LAST_KEY:
         try:
             async with asyncio.timeout(WAIT_TIMEOUT_S):
                 batch = await watch.next()
         except Compacted as compacted:
             if compacted.revision <= last + 1:
-                pytest.fail(f"told of {last}, then to resume from {compacted.revision}")
+                pytest.fail(f"received revision {last}, but must resume from {compacted.revision}")
             last = compacted.revision - 1
             watch = store.watch(revision=compacted.revision)
             continue
-        assert batch.revision == last + 1, "a gap, or a revision twice"
+        assert batch.revision == last + 1, "a revision was skipped or repeated"
         last = batch.revision
         seen[last] = batch
-        if draw.random() < 0.01:
-            await asyncio.sleep(draw.random() * 0.1)
+        if rng.random() < 0.01:
+            await asyncio.sleep(rng.random() * 0.1)
     watch.close()
 
 
-async def more(written: dict[int, tuple[bytes, bytes]]) -> None:
-    """Wait until so many more writes were acknowledged."""
+async def wait_for_writes(written: dict[int, tuple[bytes, bytes]]) -> None:
+    """Wait until `WRITES_BETWEEN_KILLS` more writes are acknowledged."""
     enough = len(written) + WRITES_BETWEEN_KILLS
     await eventually(lambda: len(written) >= enough, "writes")
 
 
-async def run(cluster: Cluster, kills: int, draw: random.Random) -> None:
+async def run(cluster: Cluster, kills: int, rng: random.Random) -> None:
     endpoints = ",".join(cluster.endpoints)
     written: dict[int, tuple[bytes, bytes]] = {}
     writing = True
@@ -61,22 +60,22 @@ async def run(cluster: Cluster, kills: int, draw: random.Random) -> None:
 
         stores = [connect_async(endpoints, timeout_s=60) for _ in range(3)]
         seen: list[dict[int, WatchBatch]] = [{} for _ in stores]
-        watchers = [asyncio.create_task(follow(*each, draw)) for each in zip(stores, seen, strict=True)]
+        watchers = [asyncio.create_task(follow(*each, rng)) for each in zip(stores, seen, strict=True)]
         writers = [asyncio.create_task(write(name)) for name in range(8)]
         for number in range(kills):
-            await more(written)
+            await wait_for_writes(written)
             assert not any(task.done() for task in (*writers, *watchers))
             leader = cluster.leader()
-            victim = leader if leader is not None else draw.choice([each.replica for each in cluster.layout.replicas])
+            victim = leader if leader is not None else rng.choice([each.replica for each in cluster.layout.replicas])
             await asyncio.to_thread(cluster.kill, victim)
             if number % 3 == 2:
                 await writer.compact(max(written) - 50)
-            await more(written)
+            await wait_for_writes(written)
             await asyncio.to_thread(cluster.restart, victim)
         writing = False
         await asyncio.gather(*writers)
-        last = (await writer.put(THE_END, b"")).revision
-        written[last] = THE_END, b""
+        last = (await writer.put(LAST_KEY, b"")).revision
+        written[last] = LAST_KEY, b""
         await asyncio.gather(*watchers)
         for store in stores:
             await store.close()
@@ -84,7 +83,7 @@ async def run(cluster: Cluster, kills: int, draw: random.Random) -> None:
         assert last in each
         for revision, batch in each.items():
             ((event,),) = [batch.events]
-            if revision in written:  # others were written by attempts whose answer was lost
+            if revision in written:  # the rest come from attempts whose reply was lost
                 assert (event.key, event.value) == written[revision]
         assert len(each) > last // 2
 

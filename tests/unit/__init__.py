@@ -1,1 +1,1 @@
-"""One module or one package at a time, fed by hand: no network, no subprocess that lives on, no sleeping."""
+"""Unit tests of one module or package at a time: no network, no long-lived subprocess, no sleeping."""

@@ -1,4 +1,4 @@
-"""The program `synod`: how commands are found, and how failures reach the user."""
+"""Tests of the `synod` entry point: command discovery and error reporting."""
 
 import json
 import subprocess
@@ -28,7 +28,7 @@ def group(monkeypatch):
         name="program",
         core={
             "fails": f"{__name__}:fails",
-            "greets": f"{__name__}:greets",
+            "hello": f"{__name__}:hello",
             "missing": "no_such_module_anywhere:command",
             "plain": f"{__name__}:runner",
         },
@@ -43,8 +43,8 @@ def fails():
 
 @click.command()
 @click.option("--name", required=True)
-def greets(name):
-    """Greet somebody."""
+def hello(name):
+    """Say hello."""
     click.echo(f"hello {name}")
 
 
@@ -92,7 +92,7 @@ def test_commands_of_other_packages_are_listed_without_being_loaded():
     assert {"cluster", "member"} <= set(main.list_commands(click.Context(main)))
 
 
-def test_an_unknown_command_is_a_usage_error_that_lists_what_there_is(runner):
+def test_an_unknown_command_is_a_usage_error_that_lists_the_commands(runner):
     result = runner.invoke(main, ["verison"])
     assert result.exit_code == 2
     assert "'verison'" in result.stderr
@@ -100,13 +100,13 @@ def test_an_unknown_command_is_a_usage_error_that_lists_what_there_is(runner):
 
 
 def test_wrong_usage_of_a_command_exits_with_two(runner, group):
-    result = runner.invoke(group, ["greets"])
+    result = runner.invoke(group, ["hello"])
     assert result.exit_code == 2
     assert "--name" in result.stderr
 
 
 def test_a_command_gets_its_arguments(runner, group):
-    result = runner.invoke(group, ["greets", "--name", "Leslie"])
+    result = runner.invoke(group, ["hello", "--name", "Leslie"])
     assert (result.exit_code, result.output) == (0, "hello Leslie\n")
 
 
@@ -135,19 +135,19 @@ def test_a_command_that_cannot_be_loaded_says_why(runner, group, name, reason):
 def test_help_lists_a_command_that_cannot_be_loaded_beside_those_that_can(runner, group):
     result = runner.invoke(group, ["--help"])
     assert result.exit_code == 0
-    assert "Greet somebody." in result.output
+    assert "Say hello." in result.output
     assert "not available" in result.output
 
 
 @pytest.mark.parametrize("arguments", [["recover", "{}", "--cluster", "new"], ["inspect", "{}"]])
-def test_a_wrong_folder_gets_no_advice_that_would_harm(tmp_path, arguments):
+def test_a_wrong_directory_gets_no_advice_to_format_it(tmp_path, arguments):
     result = CliRunner().invoke(main, [argument.format(tmp_path) for argument in arguments])
     assert result.exit_code == 2
     assert "is not a data directory" in result.stderr
     assert "format it" not in result.stderr
 
 
-def test_a_comparison_that_nobody_answers_to_says_so(monkeypatch):
+def test_verify_reports_that_no_replica_answers(monkeypatch):
     monkeypatch.setattr("deploy.verify_cli.LEADER_TIMEOUT_S", 0)
     monkeypatch.setattr("deploy.members.Members.statuses", lambda _members: {})
     result = CliRunner().invoke(main, ["verify", "--endpoints", "127.0.0.1:20001"])
@@ -155,8 +155,8 @@ def test_a_comparison_that_nobody_answers_to_says_so(monkeypatch):
     assert "no replica answers" in result.stderr
 
 
-def test_replicas_of_which_one_has_older_versions_are_not_said_to_hold_the_same():
-    """As registers have: a majority is told of a write, and the rest when it is read."""
+def test_verify_does_not_report_equal_states_if_a_replica_holds_older_versions():
+    """With register protocols a write reaches a majority, and the other replicas only on a later read."""
     replicas = [VerifiedReplica(replica=number, digest=digest) for number, digest in ((1, "a"), (2, "a"), (3, "b"))]
     assert "an older version" in _summary(VerifyReply(replicas=replicas, compared=9, parts=9), [])
     assert _summary(VerifyReply(replicas=replicas[:2], compared=9, parts=9), []) == "all replicas hold the same"

@@ -1,4 +1,4 @@
-"""`synod protocol --lines`: how much code a protocol takes, and which parts several share."""
+"""Tests of `synod protocol --lines`, which reports each protocol's code size and shared modules."""
 
 import json
 
@@ -29,7 +29,7 @@ class Mine(Log):
 '''
 
 
-def test_lines_are_code_and_shared_parts_know_who_uses_them(tmp_path):
+def test_only_code_lines_are_counted_and_shared_parts_list_their_users(tmp_path):
     (tmp_path / "mine").mkdir()
     (tmp_path / "mine/__init__.py").write_text(PROTOCOL)
     (tmp_path / "mine/options.py").write_text("from .. import shared\nfrom ..other import x\n")
@@ -44,9 +44,9 @@ def test_lines_are_code_and_shared_parts_know_who_uses_them(tmp_path):
     assert (shared.lines, shared.uses, shared.used_by) == (1, set(), ["mine"])
 
 
-def test_the_listing_names_every_protocol_and_what_it_takes_from_others():
-    shown = CliRunner().invoke(protocol, ["--lines"], catch_exceptions=False).output
-    assert "vpaxos                     placement, wpaxos" in shown
+def test_the_listing_names_every_protocol_and_its_dependencies():
+    output = CliRunner().invoke(protocol, ["--lines"], catch_exceptions=False).output
+    assert "vpaxos                     placement, wpaxos" in output
     parts = json.loads(CliRunner().invoke(protocol, ["--lines", "--json"], catch_exceptions=False).output)
     assert next(part["used_by"] for part in parts if part["name"] == "placement") == ["vpaxos", "wankeeper"]
     refused = CliRunner().invoke(protocol, ["multipaxos", "--lines"])

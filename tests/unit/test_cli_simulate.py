@@ -1,4 +1,4 @@
-"""The command `synod simulate`."""
+"""Tests of the `synod simulate` command."""
 
 import json
 import shlex
@@ -65,7 +65,7 @@ def test_a_failing_seed_is_shrunk_to_a_plan_that_fails_the_same_way(synod, tmp_p
     assert len(json.loads(plan.read_text())["faults"]) <= 3
 
 
-def test_histories_that_were_not_judged_are_told_and_fail_the_command(synod, monkeypatch):
+def test_undecided_histories_are_reported_and_fail_the_command(synod, monkeypatch):
     monkeypatch.setattr("replica.simulation.oracles.registers.STATES_MAX", 1)
     arguments = ("--protocol", "abd", "--seeds", "0:2", "--operations", "60")
     result = synod(*arguments)
@@ -100,14 +100,14 @@ def test_a_replay_prints_its_digest(synod):
         (["--protocol", "null", "--faults", "rain"], "crashes"),
     ],
 )
-def test_wrong_usage_says_what_is_right(synod, arguments, reason):
+def test_wrong_usage_is_explained(synod, arguments, reason):
     result = synod(*arguments)
     assert result.exit_code == 2
     assert reason in result.stderr
 
 
 def replayed(synod, text: str):
-    """The result of the command that a failure prints."""
+    """Run the replay command that a failure printed, and return the result."""
     [command] = [line for line in text.splitlines() if "replay with: " in line]
     program, name, *arguments = shlex.split(command.partition("replay with: ")[2])
     assert (program, name) == ("synod", "simulate")
@@ -120,18 +120,18 @@ def replayed(synod, text: str):
         ("--protocol", "epaxos", "--bug", "executes ignoring dependencies"),
         ("--protocol", "raft", "--without", "gates"),
         ("--protocol", "fpaxos", "--option", "q1=2", "--without", "gates"),
-        ("--protocol", "{folder}/own one.py:PROTOCOL", "--witness", "{folder}/own one.py:Deaf"),
+        ("--protocol", "{directory}/own one.py:PROTOCOL", "--witness", "{directory}/own one.py:RejectAll"),
     ],
 )
-def test_the_command_that_a_failure_prints_makes_the_same_failure(synod, tmp_path, arguments):
+def test_the_printed_replay_command_reproduces_the_failure(synod, tmp_path, arguments):
     (tmp_path / "own one.py").write_text(
         "from replica.consensus.raft import PROTOCOL\n"
-        "from replica.simulation import Violation, Witness\n"
-        "class Deaf(Witness):\n"
+        "from replica.simulation import InvariantChecker, Violation\n"
+        "class RejectAll(InvariantChecker):\n"
         "    def sent(self, replica, send, epoch):\n"
         "        raise Violation('silence', f'r{replica} speaks')\n"
     )
-    given = [each.format(folder=tmp_path) for each in arguments]
+    given = [each.format(directory=tmp_path) for each in arguments]
     result = synod(*given, "--seeds", "0:4", "--operations", "100", "--json")
     assert result.exit_code == 1, result.output
     failure = json.loads(result.stdout)["failures"][0]
@@ -140,7 +140,7 @@ def test_the_command_that_a_failure_prints_makes_the_same_failure(synod, tmp_pat
     assert again.stderr.strip() == failure["text"].strip()
 
 
-def test_a_failure_from_python_names_planted_bugs_and_guarantees_that_were_taken_away(synod):
+def test_a_failure_from_python_names_planted_bugs_and_disabled_guarantees(synod):
     with pytest.raises(SimulationFailure) as found:
         run(0, planted("executes ignoring dependencies"), operations=100, controls=Controls(gates=False))
     assert "--bug 'executes ignoring dependencies'" in found.value.replay
@@ -149,7 +149,7 @@ def test_a_failure_from_python_names_planted_bugs_and_guarantees_that_were_taken
     assert again.stderr.strip() == str(found.value).strip()
 
 
-def test_what_no_command_line_can_name_is_not_given_a_command_that_runs_something_else():
+def test_a_protocol_that_the_cli_cannot_name_gets_no_replay_command():
     nameless = msgspec.structs.replace(planted("executes ignoring dependencies"), name="mine", summary="Mine.")
     with pytest.raises(SimulationFailure) as found:
         run(0, nameless, operations=100)
@@ -193,7 +193,7 @@ def test_a_protocol_that_raises_is_shown_with_file_and_line(synod, tmp_path):
         ("raise ValueError('esc\\x1b[31m')", "ValueError: esc\\x1b[31m"),
     ],
 )
-def test_whatever_a_protocol_does_instead_of_its_step_is_a_failure_that_can_be_replayed(synod, tmp_path, step, said):
+def test_a_step_that_returns_none_exits_or_raises_is_a_replayable_failure(synod, tmp_path, step, message):
     (tmp_path / "own.py").write_text(
         "import sys\n"
         "from msgspec.structs import replace\n"
@@ -205,14 +205,14 @@ def test_whatever_a_protocol_does_instead_of_its_step_is_a_failure_that_can_be_r
     )
     result = synod("--protocol", f"{tmp_path}/own.py:PROTOCOL", "--seeds", "0:1", "--operations", "30", color=True)
     assert result.exit_code == 1
-    assert said in result.stderr
+    assert message in result.stderr
     assert "--replay 0" in result.stderr
     assert "0 runs" not in result.stdout
 
 
-def test_a_protocol_that_wraps_another_has_its_witness():
-    for name, witness in (("raft", "raft"), ("multipaxos", "multipaxos"), ("epaxos", "epaxos"), ("abd", "abd")):
-        assert default_checker_name(msgspec.structs.replace(find_protocol(name), name="mine")) == witness
+def test_a_protocol_that_wraps_another_uses_its_invariant_checker():
+    for name, checker in (("raft", "raft"), ("multipaxos", "multipaxos"), ("epaxos", "epaxos"), ("abd", "abd")):
+        assert default_checker_name(msgspec.structs.replace(find_protocol(name), name="mine")) == checker
     report = run(1, msgspec.structs.replace(find_protocol("fpaxos"), name="mine"), operations=60, options={"q1": 3})
     assert "promises are kept" in report.checks
     assert not report.skipped

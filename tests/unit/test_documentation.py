@@ -1,4 +1,4 @@
-"""The manual: every link leads somewhere, and every command in it is one that exists."""
+"""Checks that every link in the Markdown files resolves, and that every documented command and option exists."""
 
 import functools
 import importlib.util
@@ -15,14 +15,14 @@ from replica.cli import main
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted(
     page
-    for folder in (".", "bench", "deploy", "docs", "protos", "replica", "tests")
-    for page in (ROOT.glob("*.md") if folder == "." else (ROOT / folder).rglob("*.md"))
+    for directory in (".", "bench", "deploy", "docs", "protos", "replica", "tests")
+    for page in (ROOT.glob("*.md") if directory == "." else (ROOT / directory).rglob("*.md"))
 )
 FENCE = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 GENERATED = re.compile(r"^(<!-- generate:|::: )", re.MULTILINE)  # `make docs` checks the anchors of such pages
 PREFIXES = {"sudo", "time", "exec", "env"}
-MARKS = {"|", ";", "&&", "||", "&", ">", ">>", "<", "2>", "2>&1"}
+SHELL_OPERATORS = {"|", ";", "&&", "||", "&", ">", ">>", "<", "2>", "2>&1"}
 
 
 def named(page):
@@ -35,7 +35,7 @@ def prose(page):
 
 @functools.cache
 def anchors(page):
-    """The places in a page that a link can name, as GitHub derives them from headings."""
+    """Return a page's anchors, as GitHub derives them from its headings."""
     kept = set(string.ascii_lowercase + string.digits + "-_ ")
     found = set()
     for heading in re.findall(r"^#+ +(.+?) *$", prose(page), re.MULTILINE):
@@ -44,8 +44,8 @@ def anchors(page):
     return found
 
 
-def lost_links(page, text):
-    lost = []
+def broken_links(page, text):
+    broken = []
     for link in LINK.findall(text):
         if re.match(r"[a-z]+:", link):
             continue
@@ -53,20 +53,20 @@ def lost_links(page, text):
         target = (page.parent / path).resolve() if path else page
         written = target.suffix == ".md" and target.exists() and not GENERATED.search(target.read_text())
         if not target.exists() or (anchor and written and anchor not in anchors(target)):
-            lost.append(link)
-    return lost
+            broken.append(link)
+    return broken
 
 
-def typed(text):
-    """The commands of a shell example, as lists of words."""
+def shell_commands(text):
+    """Yield the commands of a shell example, as lists of words."""
     for line in text.replace("\\\n", " ").splitlines():
         try:
             words = shlex.split(line.removeprefix("$ "), comments=True)
         except ValueError:
-            continue  # a text that goes on over lines
+            continue  # a quoted string that spans lines
         command = []
         for word in [*words, ";"]:
-            if word in MARKS or word.endswith(";"):
+            if word in SHELL_OPERATORS or word.endswith(";"):
                 while command and (command[0] in PREFIXES or re.match(r"\w+=", command[0])):
                     command.pop(0)
                 if command:
@@ -76,13 +76,13 @@ def typed(text):
                 command.append(word)
 
 
-def fault(words):
-    """What is wrong with a command of this project; nothing for those of others."""
+def command_error(words):
+    """Return the error in one of this project's commands; None if it is valid or belongs to another program."""
     program = words[0].rpartition("/")[2]
     if program == "synod":
-        return fault_of_synod(words[1:])
+        return synod_error(words[1:])
     if re.fullmatch(r"python[\d.]*", program) and words[1:2] == ["-m"]:
-        return fault_of_module(words[2], words[3:])
+        return module_error(words[2], words[3:])
     if program == "make":
         targets = set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
         asked = [word for word in words[1:] if not word.startswith("-") and "=" not in word]
@@ -90,7 +90,7 @@ def fault(words):
     return None
 
 
-def fault_of_synod(words):
+def synod_error(words):
     command, path = main, "synod"
     known = options(command)
     for word in (word.partition("|")[0] for word in words):  # `add|remove` stands for either
@@ -112,7 +112,7 @@ def options(command):
     return named | {"--help"}
 
 
-def fault_of_module(module, words):
+def module_error(module, words):
     if module.partition(".")[0] not in {"bench", "deploy", "replica", "scripts", "tests"} or module.endswith("NAME"):
         return None
     try:
@@ -134,19 +134,26 @@ def sources(path):
 
 @pytest.mark.parametrize("page", PAGES, ids=named)
 def test_every_link_leads_to_a_file_and_a_heading(page):
-    assert lost_links(page, prose(page)) == []
+    assert broken_links(page, prose(page)) == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=named)
-def test_every_command_exists_with_the_options_that_it_is_shown_with(page):
-    shown = [words for kind, text in FENCE.findall(page.read_text()) if kind in {"sh", "bash"} for words in typed(text)]
-    shown += [words for text in re.findall(r"`([^`\n]+)`", prose(page)) for words in typed(text) if len(words) > 1]
-    assert [(shlex.join(words), wrong) for words in shown if (wrong := fault(words))] == []
+def test_every_documented_command_and_option_exists(page):
+    commands = [
+        words
+        for kind, text in FENCE.findall(page.read_text())
+        if kind in {"sh", "bash"}
+        for words in shell_commands(text)
+    ]
+    commands += [
+        words for text in re.findall(r"`([^`\n]+)`", prose(page)) for words in shell_commands(text) if len(words) > 1
+    ]
+    assert [(shlex.join(words), wrong) for words in commands if (wrong := command_error(words))] == []
 
 
-def test_links_that_lead_nowhere_are_found():
+def test_broken_links_are_found():
     text = "[a](README.md) [b](nowhere.md) [c](README.md#no-such-heading) [d](https://example.org/x)"
-    assert lost_links(ROOT / "README.md", text) == ["nowhere.md", "README.md#no-such-heading"]
+    assert broken_links(ROOT / "README.md", text) == ["nowhere.md", "README.md#no-such-heading"]
 
 
 @pytest.mark.parametrize(
@@ -162,4 +169,4 @@ def test_links_that_lead_nowhere_are_found():
     ],
 )
 def test_commands_that_do_not_exist_are_found(line, wrong):
-    assert next(filter(None, map(fault, typed(line))), None) == wrong
+    assert next(filter(None, map(command_error, shell_commands(line))), None) == wrong

@@ -1,7 +1,6 @@
-"""No module needs itself: who reads one file can go on to those that it imports, and comes to an end.
+"""Checks that the source has no import cycles.
 
-What is imported for types alone counts as well, and so does what a function imports when it is called: the reader has
-to know it all the same.
+Imports under `TYPE_CHECKING` and inside functions count too, because a reader has to follow them as well.
 """
 
 import ast
@@ -13,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def sources_of(*packages: str) -> dict[str, str]:
-    """The text of each module, by its name; that of a package is its `__init__`."""
+    """Return each module's source by name. A package's source is its `__init__`."""
     return {
         ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path.read_text("utf-8")
         for package in packages
@@ -21,8 +20,8 @@ def sources_of(*packages: str) -> dict[str, str]:
     }
 
 
-def named_in(source: str, package: str) -> Iterator[str]:
-    """Every name that is imported anywhere in the source of a module, in full. ``package`` is where the module lies."""
+def imported_names(source: str, package: str) -> Iterator[str]:
+    """Yield the full name of everything that a module imports. ``package`` resolves relative imports."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
@@ -32,20 +31,20 @@ def named_in(source: str, package: str) -> Iterator[str]:
             yield from (f"{whole}.{alias.name}" for alias in node.names)
 
 
-def imports_among(sources: Mapping[str, str]) -> dict[str, set[str]]:
-    """Which of the modules each of them imports."""
+def import_graph(sources: Mapping[str, str]) -> dict[str, set[str]]:
+    """Return the import graph of the given modules."""
     packages = {name.rpartition(".")[0] for name in sources}
     found: dict[str, set[str]] = {}
     for module, source in sources.items():
-        names = named_in(source, module if module in packages else module.rpartition(".")[0])
-        # What is imported is a module, or else something in one.
+        names = imported_names(source, module if module in packages else module.rpartition(".")[0])
+        # An imported name is either a module or a member of one.
         modules = {name if name in sources else name.rpartition(".")[0] for name in names}
         found[module] = modules & sources.keys() - {module}
     return found
 
 
-def circle_in(imports: Mapping[str, set[str]]) -> list[str]:
-    """Modules of which each imports the next, and the last is the first; none where there is no such circle."""
+def find_cycle(imports: Mapping[str, set[str]]) -> list[str]:
+    """Return an import cycle, with its first module repeated at the end, or an empty list."""
     try:
         TopologicalSorter(imports).prepare()
     except CycleError as error:
@@ -53,12 +52,12 @@ def circle_in(imports: Mapping[str, set[str]]) -> list[str]:
     return []
 
 
-def test_nothing_imports_in_a_circle():
-    imports = imports_among(sources_of("synod", "replica", "deploy", "bench"))
-    assert not circle_in(imports), "each of these imports the next"
+def test_there_are_no_import_cycles():
+    imports = import_graph(sources_of("synod", "replica", "deploy", "bench"))
+    assert not find_cycle(imports), "each of these imports the next"
 
 
-def test_a_circle_is_found_however_it_is_imported():
+def test_a_cycle_is_found_through_every_kind_of_import():
     sources = {
         "house": "from house.roof import Roof",
         "house.roof": "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    from . import walls",
@@ -66,6 +65,6 @@ def test_a_circle_is_found_however_it_is_imported():
         "house.ground": "from .roof import Roof",
         "garden": "import house",
     }
-    assert set(circle_in(imports_among(sources))) == {"house.roof", "house.walls", "house.ground"}
+    assert set(find_cycle(import_graph(sources))) == {"house.roof", "house.walls", "house.ground"}
     sources["house.ground"] = "import os"
-    assert not circle_in(imports_among(sources))
+    assert not find_cycle(import_graph(sources))

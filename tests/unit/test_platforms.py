@@ -1,4 +1,4 @@
-"""What is done on macOS, told by a simulated one; and that this platform has what is asked of it."""
+"""Tests of the platform-specific flush and clock functions, with macOS simulated by patching."""
 
 import errno
 import os
@@ -15,7 +15,7 @@ FULL = 51
 
 @pytest.fixture
 def calls(monkeypatch):
-    """What the system is asked for, in order; file systems that answer an error can be had by ``calls.error``."""
+    """Record the flush system calls in order. Set ``calls.error`` to make `fcntl` fail."""
     found = SimpleNamespace(log=[], error=0)
 
     def control(descriptor, command):
@@ -29,24 +29,24 @@ def calls(monkeypatch):
     return found
 
 
-def as_loaded_now():
-    """What the module makes of the system as it is patched."""
+def reload_platforms():
+    """Load a fresh copy of the module under the current patches."""
     return SimpleNamespace(**runpy.run_path(platforms.__file__))
 
 
-def test_a_flush_is_what_the_system_calls_so(calls, monkeypatch):
+def test_flushes_use_fsync_and_fdatasync_by_default(calls, monkeypatch):
     monkeypatch.delattr(platforms.fcntl, "F_FULLFSYNC", raising=False)
-    loaded = as_loaded_now()
+    loaded = reload_platforms()
     loaded.flush(3)
     loaded.flush_data(4)
     assert calls.log == [("fsync", 3), ("fdatasync", 4)]
 
 
 @pytest.mark.parametrize("name", ["flush", "flush_data"])
-def test_where_that_stops_at_the_drives_cache_the_drive_is_asked(calls, monkeypatch, name):
+def test_flushes_use_fullfsync_where_it_exists(calls, monkeypatch, name):
     monkeypatch.setattr(platforms.fcntl, "F_FULLFSYNC", FULL, raising=False)
     monkeypatch.delattr(platforms.os, "fdatasync")
-    flush = getattr(as_loaded_now(), name)
+    flush = getattr(reload_platforms(), name)
     flush(3)
     assert calls.log == [("fcntl", 3, FULL)]
     calls.error = errno.ENOTSUP
@@ -65,12 +65,12 @@ def test_where_that_stops_at_the_drives_cache_the_drive_is_asked(calls, monkeypa
         ("freebsd14", {"CLOCK_MONOTONIC": 4}, None),
     ],
 )
-def test_the_clock_is_one_that_counts_sleep_where_there_is_one(platform, clocks, chosen):
+def test_the_clock_counts_suspended_time_where_possible(platform, clocks, chosen):
     module = SimpleNamespace(monotonic=lambda: None, clock_gettime=lambda clock: clock, **clocks)
     assert platforms.clock_of(platform, module)() == chosen
 
 
-def test_the_clock_of_this_machine_goes_on():
+def test_the_clock_of_this_machine_is_monotonic():
     before = platforms.now()
     assert before <= platforms.now()
-    assert platforms.now() >= time.monotonic() - 1, "it counts at least what the other one does"
+    assert platforms.now() >= time.monotonic() - 1, "it counts at least as much as time.monotonic"

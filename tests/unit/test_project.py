@@ -1,4 +1,4 @@
-"""The project itself: what is installed, and the check on generated code."""
+"""Tests of the package metadata, and of the check that generated protobuf code is up to date."""
 
 import importlib.util
 from importlib.metadata import entry_points, metadata, version
@@ -23,11 +23,11 @@ def check_protos():
 
 @pytest.fixture
 def tree(tmp_path):
-    """A small project with one contract and the code generated from it."""
-    contracts, generated = tmp_path / "protos/synod/v1", tmp_path / "replica/wire/v1"
-    contracts.mkdir(parents=True)
+    """A small project with one .proto file and its generated code."""
+    protos, generated = tmp_path / "protos/synod/v1", tmp_path / "replica/wire/v1"
+    protos.mkdir(parents=True)
     generated.mkdir(parents=True)
-    (contracts / "peer.proto").write_text('syntax = "proto3";\n')
+    (protos / "peer.proto").write_text('syntax = "proto3";\n')
     (generated / "peer_pb2.py").write_text("generated = True\n")
     return tmp_path
 
@@ -52,11 +52,11 @@ def test_generated_code_of_this_tree_is_current(check_protos):
     assert check_protos.differences(ROOT) == []
 
 
-def test_a_tree_without_contracts_is_current(check_protos, tmp_path):
+def test_a_tree_without_protos_is_current(check_protos, tmp_path):
     assert check_protos.differences(tmp_path) == []
 
 
-def test_a_contract_that_was_never_generated_is_reported(check_protos, tree):
+def test_a_proto_that_was_never_compiled_is_reported(check_protos, tree):
     assert any("peer.proto: new" in line for line in check_protos.differences(tree))
 
 

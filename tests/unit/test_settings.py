@@ -1,4 +1,4 @@
-"""Options and settings do what they say, or are refused by name before anything is done."""
+"""Tests of option validation: invalid options and settings are rejected by name before any work is done."""
 
 import subprocess
 import sys
@@ -31,7 +31,7 @@ def synod(*arguments: str, **options):
     ],
     ids=" ".join,
 )
-def test_what_is_no_number_lies_in_no_range(arguments):
+def test_nan_is_rejected_by_numeric_options(arguments):
     result = synod(*arguments)
     assert result.exit_code == 2
     assert "nan is not a number" in result.stderr
@@ -49,7 +49,7 @@ def test_what_is_no_number_lies_in_no_range(arguments):
         ("import_module('replica.cli').main(['data', 'read', 'a@1.0.0', '--endpoints', 'memory:'])", "numpy", "data"),
     ],
 )
-def test_what_a_plain_installation_lacks_is_named_with_its_extra(call, missing, extra):
+def test_a_missing_optional_dependency_names_its_extra(call, missing, extra):
     program = f"""import sys
 sys.modules[{missing!r}] = None
 from importlib import import_module
@@ -61,7 +61,7 @@ from replica.metadata import Metadata
     assert done.stderr.rstrip().endswith(f"needs the extra {extra!r}: pip install 'synod[{extra}]'")
 
 
-def test_of_a_value_that_is_too_long_no_more_is_read_than_shows_it(tmp_path):
+def test_an_oversized_value_is_rejected_with_its_source(tmp_path):
     (tmp_path / "long").write_bytes(bytes((2 << 20) + 1))
     for arguments, source in (((), "standard input"), (("--file", str(tmp_path / "long")), "long")):
         result = synod("put", "k", *arguments, "--endpoints", "memory:", input=bytes(3 << 20))
@@ -69,7 +69,7 @@ def test_of_a_value_that_is_too_long_no_more_is_read_than_shows_it(tmp_path):
         assert f"{source} has more" in result.stderr
 
 
-def test_the_files_of_a_cluster_are_found_from_every_folder(tmp_path, monkeypatch):
+def test_a_cluster_finds_its_files_from_any_working_directory(tmp_path, monkeypatch):
     (tmp_path / "own.py").write_text("from replica.consensus.raft import PROTOCOL\n")
     (tmp_path / "own.toml").write_text('[regions]\nnames = ["a", "b"]\n[round_trip_ms]\n"a.b" = 2\n')
     monkeypatch.chdir(tmp_path)
@@ -88,17 +88,17 @@ def test_regions_may_have_dots_in_their_names(tmp_path):
     assert load_topology(str(file)).round_trip("eu.west", "St. Gallen") == 2.5
 
 
-def test_a_certificate_names_hosts_as_clients_look_for_them(tmp_path):
+def test_certificate_host_names_are_normalised_and_validated(tmp_path):
     from cryptography import x509
 
-    authority = CertificateAuthority(tmp_path)
-    made = authority.replica(1, ["zürich.example", "*.example.org", "[::1]", "10.0.0.1"])
+    ca = CertificateAuthority(tmp_path)
+    made = ca.replica(1, ["zürich.example", "*.example.org", "[::1]", "10.0.0.1"])
     certificate = x509.load_pem_x509_certificate(made.certificate.read_bytes())
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert set(names.get_values_for_type(x509.DNSName)) > {"xn--zrich-kva.example", "*.example.org"}
     for host in ("localhost,10.0.0.1", "my host", "example.org:7001", "https://example.org", ""):
         with pytest.raises(CertificateError, match="is not a valid host"):
-            authority.replica(2, [host])
+            ca.replica(2, [host])
     assert not (tmp_path / "replica-2.pem").exists()
 
 
@@ -112,7 +112,7 @@ def test_a_certificate_names_hosts_as_clients_look_for_them(tmp_path):
     ],
     ids=lambda value: value[-2] if isinstance(value, tuple) else "",
 )
-def test_what_cannot_be_is_refused_by_the_name_of_its_option(tmp_path, monkeypatch, arguments, reason):
+def test_an_invalid_value_is_rejected_with_the_name_of_its_option(tmp_path, monkeypatch, arguments, reason):
     monkeypatch.chdir(tmp_path)
     result = synod(*arguments)
     assert result.exit_code in {1, 2}
@@ -129,7 +129,7 @@ def test_what_cannot_be_is_refused_by_the_name_of_its_option(tmp_path, monkeypat
     ],
     ids=lambda options: options[-2],
 )
-def test_a_console_that_cannot_serve_says_so_in_a_line_before_it_names_its_address(options):
+def test_a_misconfigured_console_fails_in_one_line_before_printing_its_address(options):
     result = synod("console", "--port", "0", "--endpoints", "memory:", *options)
     assert result.exit_code == 2
     assert result.stdout == ""
@@ -137,20 +137,20 @@ def test_a_console_that_cannot_serve_says_so_in_a_line_before_it_names_its_addre
     assert "a:1;b:1" in result.stderr or "nowhere" in result.stderr
 
 
-def test_a_console_may_be_told_its_name_as_an_address():
+def test_the_console_accepts_allowed_hosts_as_urls():
     names = ("https://Console.example:8400/runs", "other.example:1", "plain.example")
     hosts = Settings(endpoints="memory:", allowed_hosts=names).hosts
     assert hosts >= {"console.example", "other.example", "plain.example"}
 
 
-def test_who_changes_members_is_told_that_the_variable_of_clients_does_not_count(tmp_path):
+def test_member_commands_explain_that_they_ignore_synod_endpoints(tmp_path):
     result = synod("member", "list", "--folder", str(tmp_path), env={"SYNOD_ENDPOINTS": "here:7001"})
     assert result.exit_code == 1
     assert "--endpoints here:7001" in result.stderr
 
 
 @pytest.mark.parametrize(("value", "shows"), [("1", True), ("yes", True), ("0", False), ("false", False), ("", False)])
-def test_a_traceback_is_shown_to_who_asks_for_it(monkeypatch, value, shows):
+def test_a_traceback_is_shown_only_with_synod_debug(monkeypatch, value, shows):
     def broken(*_):
         raise RuntimeError("broken")
 
@@ -173,7 +173,7 @@ def test_a_traceback_is_shown_to_who_asks_for_it(monkeypatch, value, shows):
     ],
     ids=lambda arguments: " ".join(arguments[:2]),
 )
-def test_a_place_where_nothing_can_be_written_is_refused_before_the_work(tmp_path, arguments):
+def test_an_unwritable_output_path_is_rejected_before_the_work_starts(tmp_path, arguments):
     file = tmp_path / "file"
     file.write_text("a,b\n1,2\n")
     result = synod(*(each.format(file) for each in arguments))

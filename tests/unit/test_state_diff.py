@@ -17,10 +17,10 @@ def test_the_first_difference_is_the_earliest_by_revision():
     )
 
 
-def test_a_key_that_is_missing_or_too_many_is_absent_on_the_other_side():
+def test_a_missing_or_extra_key_is_reported_as_absent():
     assert first_difference([], [item(b"a", b"1", 3)]).startswith("from revision 3 on: key b'a' is absent, not b'1'")
     assert first_difference([item(b"a", b"1", 3)], []).endswith("not absent")
 
 
-def test_what_differs_in_no_key_is_said_to_be_elsewhere():
+def test_a_difference_outside_the_keys_is_reported_as_such():
     assert "not in any key" in first_difference([item(b"a", b"1", 3)], [item(b"a", b"1", 3)])

@@ -1,4 +1,4 @@
-"""What is named in errors, logs and hints is text: no terminal obeys it, and a shell reads it as it was meant."""
+"""Tests that errors, logs and hints escape terminal control characters, and quote suggested shell commands."""
 
 import shlex
 
@@ -11,11 +11,11 @@ from replica.node.config import LogConfig
 from replica.node.telemetry.logs import make_logger
 from replica.wire.v1.admin_pb2 import StatusReply
 
-ODD = "esc\x1b[31m bidi\u202eabc\nError: two"
+UNSAFE_TEXT = "esc\x1b[31m bidi\u202eabc\nError: two"
 
 
-def shown(*arguments: str) -> str:
-    """What a terminal gets."""
+def terminal_output(*arguments: str) -> str:
+    """Run `synod` and return everything that a terminal would receive."""
     result = CliRunner().invoke(main, arguments, color=True)
     return result.stdout + result.stderr
 
@@ -30,27 +30,27 @@ def shown(*arguments: str) -> str:
         "model disagreements {}", "cluster up --folder {}/c --topology {}/t.toml", "md import {} --endpoints memory:",
     ],
 )  # fmt: skip
-def test_no_refusal_sends_a_terminal_what_it_obeys(tmp_path, monkeypatch, command):
-    folder = tmp_path / ODD.replace("/", "")
-    folder.mkdir()
+def test_error_messages_escape_control_characters(tmp_path, monkeypatch, command):
+    directory = tmp_path / UNSAFE_TEXT.replace("/", "")
+    directory.mkdir()
     for name in ("history.jsonl", "table.csv", "t.toml"):
-        (folder / name).write_text(f"{ODD.splitlines()[0]},x\n", encoding="utf-8")
+        (directory / name).write_text(f"{UNSAFE_TEXT.splitlines()[0]},x\n", encoding="utf-8")
     monkeypatch.chdir(tmp_path)
-    found = shown(*(word.format(folder.name, folder.name) for word in command.split()))
+    found = terminal_output(*(word.format(directory.name, directory.name) for word in command.split()))
     assert "\\x1b[31m" in found
     assert [each for each in found if each not in "\n\t" and not each.isprintable()] == []
     assert "\nError: two" not in found
 
 
-def test_lines_of_our_own_stay_lines(tmp_path):
+def test_line_breaks_in_the_message_itself_are_kept(tmp_path):
     (tmp_path / "own.py").write_text("PROTOCOL = 1 / 0\n")
-    assert "\n  at " in shown("simulate", "--protocol", f"{tmp_path}/own.py:PROTOCOL")
-    assert "\n\tread" in shown("token", "x", "--name", "me")
+    assert "\n  at " in terminal_output("simulate", "--protocol", f"{tmp_path}/own.py:PROTOCOL")
+    assert "\n\tread" in terminal_output("token", "x", "--name", "me")
 
 
-def test_a_log_for_people_shows_names_and_does_not_obey_them(capsys):
-    logger = make_logger(LogConfig(), cluster=ODD, replica=1)
-    logger.info(ODD, by="esc\x1b[31m", why=ValueError(ODD))
+def test_the_text_log_escapes_control_characters(capsys):
+    logger = make_logger(LogConfig(), cluster=UNSAFE_TEXT, replica=1)
+    logger.info(UNSAFE_TEXT, by="esc\x1b[31m", why=ValueError(UNSAFE_TEXT))
     try:
         raise ValueError("esc\x1b[31m")
     except ValueError:
@@ -61,10 +61,10 @@ def test_a_log_for_people_shows_names_and_does_not_obey_them(capsys):
     assert "Traceback" in found
 
 
-def test_a_command_to_be_typed_can_be_typed():
-    present = StatusReply(cluster="my lab", protocol="my folder/own.py:PROTOCOL")
+def test_a_suggested_command_is_shell_quoted():
+    present = StatusReply(cluster="my lab", protocol="my directory/own.py:PROTOCOL")
     present.members.add(replica=1, peer_address="[::1]:7101", client_address="[::1]:7001")
     command = _how_to_start(present, "[::1]:7002", "[::1]:7102", None).partition("for example: ")[2]
     words = shlex.split(command)
     assert words[words.index("--cluster") + 1] == "my lab"
-    assert words[words.index("--protocol") + 1] == "my folder/own.py:PROTOCOL"
+    assert words[words.index("--protocol") + 1] == "my directory/own.py:PROTOCOL"

@@ -1,4 +1,4 @@
-"""Text files as people save them, and what programs print."""
+"""Tests of text file decoding (`replica.textfiles`) and output escaping (`replica.output`)."""
 
 import json
 
@@ -21,9 +21,9 @@ TEXT = 'name = "Zürich 🚀"\nrows = 1\n'
         TEXT.replace("\n", "\r\n").encode(),
         TEXT.replace("\n", "\r").encode("utf-8-sig"),
     ],
-    ids=["utf-8", "mark", "utf-16", "utf-16-be", "utf-32", "windows line ends", "old line ends"],
+    ids=["utf-8", "bom", "utf-16", "utf-16-be", "utf-32", "windows line ends", "old line ends"],
 )
-def test_a_file_is_read_alike_however_it_was_saved(tmp_path, content):
+def test_encoding_and_line_endings_do_not_change_what_is_read(tmp_path, content):
     file = tmp_path / "settings.toml"
     file.write_bytes(content)
     assert read_text(file) == TEXT
@@ -38,27 +38,27 @@ def test_a_file_is_read_alike_however_it_was_saved(tmp_path, content):
         ("rows = 1".encode("utf-16-le"), "zero bytes"),
         (b"\xff\xfe" + b"odd", "begins as UTF-16"),
     ],
-    ids=["code page", "utf-16 without a mark", "ascii in utf-16 without a mark", "half a character"],
+    ids=["code page", "utf-16 without a bom", "ascii in utf-16 without a bom", "half a character"],
 )
-def test_what_cannot_be_known_is_refused_by_name_with_what_to_do(content, cause):
+def test_an_undetectable_encoding_is_rejected_with_the_file_name_and_advice(content, cause):
     with pytest.raises(TextFileError, match=rf"settings\.toml: .*{cause}.*save it as UTF-8$"):
         decode_text(content, "settings.toml")
 
 
 @pytest.mark.parametrize("text", ["rows = ", "a = " + "[" * 5000])
-def test_what_is_no_toml_is_refused_by_name(tmp_path, text):
+def test_invalid_toml_is_rejected_with_the_file_name(tmp_path, text):
     file = tmp_path / "settings.toml"
     file.write_text(text)
     with pytest.raises(TextFileError, match=r"settings\.toml: is not TOML"):
         read_toml(file)
 
 
-def test_a_space_that_only_looks_like_one_is_named_with_its_line():
+def test_a_no_break_space_is_reported_with_its_line():
     with pytest.raises(TextFileError, match="line 2 has a no-break space"):
         parse_toml("a = 1\nb\u00a0= 2\n", "some.toml")
 
 
-def test_an_ending_in_capitals_is_an_ending():
+def test_the_toml_extension_is_case_insensitive():
     assert is_toml_name("LAN.TOML")
     assert not is_toml_name("toml")
 
@@ -76,10 +76,10 @@ def test_an_ending_in_capitals_is_an_ending():
         ("tag \U000e0041", "tag \\U000e0041"),
     ],
 )
-def test_a_terminal_shows_other_peoples_text_and_does_not_obey_it(text, shown):
+def test_printable_escapes_only_control_and_invisible_characters(text, shown):
     assert printable(text) == shown
 
 
-def test_json_has_no_numbers_that_are_none():
+def test_non_finite_numbers_become_null_in_json():
     line = json_text({"a": [1.5, float("nan")], "b": (float("inf"), {"c": float("-inf")}), "d": True})
     assert json.loads(line, parse_constant=pytest.fail) == {"a": [1.5, None], "b": [None, {"c": None}], "d": True}

@@ -1,4 +1,4 @@
-"""Files as people, Windows and spreadsheets save them: each is read alike, or refused by its name with what to do."""
+"""Tests of user-supplied input: file encodings and line endings, environment variables, and mistyped arguments."""
 
 import json
 import subprocess
@@ -70,9 +70,9 @@ def path_bytes(path):
         lambda text: (text + "\n \n\n").encode(),
         lambda text: text.rstrip().encode(),
     ],
-    ids=["mark", "utf-16", "windows line ends", "old line ends", "blank end", "no line end"],
+    ids=["bom", "utf-16", "windows line ends", "old line ends", "blank end", "no line end"],
 )
-def test_a_file_is_read_alike_however_it_was_saved(tmp_path, name, save):
+def test_encoding_and_line_endings_do_not_change_what_is_read(tmp_path, name, save):
     text, read, _ = READERS[name]
     plain, saved = tmp_path / "plain.toml", tmp_path / name
     plain.write_bytes(text.encode())
@@ -81,7 +81,7 @@ def test_a_file_is_read_alike_however_it_was_saved(tmp_path, name, save):
 
 
 @pytest.mark.parametrize("name", READERS)
-def test_another_encoding_is_refused_with_what_to_do(tmp_path, name):
+def test_an_unsupported_encoding_is_rejected_with_advice(tmp_path, name):
     text, read, error = READERS[name]
     saved = tmp_path / name
     saved.write_bytes(text.encode("cp1252"))
@@ -90,7 +90,7 @@ def test_another_encoding_is_refused_with_what_to_do(tmp_path, name):
     assert name in str(caught.value) or error is HistoryError
 
 
-def test_the_file_of_a_cluster_may_have_been_saved_again(tmp_path):
+def test_a_cluster_layout_saved_as_utf_16_is_read(tmp_path):
     made = layout.ClusterLayout(cluster="Zürich", driver="process", protocol="raft")
     layout.save(tmp_path, made)
     file = tmp_path / layout.FILE_NAME
@@ -98,7 +98,7 @@ def test_the_file_of_a_cluster_may_have_been_saved_again(tmp_path):
     assert layout.load(tmp_path) == made
 
 
-def test_the_locale_of_the_machine_decides_nothing(tmp_path):
+def test_the_locale_does_not_affect_decoding(tmp_path):
     file = tmp_path / "topology.toml"
     file.write_text(TOPOLOGY, encoding="utf-8")
     program = (
@@ -115,7 +115,7 @@ def test_the_locale_of_the_machine_decides_nothing(tmp_path):
     assert done.stdout == rb"['z\xfcrich', 'basel']" + b"\n", done.stderr
 
 
-def test_a_history_that_ends_early_says_so_with_blank_lines_behind_it():
+def test_a_truncated_history_is_detected_despite_trailing_blank_lines():
     with pytest.raises(HistoryError, match="truncated"):
         parse_history(HISTORY.encode().rpartition(b'{"type": "end"')[0] + b"\n\n")
 
@@ -127,7 +127,7 @@ def synod(*arguments, **environment):
     return CliRunner().invoke(main, arguments, env=environment)
 
 
-def test_a_folder_is_not_taken_for_the_identity_of_a_cluster(tmp_path):
+def test_a_path_in_the_environment_does_not_override_the_cluster_identity(tmp_path):
     file = tmp_path / "node.toml"
     file.write_text(NODE)
     result = synod("serve", "--config", str(file), "--check-config", SYNOD_CLUSTER="/srv/lab")
@@ -141,16 +141,16 @@ def test_a_folder_is_not_taken_for_the_identity_of_a_cluster(tmp_path):
         assert synod("serve", "--config", str(file), "--check-config", *arguments, **environment).exit_code == 0
 
 
-def test_a_folder_is_no_identity_for_a_replica_that_begins(tmp_path):
+def test_a_new_replica_rejects_a_directory_as_its_cluster_identity(tmp_path):
     (tmp_path / "node.toml").write_text(NODE.replace('cluster = "Zürich"\n', ""), encoding="utf-8")
-    asked = ("serve", "--check-config", "--config", str(tmp_path / "node.toml"), "--data", str(tmp_path / "data"))
-    result = synod(*asked, SYNOD_CLUSTER=str(tmp_path))
+    arguments = ("serve", "--check-config", "--config", str(tmp_path / "node.toml"), "--data", str(tmp_path / "data"))
+    result = synod(*arguments, SYNOD_CLUSTER=str(tmp_path))
     assert result.exit_code == 2
     assert "--cluster NAME" in result.stderr
-    assert synod(*asked, SYNOD_CLUSTER="prod/eu").exit_code == 0
+    assert synod(*arguments, SYNOD_CLUSTER="prod/eu").exit_code == 0
     (tmp_path / "data").mkdir()
-    (tmp_path / "data" / "FORMAT").touch()  # it has begun, by whatever name
-    assert synod(*asked, SYNOD_CLUSTER=str(tmp_path)).exit_code == 0
+    (tmp_path / "data" / "FORMAT").touch()  # already formatted, so any name is accepted
+    assert synod(*arguments, SYNOD_CLUSTER=str(tmp_path)).exit_code == 0
 
 
 @pytest.mark.parametrize(
@@ -162,7 +162,7 @@ def test_a_folder_is_no_identity_for_a_replica_that_begins(tmp_path):
         ("SYNOD_REPLICAS", "SYNOD_REPLICA"),
     ],
 )
-def test_a_misspelt_variable_is_told_of_with_the_nearest(variable, nearest):
+def test_a_misspelt_variable_gets_a_warning_with_the_closest_name(variable, nearest):
     result = synod("version", **{variable: "x"})
     assert result.exit_code == 0
     assert f"{variable} has no effect" in result.stderr
@@ -177,7 +177,7 @@ def test_a_misspelt_variable_is_told_of_with_the_nearest(variable, nearest):
         "SYNOD_CLUSTER", "SYNOD_LISTEN_CLIENT", "SYNOD_TOKEN", "SYNODIC",
     ],
 )  # fmt: skip
-def test_other_variables_are_let_pass(variable):
+def test_other_variables_get_no_warning(variable):
     assert synod("version", **{variable: "x"}).stderr == ""
 
 
@@ -207,7 +207,7 @@ def test_a_negative_value_gets_a_hint():
 
 
 @pytest.mark.parametrize("seconds", ["inf", "nan", "1e300"])
-def test_a_lease_that_never_ends_is_refused(seconds):
+def test_an_infinite_lease_is_rejected(seconds):
     result = synod("lease", "grant", seconds, "--endpoints", "memory:")
     assert result.exit_code == 2
     assert "Traceback" not in result.output
@@ -220,5 +220,5 @@ def test_a_missing_module_names_the_extra():
     assert "extra 'bench'" in str(CommandUnavailableError("bench", error))
     assert "extra 'certs'" in missing_extra(ModuleNotFoundError(name="cryptography"))
     assert "extra 'examples'" in missing_extra(ModuleNotFoundError(name="sklearn.datasets"))
-    assert missing_extra(ModuleNotFoundError(name="nobodys")) == ""
+    assert missing_extra(ModuleNotFoundError(name="unknown")) == ""
     assert missing_extra(ImportError("broken")) == ""

@@ -1,36 +1,32 @@
-"""An emulated machine whose power can be cut.
+"""A QEMU virtual machine whose power can be cut, for testing durability.
 
-Theory of operation
--------------------
-Killing a process proves nothing about syncing: what it wrote stays in the kernel's page cache and reaches the disk
-later. Only a machine that loses its memory tells a store that syncs from one that does not. Here the machine is a
-virtual one under software emulation (qemu with TCG; no hardware virtualisation, no privileges), and three layers lie
-between a program in it and the bytes that outlive it:
+Killing a process proves nothing about syncing: its writes stay in the kernel's page cache and reach the disk later.
+Only a machine that loses its memory distinguishes a store that syncs from one that does not. This machine uses software
+emulation (TCG), so it needs neither hardware virtualisation nor privileges. A write passes three layers:
 
-1. the guest's page cache. It is qemu's memory: a cut loses it, always.
-2. the drive's volatile write cache (`VolatileCache`). The guest's disk is served over NBD by this process, which holds
-   written sectors back until the guest sends FLUSH. At a cut a subset of the sectors still held survives: none, all, or
-   a seeded random choice. That is all a drive promises; it tears writes, and reorders those with no flush between.
-3. the image file. What reached it is kept; the host does not lose power, so there is no fourth layer.
+1. The guest's page cache. It is in QEMU's memory, so a cut always loses it.
+2. The drive's volatile write cache (`VolatileCache`). This process serves the guest's disk over NBD, and caches written
+   sectors until the guest sends FLUSH. At a cut, a subset of them survives: none, all, or a seeded random choice. Like
+   a real drive, it tears writes, and reorders those that no flush separates.
+3. The image file, which is durable because the host never loses power.
 
-What the guest sees: the host's root file system read-only (9p), so programs and packages need no image of their own;
-the data disk at `DATA_FOLDER` (ext4, its journal replayed at mount); a folder shared with the host at
-`EXCHANGE_FOLDER`; loopback. `/run` is its own memory (`TMPDIR` and `HOME` are there).
+The guest mounts the host's root file system read-only (9p), so programs and packages need no image. It has the data
+disk at `DATA_DIRECTORY` (ext4, journal replayed at mount), a directory shared with the host at `EXCHANGE_DIRECTORY`,
+and loopback. `/run`, which contains `TMPDIR` and `HOME`, is a tmpfs.
 
-What the host keeps: the lines that the command wrote to standard output. They leave through a port that has to do with
-neither the disk nor the guest's memory, so they are the record of what was acknowledged. A line cut off in the middle
-does not count. Lines that had not left the guest at the cut are missing, never the other way round: a recorded
-acknowledgement was made before the cut.
+The host records the command's standard output, through a port that is independent of the disk and the guest's memory.
+These lines are the record of acknowledgements. A partial line does not count. Lines still in the guest at the cut are
+lost, but every recorded acknowledgement was made before the cut.
 
-What this does not model: a drive that loses flushed data, sectors that rot, and the host's own failure.
+Not modelled: a drive that loses flushed data, bit rot, and failure of the host.
 """
 
 from tests.support.emulator.cache import VolatileCache
 from tests.support.emulator.disk import Disk
 from tests.support.emulator.errors import EmulatorError, EmulatorUnavailable, MachineEnded
 from tests.support.emulator.machine import (
-    DATA_FOLDER,
-    EXCHANGE_FOLDER,
+    DATA_DIRECTORY,
+    EXCHANGE_DIRECTORY,
     Emulator,
     Machine,
     Outcome,
@@ -46,8 +42,8 @@ __all__ = [
     "Writeback",
     "Disk",
     "VolatileCache",
-    "DATA_FOLDER",
-    "EXCHANGE_FOLDER",
+    "DATA_DIRECTORY",
+    "EXCHANGE_DIRECTORY",
     "EmulatorError",
     "EmulatorUnavailable",
     "MachineEnded",

@@ -1,4 +1,4 @@
-"""The volatile write cache of a drive: what was written but not flushed may be lost when the power goes.
+"""Model of a drive's volatile write cache, which may lose unflushed writes in a power cut.
 
 The rules, which are those of ATA, NVMe and virtio-blk drives with a write-back cache:
 
@@ -7,7 +7,7 @@ The rules, which are those of ATA, NVMe and virtio-blk drives with a write-back 
 - a sector (512 bytes) is atomic, and nothing larger is;
 - the drive may make held sectors durable at any time and in any order. At a cut, any subset of them may have survived.
 
-Of a sector written twice between flushes only the later content is a candidate to survive, besides the flushed one.
+If a sector is written twice between flushes, either the later or the flushed content survives, never the earlier.
 """
 
 import random
@@ -17,22 +17,22 @@ from typing import BinaryIO
 
 SECTOR_BYTES = 512
 CACHE_BYTES_MAX = 64 << 20
-"""A drive's memory is finite: when this much is held, all of it is made durable, as a real drive may at any time."""
+"""Cache capacity. Beyond it everything is written back, as a real drive may do at any time."""
 
 
 @dataclass(frozen=True, slots=True)
 class CacheLoss:
-    """What a cut found in the cache, in sectors of 512 bytes."""
+    """The number of sectors that were cached at a cut, and how many of them survived."""
 
     held: int
     survived: int
 
 
 class VolatileCache:
-    """A drive in front of an image file. Safe to use from several threads; each operation is atomic against `cut`.
+    """A write cache in front of an image file. Thread-safe; each operation is atomic with respect to `cut`.
 
-    `honours_flush = False` makes a drive that lies: it confirms flushes, and keeps nothing until it is closed.
-    It exists to show that a test notices.
+    With `honours_flush=False` the drive acknowledges flushes but persists nothing until it is closed, to show that a
+    test detects this.
     """
 
     def __init__(self, image: BinaryIO, *, honours_flush: bool = True) -> None:
@@ -47,7 +47,7 @@ class VolatileCache:
         self.flushes = 0
 
     def read(self, offset: int, length: int) -> bytes:
-        """`length` bytes from `offset`, at whatever alignment. Raises PowerLost after a cut."""
+        """Read `length` bytes at `offset`, with any alignment. Raises PowerLost after a cut."""
         with self._lock:
             self._assert_powered()
             first = offset // SECTOR_BYTES
@@ -64,7 +64,7 @@ class VolatileCache:
             return bytes(content[start : start + length])
 
     def write(self, offset: int, content: bytes, *, durable: bool = False) -> None:
-        """Holds whole sectors; with `durable` (FUA) they bypass the cache. Raises PowerLost after a cut."""
+        """Cache whole sectors, or persist them if `durable` (FUA). Raises PowerLost after a cut."""
         if offset % SECTOR_BYTES or len(content) % SECTOR_BYTES:
             raise ValueError(f"a write of {len(content)} bytes at {offset} is not whole sectors")
         with self._lock:
@@ -79,7 +79,7 @@ class VolatileCache:
                 self._make_durable(list(self._held))
 
     def flush(self) -> None:
-        """Makes all that is held durable. Raises OSError if told to fail, PowerLost after a cut."""
+        """Persist all cached sectors. Raises OSError after `fail_flushes`, PowerLost after a cut."""
         with self._lock:
             self._assert_powered()
             if self._dies_at_flush and self._held:
@@ -87,61 +87,61 @@ class VolatileCache:
                 self._died.set()
                 raise PowerLost
             if self._flush_fails:
-                raise OSError("the drive was told to fail flushes")
+                raise OSError("injected flush failure")
             self.flushes += 1
             if self._honours_flush:
                 self._make_durable(list(self._held))
 
     def fail_flushes(self) -> None:
-        """From now on a flush fails and keeps nothing; reads and writes go on."""
+        """Make every later flush fail without persisting anything. Reads and writes still work."""
         with self._lock:
             self._flush_fails = True
 
     def power_down_at_flush(self, timeout_s: float) -> bool:
-        """Loses power at the next flush of anything, before it is done. Returns whether one came in time."""
+        """Lose power just before the next non-empty flush. Return True if one arrived in time."""
         with self._lock:
             self._dies_at_flush = True
         return self._died.wait(timeout_s)
 
     def power_down(self) -> None:
-        """From now on every operation raises PowerLost. What is held stays undecided until `cut`."""
+        """Make every later operation raise PowerLost. `cut` decides which cached sectors survive."""
         with self._lock:
             self._down = True
 
     def cut(self, *, surviving: float, seed: int) -> CacheLoss:
-        """Powers down; each held sector survives with probability `surviving`, the others are lost."""
+        """Power down, and persist each cached sector with probability `surviving`."""
         with self._lock:
             self._down = True
-            chance = random.Random(seed)
+            rng = random.Random(seed)
             sectors = sorted(self._held)
-            survivors = [sector for sector in sectors if chance.random() < surviving]
+            survivors = [sector for sector in sectors if rng.random() < surviving]
             self._make_durable(survivors)
             self._held.clear()
             return CacheLoss(held=len(sectors), survived=len(survivors))
 
     def close(self) -> None:
-        """An orderly power-down: what is held becomes durable."""
+        """Power down cleanly, persisting all cached sectors."""
         with self._lock:
             self._down = True
             self._make_durable(list(self._held))
 
     def _make_durable(self, sectors: range | list[int]) -> None:
-        # Runs of sectors are one write each; the image is unbuffered, and its page cache outlives the guest.
-        run: list[bytes] = []
+        # One write per contiguous extent. The image is unbuffered, and the host's page cache outlives the guest.
+        extent: list[bytes] = []
         start = 0
         for sector in sorted(sectors):
-            if run and sector != start + len(run):
-                self._write_run(start, run)
-                run = []
-            if not run:
+            if extent and sector != start + len(extent):
+                self._write_extent(start, extent)
+                extent = []
+            if not extent:
                 start = sector
-            run.append(self._held.pop(sector))
-        if run:
-            self._write_run(start, run)
+            extent.append(self._held.pop(sector))
+        if extent:
+            self._write_extent(start, extent)
 
-    def _write_run(self, start: int, run: list[bytes]) -> None:
+    def _write_extent(self, start: int, extent: list[bytes]) -> None:
         self._image.seek(start * SECTOR_BYTES)
-        content = b"".join(run)
+        content = b"".join(extent)
         written = self._image.write(content)
         assert written == len(content), "a short write to the image: is the host's disk full?"
 
@@ -151,4 +151,4 @@ class VolatileCache:
 
 
 class PowerLost(Exception):
-    """The drive has no power: the operation has no answer, not even an error."""
+    """The drive has no power, so the request gets no reply, not even an error."""

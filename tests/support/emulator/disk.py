@@ -16,13 +16,13 @@ DISK_BYTES_MIN = 16 << 20  # below this mkfs makes no journal, and there would b
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """The image at `path`. It outlives machines: boot the same disk again to see what a cut left."""
+    """A disk image. It outlives machines: boot it again to see what survived a cut."""
 
     path: Path
 
     @classmethod
     def create(cls, path: Path, size_bytes: int) -> "Disk":
-        """Makes and formats an image; the file is sparse. Raises FileExistsError, EmulatorError."""
+        """Create and format a sparse image. Raises FileExistsError, EmulatorError."""
         if size_bytes < DISK_BYTES_MIN or size_bytes % SECTOR_BYTES:
             raise ValueError(
                 f"a disk is a multiple of {SECTOR_BYTES} bytes and at least {DISK_BYTES_MIN}: {size_bytes}"
@@ -42,7 +42,7 @@ class Disk:
         return cls(path)
 
     def attach(self) -> BinaryIO:
-        """The image, opened for one machine alone. Raises EmulatorError while another machine has it."""
+        """Open the image with an exclusive lock. Raises EmulatorError if another machine holds it."""
         image = self.path.open("r+b", buffering=0)
         try:
             fcntl.flock(image, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -54,10 +54,10 @@ class Disk:
     def size_bytes(self) -> int:
         return os.stat(self.path).st_size
 
-    def complaints(self) -> str:
-        """What e2fsck finds wrong after a clean shutdown, nothing if the file system is sound. Changes nothing.
+    def fsck_errors(self) -> str:
+        """Return the errors that a read-only e2fsck finds, or an empty string.
 
-        After a cut the journal has not been replayed yet: boot once, then ask.
+        Call it after a clean shutdown. After a cut, boot once first to replay the journal.
         """
         checked = subprocess.run(
             [program("e2fsck"), "-f", "-n", str(self.path)], capture_output=True, text=True, check=False

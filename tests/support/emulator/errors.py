@@ -1,8 +1,8 @@
-"""What can go wrong with an emulated machine. A deadline that passes is the built-in TimeoutError."""
+"""Exceptions of the emulated machine. Timeouts raise the built-in TimeoutError."""
 
 
 class EmulatorError(Exception):
-    """The emulated machine, or what it is built from, did not do what was asked."""
+    """The emulated machine, or a tool that it depends on, failed."""
 
 
 class EmulatorUnavailable(EmulatorError):
@@ -10,4 +10,4 @@ class EmulatorUnavailable(EmulatorError):
 
 
 class MachineEnded(EmulatorError):
-    """The machine went down before it said what was waited for; the message carries its last words."""
+    """The machine stopped before the awaited event. The message includes the end of its logs."""

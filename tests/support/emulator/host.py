@@ -1,4 +1,4 @@
-"""What the host lends to the emulated machine: programs, a kernel, and the initramfs made from its modules."""
+"""Host prerequisites of the emulated machine: finds programs and a kernel, and builds the initramfs."""
 
 import gzip
 import hashlib
@@ -23,7 +23,7 @@ HOW_TO_INSTALL = "tests/support/emulator/install.sh installs it"
 
 
 def program(name: str) -> str:
-    """The path of a program, also where only root's PATH has it. Raises EmulatorUnavailable."""
+    """Return a program's path, also searching the sbin directories. Raises EmulatorUnavailable."""
     path = shutil.which(name, path=os.pathsep.join((os.environ.get("PATH", os.defpath), "/usr/sbin", "/sbin")))
     if path is None:
         raise EmulatorUnavailable(f"{name} is missing; {HOW_TO_INSTALL}")
@@ -39,7 +39,7 @@ class Kernel:
 
     @classmethod
     def newest(cls) -> "Kernel":
-        """The newest readable kernel in /boot that has its modules. Raises EmulatorUnavailable."""
+        """Return the newest readable kernel in /boot that has modules. Raises EmulatorUnavailable."""
         found = [
             cls(image, release)
             for image in Path("/boot").glob("vmlinuz-*")
@@ -54,7 +54,7 @@ class Kernel:
 
 
 def require() -> Kernel:
-    """The kernel to boot. Raises EmulatorUnavailable, with the reason, where machines cannot be emulated."""
+    """Return the kernel to boot. Raises EmulatorUnavailable if a prerequisite is missing."""
     if platform.system() != "Linux" or platform.machine() != "x86_64":
         raise EmulatorUnavailable("the emulated machine needs Linux on x86_64: it runs the host's own programs")
     for name in PROGRAMS:
@@ -72,31 +72,31 @@ class BootImages:
 
     @classmethod
     def build(cls, kernel: Kernel) -> "BootImages":
-        """Builds both, or takes them from the user's cache folder when nothing they are made from has changed."""
+        """Build both files, or reuse those in the user's cache directory if their inputs are unchanged."""
         busybox = _busybox()
         state = kernel.image.stat()
-        ingredients = [kernel.release, state.st_mtime_ns, busybox.stat().st_mtime_ns, MODULES, INIT.read_text()]
-        key = hashlib.sha256(repr(ingredients).encode()).hexdigest()[:16]
-        folder = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "synod-emulator" / key
-        images = cls(folder / "vmlinux", folder / "initramfs")
-        if folder.exists():
+        inputs = [kernel.release, state.st_mtime_ns, busybox.stat().st_mtime_ns, MODULES, INIT.read_text()]
+        key = hashlib.sha256(repr(inputs).encode()).hexdigest()[:16]
+        directory = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "synod-emulator" / key
+        images = cls(directory / "vmlinux", directory / "initramfs")
+        if directory.exists():
             return images
-        folder.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=folder.parent) as scratch:
+        directory.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=directory.parent) as scratch:
             staged = Path(scratch, "images")
             staged.mkdir()
             (staged / "vmlinux").write_bytes(_decompressed_kernel(kernel.image))
             (staged / "initramfs").write_bytes(_initramfs(kernel, busybox, Path(scratch, "tree")))
             try:
-                staged.rename(folder)
+                staged.rename(directory)
             except OSError:
-                if not folder.exists():  # otherwise another test process was faster, and made the same
+                if not directory.exists():  # otherwise another test process built the same images first
                     raise
         return images
 
 
 def _decompressed_kernel(image: Path) -> bytes:
-    """The ELF kernel inside a bzImage, so that the guest need not decompress it under emulation; else the bzImage.
+    """Extract the ELF kernel from a bzImage, to avoid decompressing under emulation. Fall back to the bzImage.
 
     Layout: Documentation/arch/x86/boot.rst of Linux (setup_sects, payload_offset, payload_length).
     """
@@ -113,8 +113,8 @@ def _decompressed_kernel(image: Path) -> bytes:
 
 
 def _initramfs(kernel: Kernel, busybox: Path, tree: Path) -> bytes:
-    for folder in ("bin", "dev", "host", "modules", "proc", "root", "sys"):
-        (tree / folder).mkdir(parents=True)
+    for directory in ("bin", "dev", "host", "modules", "proc", "root", "sys"):
+        (tree / directory).mkdir(parents=True)
     shutil.copy(busybox, tree / "bin/busybox")
     shutil.copy(INIT, tree / "init")
     (tree / "init").chmod(0o755)
@@ -134,24 +134,24 @@ def _initramfs(kernel: Kernel, busybox: Path, tree: Path) -> bytes:
     return packed.stdout
 
 
-def _insert_modules(kernel: Kernel, folder: Path) -> list[Path]:
-    """Copies the modules and what they depend on, decompressed, and returns them in the order of loading."""
+def _insert_modules(kernel: Kernel, directory: Path) -> list[Path]:
+    """Copy the modules and their dependencies, decompressed, and return them in load order."""
     inserted: dict[Path, None] = {}
     for module in MODULES:
-        shown = subprocess.run(
+        dependencies = subprocess.run(
             [program("modprobe"), "-S", kernel.release, "--show-depends", module],
             capture_output=True,
             text=True,
             check=False,
         )
-        if shown.returncode:
-            raise EmulatorError(f"kernel {kernel.release} has no module {module}: {shown.stderr.strip()}")
-        for line in shown.stdout.splitlines():
+        if dependencies.returncode:
+            raise EmulatorError(f"kernel {kernel.release} has no module {module}: {dependencies.stderr.strip()}")
+        for line in dependencies.stdout.splitlines():
             verb, *rest = line.split()
             if verb != "insmod":
                 continue  # "builtin"
             source = Path(rest[0])
-            target = folder / f"{source.name.partition('.ko')[0]}.ko"
+            target = directory / f"{source.name.partition('.ko')[0]}.ko"
             if target not in inserted:
                 content = source.read_bytes()
                 target.write_bytes(content if content.startswith(b"\x7fELF") else _decompressor(content)(content))
@@ -160,7 +160,7 @@ def _insert_modules(kernel: Kernel, folder: Path) -> list[Path]:
 
 
 def _decompressor(content: bytes) -> Callable[[bytes], bytes]:
-    """By magic number. Raises KeyError for a format that is not known here."""
+    """Select a decompressor by magic number. Raises KeyError for an unknown format."""
     known: dict[bytes, Callable[[bytes], bytes]] = {
         b"\xfd7zXZ\x00": lzma.decompress,
         b"\x1f\x8b": gzip.decompress,

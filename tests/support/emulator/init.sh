@@ -3,7 +3,7 @@
 #
 # The kernel hands its unknown parameters over as environment: EMULATOR_MOUNT (options of the data disk),
 # EMULATOR_WRITEBACK_CS (period of the page cache's writeback, 0: never). Ports, in the order given to qemu:
-#   1 control  the machine's own words to the host: "ready", "failed WHY", "exit STATUS", "unmounted"; one a line
+#   1 control  status messages to the host: "ready", "failed WHY", "exit STATUS", "unmounted"; one a line
 #   2 output   the command's standard input and output
 #   3 errors   the command's standard error
 /bin/busybox --install -s /bin
@@ -35,7 +35,7 @@ wait_for /dev/vport0p1 || poweroff -f
 exec 3<>/dev/vport0p1
 
 nine_p=trans=virtio,version=9p2000.L,msize=512000
-# Nobody changes the host's programs while a machine runs, so the guest may cache them without asking again.
+# The host's programs do not change while a machine runs, so the guest may cache them without revalidation.
 mount -t 9p -o "ro,cache=loose,$nine_p" host /host || fail "cannot mount the host's root"
 mount -t tmpfs -o mode=755 root /root
 for entry in /host/*; do
@@ -59,7 +59,7 @@ mount -t devpts pts dev/pts
 mount -t tmpfs run run
 mkdir -m 1777 run/tmp run/lock
 mkdir run/home
-mount -t 9p -o "cache=none,$nine_p" exchange exchange || fail "cannot mount the exchange folder"
+mount -t 9p -o "cache=none,$nine_p" exchange exchange || fail "cannot mount the exchange directory"
 
 echo "$EMULATOR_WRITEBACK_CS" >/proc/sys/vm/dirty_writeback_centisecs
 if [ "$EMULATOR_WRITEBACK_CS" -eq 0 ]; then
@@ -73,7 +73,7 @@ mount -t ext4 -o "$EMULATOR_MOUNT" /dev/vda data || fail "cannot mount the data 
 ip link set lo up
 hostname emulated
 
-# The host holds the other end of the control port: when it goes, so does this machine.
+# Power off when the host closes its end of the control port.
 (
     cat <&3 >/dev/null
     poweroff -f

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs what the emulated machine of tests/support/emulator.py needs, on Debian or Ubuntu, as root.
+# Installs the prerequisites of the emulated machine, on Debian or Ubuntu, as root.
 #
 #   qemu-system-x86   the emulator (software emulation is enough; /dev/kvm is not used)
 #   linux-image-amd64 a kernel with modules for virtio, 9p and ext4; it is only ever booted inside the emulator
@@ -7,7 +7,7 @@
 #   cpio, kmod        pack the initramfs and resolve its modules
 #   e2fsprogs         formats the guest's data disk
 #
-# Nothing is started and no boot entry is needed. Tests that use the emulator skip, saying so, where it is absent.
+# Nothing is started and no boot entry is needed. Tests that use the emulator are skipped where it is absent.
 set -eu
 
 kernel=linux-image-amd64

@@ -1,4 +1,4 @@
-"""A machine from power on to power off: boot, watch, cut."""
+"""Lifecycle of an emulated machine: boots QEMU, reads the guest's output, and cuts the power."""
 
 import enum
 import os
@@ -21,70 +21,69 @@ from tests.support.emulator.disk import Disk
 from tests.support.emulator.errors import EmulatorUnavailable, MachineEnded
 from tests.support.emulator.nbd import NbdServer
 
-DATA_FOLDER = Path("/data")
-"""Where the guest mounts its disk. Hides a folder of that name on the host, as does the next."""
+DATA_DIRECTORY = Path("/data")
+"""The guest's mount point for its disk. Like the next, it hides a host directory of the same name."""
 
-EXCHANGE_FOLDER = Path("/exchange")
-"""Where the guest sees the host's exchange folder. Writes reach the host at once; no shared mappings (so no LMDB)."""
+EXCHANGE_DIRECTORY = Path("/exchange")
+"""The guest's mount point for the shared directory. Writes reach the host at once; no shared mmap, so no LMDB."""
 
 BOOT_S_MAX = 300.0
 LINE_BYTES_MAX = 1 << 20
 AT_FLUSH_S_MAX = 10.0
-LAST_WORDS_LINES = 20
+LOG_TAIL_LINES = 20
 
 
 _Value = TypeVar("_Value")
 
 
 class Writeback(enum.Enum):
-    """When the guest's kernel writes pages that nobody asked it to sync.
+    """The guest kernel's writeback policy for unsynced pages.
 
     The values are the period of the page cache's writeback in 1/100 s, and of ext4's journal commits in s.
     """
 
     LAZY = (0, 3600)
-    """Practically never. What was not synced is lost at a cut: a missing sync shows every time."""
+    """Practically never. A cut loses all unsynced data, which exposes a missing sync every time."""
 
     ORDINARY = (500, 5)
     """The defaults of Linux."""
 
     EAGER = (5, 1)
-    """All the time, in an order of the kernel's choosing. What was not synced is a patchwork of old and new pages
-    after a cut: trust in unsynced files shows."""
+    """Continuously, in any order. A cut leaves a mix of old and new pages, which exposes reliance on unsynced files."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How a machine that was not cut went down."""
+    """The result of a machine that shut down without a power cut."""
 
     exit_status: int
-    """Of the command, as a shell gives it (128 + signal)."""
+    """The command's exit status, as a shell reports it (128 + signal)."""
 
     unmounted: bool
-    """The data disk was unmounted in order."""
+    """Whether the data disk was unmounted cleanly."""
 
 
 @dataclass(frozen=True, slots=True)
 class PowerCut:
-    """What a cut left and took. Sectors are 512 bytes."""
+    """The result of a power cut. Sectors are 512 bytes."""
 
     lines: tuple[str, ...]
-    """Every whole line of standard output that left the guest before the cut: the record of what was acknowledged."""
+    """The complete lines of standard output that left the guest before the cut."""
 
     sectors_held: int
-    """Written by the guest's kernel and not flushed, when the power went."""
+    """Sectors that the guest's kernel had written but not flushed."""
 
     sectors_survived: int
     flushes: int
-    """Honoured from power on to the cut."""
+    """Flushes completed between boot and the cut."""
 
 
 class Emulator:
-    """Boots emulated machines. Stateless; boot images are cached in the user's cache folder."""
+    """Boots emulated machines. Stateless; boot images are cached in the user's cache directory."""
 
     @staticmethod
     def available() -> str | None:
-        """None if machines can be booted here, else the reason in one line, fit for `pytest.skip`."""
+        """Return None if machines can boot here, else a one-line reason for `pytest.skip`."""
         try:
             host.require()
         except EmulatorUnavailable as reason:
@@ -100,30 +99,29 @@ class Emulator:
         records: Path | None = None,
         exchange: Path | None = None,
         environment: Mapping[str, str] | None = None,
-        working_folder: Path | None = None,
+        working_directory: Path | None = None,
         writeback: Writeback = Writeback.LAZY,
         honours_flush: bool = True,
         cpus: int = 2,
         memory_mib: int = 2048,
-        own_time: bool = False,
+        instruction_clock: bool = False,
     ) -> "Machine":
-        """Powers a machine on, and returns when its command starts.
+        """Boot a machine, and return when its command starts.
 
-        disk: mounted at /data, its journal replayed. One machine at a time.
-        command: a line for the shell, or a program with arguments, as the host's paths name them. It runs as root, with
-            the host's PATH and `environment`. When it ends the machine shuts down.
-        timeout_s: the machine's whole life. One that outlives it is killed, and waiting on it raises TimeoutError.
-        records: a new folder for the machine's logs; by default a temporary one, which is left for inspection.
-        exchange: a folder of the host that the guest sees at /exchange; by default `exchange` among the records.
-        own_time: the guest's clock goes by the instructions that its one processor executes (1 ns each) and, while it
-            has nothing to do, by the host's. A host that is busy with other things makes such a machine slow, and
-            hardly ever late: for tests of what takes how long. A second of work in the guest is 10^9 instructions, for
-            which the host takes several seconds: let it wait rather than poll.
-        working_folder: a path both sides know; by default the host's current folder.
-        writeback: what happens to pages that nobody synced.
-        honours_flush: False for a drive that lies about flushes.
+        - disk: mounted at /data, with its journal replayed. Only one machine can use it at a time.
+        - command: a shell line, or a program with arguments, using host paths. It runs as root, with the host's PATH
+          and `environment`. The machine shuts down when it exits.
+        - timeout_s: the machine's maximum lifetime. After it the machine is killed, and waiting raises TimeoutError.
+        - records: a new directory for the machine's logs; by default a temporary one, which is kept for inspection.
+        - exchange: a host directory that the guest mounts at /exchange; by default `exchange` under `records`.
+        - instruction_clock: use one CPU, and advance the guest's clock by 1 ns per instruction, or with the host's
+          clock while idle. Timings in the guest then barely depend on the host's load. A busy guest second takes the
+          host several seconds, so programs should block instead of polling.
+        - working_directory: a path that exists on both sides; by default the host's current directory.
+        - writeback: the policy for unsynced pages.
+        - honours_flush: False for a drive that acknowledges flushes without persisting.
 
-        Raises EmulatorUnavailable, EmulatorError, MachineEnded (it did not come up) or TimeoutError.
+        Raises EmulatorUnavailable, EmulatorError, MachineEnded (the boot failed) or TimeoutError.
         """
         kernel = host.require()
         images = host.BootImages.build(kernel)
@@ -134,7 +132,7 @@ class Emulator:
         if exchange is None:
             exchange = records / "exchange"
         exchange.mkdir(parents=True, exist_ok=True)
-        (exchange / ".command").write_text(_script(command, environment or {}, working_folder or Path.cwd()))
+        (exchange / ".command").write_text(_script(command, environment or {}, working_directory or Path.cwd()))
         image = disk.attach()
         machine = Machine(
             image=image,
@@ -144,9 +142,9 @@ class Emulator:
                 exchange=exchange,
                 records=records,
                 writeback=writeback,
-                cpus=1 if own_time else cpus,
+                cpus=1 if instruction_clock else cpus,
                 memory_mib=memory_mib,
-                own_time=own_time,
+                instruction_clock=instruction_clock,
             ),
             records=records,
             exchange=exchange,
@@ -162,10 +160,9 @@ class Emulator:
 
 
 class Machine:
-    """A running machine, made by `Emulator.boot`. Its methods block; asyncio programs call them in a thread.
+    """A running machine, created by `Emulator.boot`. Its methods block; asyncio programs call them in a thread.
 
-    As a context manager it kills what is still running at the end. If this process dies, the machine goes down by
-    itself.
+    As a context manager it kills the machine on exit. If this process dies, the machine powers itself off.
     """
 
     def __init__(
@@ -180,10 +177,10 @@ class Machine:
         timeout_s: float,
     ) -> None:
         self.records = records
-        """A folder of the host with console.log (the kernel's), output.log and errors.log (the command's), qemu.log."""
+        """The host directory with console.log (kernel), output.log and errors.log (command), and qemu.log."""
         self.exchange = exchange
         self.boot_s = 0.0
-        """From power on to the start of the command."""
+        """Seconds from power-on to the start of the command."""
         self._changed = threading.Condition()
         self._lines: list[str] = []
         self._control: list[str] = []
@@ -212,7 +209,7 @@ class Machine:
                     stdout=subprocess.PIPE,
                     stderr=log,
                     pass_fds=(drive_of_qemu.fileno(), control_of_qemu.fileno()),
-                    start_new_session=True,  # an interrupt at the terminal is for the test, which then kills
+                    start_new_session=True,  # Ctrl-C goes to the test, which then kills the machine
                 )
         except BaseException:
             for opened in (image, drive, control):
@@ -238,17 +235,17 @@ class Machine:
         self._life.start()
         threading.Thread(target=self._reap, name="machine-reaper", daemon=True).start()
 
-    # What the guest says
+    # Input and output
 
     def lines(self, first: int = 0) -> tuple[str, ...]:
-        """The whole lines of the command's standard output so far, from number `first` on."""
+        """Return the complete lines of the command's standard output so far, from index `first`."""
         with self._changed:
             return tuple(self._lines[first:])
 
     def wait_for_line(self, matches: Callable[[str], bool], *, timeout_s: float, first: int = 0) -> int:
-        """The number of the first matching line from number `first` on, once there is one.
+        """Wait for a matching line at or after index `first`, and return its index.
 
-        Raises TimeoutError, or MachineEnded when there will be none.
+        Raises TimeoutError, or MachineEnded if the machine stops first.
         """
         position = first
 
@@ -263,28 +260,28 @@ class Machine:
         return self._wait(found, timeout_s, "a line")
 
     def wait_for_lines(self, count: int, *, timeout_s: float) -> tuple[str, ...]:
-        """The lines, once there are at least `count`. Raises TimeoutError, MachineEnded."""
+        """Wait for at least `count` lines, and return all lines. Raises TimeoutError, MachineEnded."""
         self._wait(lambda: True if len(self._lines) >= count else None, timeout_s, f"{count} lines")
         return self.lines()
 
     def errors(self) -> str:
-        """The command's standard error so far."""
+        """Return the command's standard error so far."""
         return _text(self.records / "errors.log")
 
     def console(self) -> str:
-        """The kernel's messages so far: errors of the disk and of the file system are here."""
+        """Return the kernel's messages so far, which include disk and file system errors."""
         return _text(self.records / "console.log")
 
     def send(self, line: str) -> None:
-        """Gives the command a line on its standard input."""
+        """Write a line to the command's standard input."""
         assert self._process.stdin is not None
         self._process.stdin.write(line.encode() + b"\n")
         self._process.stdin.flush()
 
-    # How it ends
+    # Shutdown and faults
 
     def wait(self, *, timeout_s: float) -> Outcome:
-        """Waits until the command has ended and the machine is down.
+        """Wait until the command has exited and the machine is down.
 
         Raises TimeoutError, or MachineEnded after a crash or a cut.
         """
@@ -292,22 +289,22 @@ class Machine:
         self._assert_in_time()
         status = [word for word in self._control if word.startswith("exit ")]
         if not status:
-            raise MachineEnded(f"the machine went down before its command ended\n{self._last_words()}")
+            raise MachineEnded(f"the machine went down before its command ended\n{self._diagnostics()}")
         return Outcome(exit_status=int(status[0].split()[1]), unmounted="unmounted" in self._control)
 
     def fail_flushes(self) -> None:
-        """From now on the drive answers every flush with an I/O error: the guest's next fsync fails."""
+        """Make every later flush return an I/O error, so that the guest's next fsync fails."""
         self._cache.fail_flushes()
 
     def cut_power(self, *, surviving: float = 0.0, seed: int = 0, at_flush: bool = False) -> PowerCut:
-        """Takes the power away. The guest gets no further answer from its drive, then its memory is gone.
+        """Cut the power: the drive stops replying, then the guest's memory is lost.
 
-        surviving: the chance of each sector in the drive's volatile cache to be kept, decided with `seed`. 0: the
-            cache is lost; 1: the drive has a capacitor; between: writes not ordered by a flush are torn and reordered.
-        at_flush: not now, but when the guest next asks to flush something, instead of doing so: in the middle of a
-            commit, where a cut at a random moment seldom falls. If no flush comes within AT_FLUSH_S_MAX, then.
+        - surviving: the probability that each cached sector is kept, drawn from `seed`. 0 loses the cache, 1 models a
+          drive with a capacitor, and values in between tear and reorder unflushed writes.
+        - at_flush: cut just before the guest's next non-empty flush, or after AT_FLUSH_S_MAX. That is in the middle of
+          a commit, which a cut at a random time rarely hits.
 
-        Raises MachineEnded if the machine was down already: then there was nothing to cut.
+        Raises MachineEnded if the machine was already down.
         """
         assert 0.0 <= surviving <= 1.0
         if at_flush:
@@ -315,7 +312,7 @@ class Machine:
         self._cache.power_down()
         with self._power_lock:
             if not self._powered or self._process.poll() is not None:
-                raise MachineEnded(f"the machine was down before the cut\n{self._last_words()}")
+                raise MachineEnded(f"the machine was down before the cut\n{self._diagnostics()}")
             self._powered = False
             loss = self._cache.cut(surviving=surviving, seed=seed)
             self._process.send_signal(signal.SIGKILL)
@@ -328,7 +325,7 @@ class Machine:
         )
 
     def kill(self) -> None:
-        """Ends the machine if it runs, as a cut would with the drive's cache lost. For cleaning up."""
+        """Stop the machine if it runs, like a cut that loses the drive's cache. For cleanup."""
         try:
             self.cut_power()
         except MachineEnded:
@@ -342,12 +339,12 @@ class Machine:
     ) -> None:
         self.kill()
 
-    # Inside
+    # Internals
 
     def _wait_until_ready(self, timeout_s: float) -> None:
         first = self._wait(lambda: self._control[0] if self._control else None, timeout_s, "its command to start")
         if first != "ready":
-            raise MachineEnded(f"the machine did not come up: {first}\n{self._last_words()}")
+            raise MachineEnded(f"the machine did not come up: {first}\n{self._diagnostics()}")
         self.boot_s = time.monotonic() - self._started_s
 
     def _wait(self, condition: Callable[[], _Value | None], timeout_s: float, what: str) -> _Value:
@@ -357,22 +354,22 @@ class Machine:
                 left_s = deadline_s - time.monotonic()
                 if self._ended:
                     self._assert_in_time()
-                    raise MachineEnded(f"the machine went down; waited for {what}\n{self._last_words()}")
+                    raise MachineEnded(f"the machine went down; waited for {what}\n{self._diagnostics()}")
                 if left_s <= 0:
-                    raise TimeoutError(f"waited {timeout_s} s for {what}\n{self._last_words()}")
+                    raise TimeoutError(f"waited {timeout_s} s for {what}\n{self._diagnostics()}")
                 self._changed.wait(left_s)
             return value
 
     def _assert_in_time(self) -> None:
         if self._expired:
-            raise TimeoutError(f"the machine outlived its {self._timeout_s} s\n{self._last_words()}")
+            raise TimeoutError(f"the machine exceeded its lifetime of {self._timeout_s} s\n{self._diagnostics()}")
 
     def _read_lines(self, source: IO[bytes], lines: list[str]) -> None:
         rest = b""
         with source:
             while chunk := os.read(source.fileno(), 1 << 16):
                 *whole, rest = (rest + chunk).split(b"\n")
-                assert len(rest) <= LINE_BYTES_MAX, "the guest writes lines without an end"
+                assert len(rest) <= LINE_BYTES_MAX, "the guest wrote an overlong line"
                 if whole:
                     with self._changed:
                         lines.extend(line.decode(errors="replace") for line in whole)
@@ -383,7 +380,7 @@ class Machine:
         self.kill()
 
     def _reap(self) -> None:
-        """Waits for qemu, then for its last bytes, and closes the drive. The only place that declares the end."""
+        """Wait for QEMU and its remaining output, then close the drive. Only this method sets `_ended`."""
         self._process.wait()
         self._life.cancel()
         for reader in self._readers:
@@ -400,10 +397,10 @@ class Machine:
             self._ended = True
             self._changed.notify_all()
 
-    def _last_words(self) -> str:
+    def _diagnostics(self) -> str:
         parts = [f"records in {self.records}", f"control: {self._control}"]
         for name in ("qemu.log", "console.log", "errors.log", "output.log"):
-            tail = _text(self.records / name).splitlines()[-LAST_WORDS_LINES:]
+            tail = _text(self.records / name).splitlines()[-LOG_TAIL_LINES:]
             parts += [f"--- {name}", *tail]
         return "\n".join(parts)
 
@@ -416,7 +413,7 @@ def _qemu_arguments(
     writeback: Writeback,
     cpus: int,
     memory_mib: int,
-    own_time: bool,
+    instruction_clock: bool,
 ) -> list[str]:
     period_cs, commit_s = writeback.value
     parameters = {
@@ -424,8 +421,8 @@ def _qemu_arguments(
         "loglevel": "4",
         "panic": "-1",  # with -no-reboot: a panic ends qemu
         "mitigations": "off",
-        # All virtual processors read the one counter of the host. Left to itself the kernel distrusts it
-        # and asks the emulated HPET, at the price of an exit from emulation for each reading of the clock.
+        # All virtual CPUs read the host's TSC. By default the kernel distrusts it and uses the emulated HPET, which
+        # costs an exit from emulation for each clock read.
         "tsc": "reliable",
         "EMULATOR_MOUNT": f"commit={commit_s},noatime",
         "EMULATOR_WRITEBACK_CS": str(period_cs),
@@ -434,8 +431,8 @@ def _qemu_arguments(
     # `pc` and not `microvm`, which boots half a second faster but does not find its timer's rate on a busy host.
     return [
         host.program("qemu-system-x86_64"),
-        *("-M", "pc", "-accel", f"tcg,thread={'single' if own_time else 'multi'}", "-cpu", "max"),
-        *(("-icount", "shift=0,sleep=on") if own_time else ()),
+        *("-M", "pc", "-accel", f"tcg,thread={'single' if instruction_clock else 'multi'}", "-cpu", "max"),
+        *(("-icount", "shift=0,sleep=on") if instruction_clock else ()),
         *("-smp", str(cpus), "-m", str(memory_mib)),
         *("-nodefaults", "-no-user-config", "-no-reboot", "-display", "none", "-rtc", "base=utc"),
         *("-kernel", str(images.kernel), "-initrd", str(images.initramfs), "-append", append),
@@ -458,7 +455,7 @@ def _escaped(path: Path) -> str:
     return str(path).replace(",", ",,")
 
 
-def _script(command: str | Sequence[str], environment: Mapping[str, str], working_folder: Path) -> str:
+def _script(command: str | Sequence[str], environment: Mapping[str, str], working_directory: Path) -> str:
     variables = {
         "PATH": os.environ.get("PATH", os.defpath),
         "HOME": "/run/home",
@@ -470,7 +467,7 @@ def _script(command: str | Sequence[str], environment: Mapping[str, str], workin
     }
     line = command if isinstance(command, str) else "exec " + shlex.join(command)
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
-    return "\n".join([*exports, f"cd {shlex.quote(str(working_folder))} || exit 126", line, ""])
+    return "\n".join([*exports, f"cd {shlex.quote(str(working_directory))} || exit 126", line, ""])
 
 
 def _text(path: Path) -> str:

@@ -33,7 +33,7 @@ REQUEST_BYTES_MAX = 32 << 20
 
 
 class NbdServer:
-    """One thread that answers one client until it disconnects, or the power is lost."""
+    """A thread that serves one NBD client until it disconnects or the power is lost."""
 
     def __init__(self, cache: VolatileCache, connection: socket.socket, *, size_bytes: int) -> None:
         self._cache = cache
@@ -45,8 +45,8 @@ class NbdServer:
         self._thread.start()
 
     def join(self) -> None:
-        """Ends the conversation and waits for the thread."""
-        with contextlib.suppress(OSError):  # the client was first
+        """Close the connection and wait for the thread."""
+        with contextlib.suppress(OSError):  # the client already closed it
             self._connection.shutdown(socket.SHUT_RDWR)
         self._thread.join()
         self._connection.close()
@@ -57,7 +57,7 @@ class NbdServer:
                 while self._answer():
                     pass
         except (ConnectionError, EOFError, PowerLost):
-            pass  # qemu is gone, or the drive is; in both cases there is nobody to tell
+            pass  # QEMU exited or the drive lost power, so no reply is possible
 
     def _negotiate(self) -> bool:
         self._send(struct.pack(">QQH", _MAGIC, _OPTION_MAGIC, _FIXED_NEWSTYLE | _NO_ZEROES))
@@ -66,7 +66,7 @@ class NbdServer:
             magic, option, length = struct.unpack(">QII", self._receive(16))
             if magic != _OPTION_MAGIC:
                 raise ConnectionError("not an NBD client")
-            self._receive(length)  # there is one export, whatever it is called
+            self._receive(length)  # there is one export, so its name is ignored
             if option == _OPTION_GO:
                 flags = _HAS_FLAGS | _SEND_FLUSH | _SEND_FUA
                 self._reply_option(option, _REPLY_INFO, struct.pack(">HQH", _INFO_EXPORT, self._size_bytes, flags))
@@ -82,7 +82,7 @@ class NbdServer:
     def _answer(self) -> bool:
         magic, flags, command, cookie, offset, length = struct.unpack(">IHHQQI", self._receive(28))
         if magic != _REQUEST_MAGIC:
-            raise ConnectionError("lost the boundaries of requests")
+            raise ConnectionError("bad request magic")
         if command == _DISCONNECT:
             return False
         content = self._receive(length) if command == _WRITE else b""
