@@ -186,7 +186,7 @@ def test_a_protocol_that_raises_is_shown_with_file_and_line(synod, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("step", "said"),
+    ("step", "message"),
     [
         ("super().step(now, events)", "Mine returned None, where its effects are wanted"),
         ("sys.exit('bye')", "SystemExit: bye"),
