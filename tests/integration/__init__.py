@@ -1,1 +1,1 @@
-"""Real nodes and clients on loopback, in this process or as subprocesses."""
+"""Integration tests: real replicas and clients on loopback, in this process or as subprocesses."""

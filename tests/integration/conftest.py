@@ -1,4 +1,4 @@
-"""The image that clusters in containers are made from, once for all tests that need it."""
+"""Session fixture that builds the Docker image for container clusters."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What tests share: clusters, ports, faults. It may import everything in the project and holds no tests."""
+"""Shared test helpers: clusters, doubles and external programs. May import any package; contains no tests."""

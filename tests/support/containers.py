@@ -1,4 +1,4 @@
-"""What tests of containers and network namespaces need, and whether this machine has it."""
+"""Docker and network namespace helpers: skip reasons and the test image."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ IMAGE = "synod:test"
 
 
 def engine(*arguments: str) -> str:
-    """What ``docker`` prints."""
+    """Run ``docker`` and return its output."""
     return subprocess.run(["docker", *arguments], capture_output=True, text=True, check=True).stdout.strip()
 
 
 def docker_skip_reason() -> str:
-    """Why there is no Docker engine; empty when there is one."""
+    """Return why Docker is unavailable, or an empty string."""
     if shutil.which("docker") is None:
         return "no Docker: the program docker is not installed"
     found = subprocess.run(["docker", "version"], capture_output=True, text=True, check=False)
@@ -40,7 +40,7 @@ def docker_skip_reason() -> str:
 
 
 def image_skip_reason() -> str:
-    """Why no image can be built here; empty when one can."""
+    """Return why the image cannot be built, or an empty string."""
     if reason := docker_skip_reason():
         return reason
     if not engine("images", "--quiet", BASE):
@@ -49,14 +49,14 @@ def image_skip_reason() -> str:
 
 
 def namespaces_skip_reason() -> str:
-    """Why no network namespaces can be made here; empty when they can."""
+    """Return why network namespaces cannot be created, or an empty string."""
     if not sys.platform.startswith("linux") or os.geteuid() != 0:
         return "no network namespaces: they need Linux and root"
     return "" if shutil.which("ip") else "no network namespaces: iproute2 is not installed"
 
 
 def build(context: Path) -> str:
-    """The image, built from what git knows and a folder of wheels, as where no package index can be reached."""
+    """Build the image from the files that git does not ignore and from local wheels, as for an offline build."""
     names = subprocess.run(
         ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
         cwd=PROJECT, capture_output=True, text=True, check=True,

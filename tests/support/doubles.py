@@ -1,8 +1,8 @@
-"""Doubles of replicas for tests of the client: the real state machine behind a script of faults.
+"""Replica test doubles for client tests: the real state machine behind scripted faults.
 
-A `ClusterDouble` is one state machine that several `ReplicaDouble` serve, as if consensus were instant and never
-wrong. What a test wants to go wrong it says on a replica double: who leads, which frames to lose, when to break the
-stream. `DoublePort` reaches them within the process, `serve` over a real gRPC server.
+A `ClusterDouble` is one state machine served by several `ReplicaDouble` objects, as if consensus were instant. A test
+scripts the faults: which replica leads, which frames are lost, when a stream breaks. `DoublePort` connects to the
+doubles in process, and `serve` exposes them over gRPC.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from replica.wire.typed import (
 
 
 class ClusterDouble:
-    """The replicated state, decided on the spot."""
+    """The replicated state. Commands are decided immediately."""
 
     def __init__(self, replicas: int = 1, *, exactly_once: bool = True, batch_max: int = 10_000) -> None:
         self.machine = StateMachine(MemoryStore())
@@ -54,7 +54,7 @@ class ClusterDouble:
         self.limits = Limits(session_window=4096, run_operations_max=1024, frame_bytes_max=4 << 20)
         self.replicas = [ReplicaDouble(self, number) for number in range(1, replicas + 1)]
         self.executed: list[tuple[int, int]] = []
-        """(session, sequence) of all operations handed to the machine, retries included."""
+        """(session, sequence) of every operation passed to the state machine, including retries."""
 
     @property
     def endpoints(self) -> list[str]:
@@ -73,7 +73,7 @@ class ClusterDouble:
         return opened.session
 
     def serves(self, replica: int) -> bool:
-        """Does the replica take commands?"""
+        """Return True if the replica accepts commands."""
         return self.routing != "leader" or self.leader == replica
 
     def close_session(self, session: int) -> None:
@@ -81,12 +81,12 @@ class ClusterDouble:
 
 
 Handler = Callable[["StreamDouble", ClientFrame], bool]
-"""Sees each frame before the replica does; True when it has dealt with it."""
+"""Intercepts a frame before the replica does. Returns True if it handled the frame."""
 
 
 @dataclass
 class ReplicaDouble:
-    """One replica. The fields below the line are the test's to set."""
+    """One replica. Tests may set the fields below the line."""
 
     cluster: ClusterDouble
     number: int
@@ -94,13 +94,13 @@ class ReplicaDouble:
     address: str = ""
     reachable: bool = True
     hints: bool = True
-    """Whether a replica that does not lead says who does."""
+    """Whether a follower names the leader."""
     answers: bool = True
-    """Whether results leave; False: they are executed and kept back."""
+    """Whether results are sent. If False, operations are executed and their results withheld."""
     scripts: deque[Handler] = field(default_factory=deque)
-    """The next frames that carry operations go to these, one each."""
+    """Handlers for the next frames that contain operations, one for each frame."""
     on_hello: Callable[[StreamDouble, Hello], None] | None = None
-    """Answers greetings in the replica's place."""
+    """Replaces the replica's handling of the handshake."""
     hellos: list[Hello] = field(default_factory=list)
     frames: list[ClientFrame] = field(default_factory=list)
     streams: list[StreamDouble] = field(default_factory=list)
@@ -115,14 +115,14 @@ class ReplicaDouble:
         return stream
 
     def break_streams(self) -> None:
-        """As when the process dies: every stream ends."""
+        """End every stream, as a crash would."""
         for stream in self.streams:
             stream.end()
         self.streams.clear()
 
 
 class StreamDouble:
-    """One stream, seen from the replica."""
+    """The replica's end of a client stream."""
 
     def __init__(self, replica: ReplicaDouble) -> None:
         self.replica = replica
@@ -131,7 +131,7 @@ class StreamDouble:
         self.ended = False
         self._changed = asyncio.Event()
 
-    # --- what a test's handler may do
+    # ----------------------------------------------------------------------------------------------------- for handlers
 
     def put(self, frame: ServerFrame) -> None:
         self.outgoing.append(frame)
@@ -142,23 +142,25 @@ class StreamDouble:
         self._changed.set()
 
     def serve(self, frame: ClientFrame) -> None:
-        """Do what a replica does."""
+        """Handle a frame as a replica would."""
         cluster = self.replica.cluster
         if frame.HasField("hello"):
-            self._greet(frame.hello)
+            self._handshake(frame.hello)
         answer = ServerFrame()
         leads = cluster.serves(self.replica.number)
-        for run in frame.runs:
+        for batch in frame.runs:
             if not leads:
-                answer.rejections.append(self.not_leader(first_sequence=run.first_sequence, count=run.count))
+                answer.rejections.append(self.not_leader(first_sequence=batch.first_sequence, count=batch.count))
                 continue
-            payload = pack_payload(run.acknowledged, run.operations)
-            if run.count <= cluster.batch_max:
-                results = cluster.apply(payload, self.session, run.first_sequence, run.count)
-                answer.results.append(RunResult(first_sequence=run.first_sequence, count=run.count, results=results))
+            payload = pack_payload(batch.acknowledged, batch.operations)
+            if batch.count <= cluster.batch_max:
+                results = cluster.apply(payload, self.session, batch.first_sequence, batch.count)
+                answer.results.append(
+                    RunResult(first_sequence=batch.first_sequence, count=batch.count, results=results)
+                )
                 continue
             for offset, piece_count, piece in split_payload(payload, cluster.batch_max):
-                first = run.first_sequence + offset
+                first = batch.first_sequence + offset
                 results = cluster.apply(piece, self.session, first, piece_count)
                 answer.results.append(RunResult(first_sequence=first, count=piece_count, results=results))
         for read in frame.reads:
@@ -187,7 +189,7 @@ class StreamDouble:
             leader_address=address,
         )
 
-    def _greet(self, hello: Hello) -> None:
+    def _handshake(self, hello: Hello) -> None:
         self.replica.hellos.append(hello)
         if self.replica.on_hello is not None:
             self.replica.on_hello(self, hello)
@@ -220,10 +222,10 @@ class StreamDouble:
             )
         )
 
-    # --- the two ends that a transport uses
+    # --------------------------------------------------------------------------------------------------- for transports
 
-    def take(self, frame: ClientFrame) -> None:
-        """A frame of the client has arrived."""
+    def receive(self, frame: ClientFrame) -> None:
+        """Handle a frame from the client."""
         if self.ended:
             return
         if frame.runs or frame.reads:
@@ -233,7 +235,7 @@ class StreamDouble:
         self.serve(frame)
 
     async def next(self) -> ServerFrame | None:
-        """The next frame for the client; None at the end."""
+        """Return the next frame for the client, or None at the end of the stream."""
         while not self.outgoing:
             if self.ended:
                 return None
@@ -243,7 +245,7 @@ class StreamDouble:
 
 
 class DoubleClientStream:
-    """The client's end of a stream within the process. Frames are copied, as a network would."""
+    """The client's end of an in-process stream. Frames that it sends are copied, as over a network."""
 
     def __init__(self, stream: StreamDouble) -> None:
         self._stream = stream
@@ -251,7 +253,7 @@ class DoubleClientStream:
     async def send(self, frame: ClientFrame, /) -> None:
         if self._stream.ended:
             raise StreamLost(f"{self._stream.replica.address}: the stream ended")
-        self._stream.take(ClientFrame.FromString(frame.SerializeToString()))
+        self._stream.receive(ClientFrame.FromString(frame.SerializeToString()))
 
     async def receive(self) -> ServerFrame:
         frame = await self._stream.next()
@@ -264,7 +266,7 @@ class DoubleClientStream:
 
 
 class DoublePort:
-    """The way to the doubles of one cluster."""
+    """A client port that connects to the doubles of one cluster."""
 
     def __init__(self, cluster: ClusterDouble, endpoints: list[str] | None = None) -> None:
         self._cluster = cluster
@@ -276,9 +278,9 @@ class DoublePort:
         replica = next((r for r in self._cluster.replicas if r.address == endpoint), None)
         if replica is None or not replica.reachable:
             raise StreamLost(f"{endpoint}: connection refused")
-        attachment = DoubleClientStream(replica.attach())
-        await attachment.send(ClientFrame(hello=hello))
-        return attachment
+        stream = DoubleClientStream(replica.attach())
+        await stream.send(ClientFrame(hello=hello))
+        return stream
 
     async def status(self, endpoint: str) -> StatusReply:
         replica = next((r for r in self._cluster.replicas if r.address == endpoint), None)
@@ -296,7 +298,7 @@ def _handler(replica: ReplicaDouble) -> grpc.GenericRpcHandler:
 
         async def read() -> None:
             async for frame in request_iterator:
-                stream.take(frame)
+                stream.receive(frame)
             stream.end()
 
         reader = asyncio.create_task(read())
@@ -326,7 +328,7 @@ def _admin_handler(replica: ReplicaDouble) -> grpc.GenericRpcHandler:
 async def serve(
     cluster: ClusterDouble, credentials: grpc.ServerCredentials | None = None
 ) -> AsyncIterator[list[grpc.aio.Server]]:
-    """Serve every replica of ``cluster`` over gRPC on a free port of loopback; their addresses are changed to it."""
+    """Serve every replica of ``cluster`` over gRPC on a free loopback port, and update its address."""
     servers = []
     for replica in cluster.replicas:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])

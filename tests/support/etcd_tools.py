@@ -69,7 +69,7 @@ async def save_snapshot(address: str, path: Path) -> Path:
 
 @contextlib.asynccontextmanager
 async def new_etcd(directory: Path, snapshot: Path | None = None) -> AsyncIterator[str]:
-    """An etcd in a new directory, empty or restored from a snapshot; its address."""
+    """Run etcd in a new directory, empty or restored from a snapshot, and yield its address."""
     await asyncio.to_thread(directory.mkdir)
     if snapshot is not None:
         program = "etcdutl" if shutil.which("etcdutl") else "etcdctl"
@@ -79,7 +79,7 @@ async def new_etcd(directory: Path, snapshot: Path | None = None) -> AsyncIterat
 
 
 async def dump(address: str) -> tuple[int, list[Any]]:
-    """The revision of a store and all its keys, through etcd's API."""
+    """Return the revision and all keys of a store, read through etcd's API."""
     async with Channel(address, keepalive_s=None, message_bytes_max=1 << 30) as channel:
         found = await call(channel, "KV/Range", pb.RangeRequest(key=b"\x00", range_end=b"\x00"), pb.RangeResponse)
         return found.header.revision, list(found.kvs)

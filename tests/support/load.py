@@ -1,4 +1,4 @@
-"""Clients as processes of their own, whose record survives whatever happens to the replicas."""
+"""Load clients in subprocesses, whose record of acknowledged operations survives replica failures."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ LINE_TIMEOUT_S = 60.0
 
 
 class IncrementClient:
-    """``python -m bench.increments`` as a child, whose lines are read as they come."""
+    """Runs ``python -m bench.increments`` and follows its output."""
 
     def __init__(
         self, cluster: Cluster, name: str, *, in_flight: int, timeout_s: float = 60.0, sources: Path | None = None
     ) -> None:
-        """``sources`` are those of the release that the client is of, if it is not the present one."""
+        """``sources`` selects the client of an earlier release."""
         self.name = name
         self._outcome: Outcome | None = None
         self._acknowledged = 0
@@ -61,11 +61,11 @@ class IncrementClient:
 
     @property
     def acknowledged(self) -> int:
-        """How many operations have been acknowledged so far."""
+        """The number of operations acknowledged so far."""
         return self._acknowledged
 
     def wait_acknowledged(self, count: int, timeout_s: float = LINE_TIMEOUT_S) -> None:
-        """Return once that many have been acknowledged. Raises `TimeoutError`."""
+        """Wait until ``count`` operations are acknowledged. Raises `TimeoutError`."""
         with self._condition:
             if not self._condition.wait_for(
                 lambda: self._acknowledged >= count or self._process.poll() is not None, timeout_s
@@ -74,7 +74,7 @@ class IncrementClient:
         assert self._process.poll() is None, f"client {self.name} died with status {self._process.returncode}"
 
     def finish(self, timeout_s: float = 120.0) -> Outcome:
-        """End the load and return what the client knows."""
+        """Stop the load and return the client's outcome."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         self._process.wait(timeout_s)

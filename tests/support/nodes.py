@@ -1,4 +1,4 @@
-"""Replicas in this process on loopback, with real data folders, and a client that speaks the frames by hand."""
+"""In-process replicas on loopback with real data directories, and a raw client that sends frames directly."""
 
 import asyncio
 import os
@@ -24,15 +24,15 @@ from replica.node.telemetry.logs import make_logger
 from replica.wire import typed as wire
 
 WAIT_TIMEOUT_S = 30.0
-"""How long a condition may take on a busy machine before the test is lost; nothing is measured against it."""
+"""How long a test waits for a condition on a busy machine. Not a performance bound."""
 
 
 LONG_ELECTION_TIMEOUTS = "election_timeout_min_s=1.0,election_timeout_max_s=2.0"
-"""On a machine that is very busy, replicas that hold their elections as early as they may never stop to."""
+"""With the default timeouts, replicas on an overloaded machine may hold elections forever."""
 
 
 async def eventually(condition: Callable[[], Any], what: str, timeout_s: float = WAIT_TIMEOUT_S) -> Any:
-    """Wait until ``condition`` gives something true, and return that."""
+    """Wait until ``condition`` returns a true value, and return it."""
     deadline = time.monotonic() + timeout_s
     while not (found := condition()):
         assert time.monotonic() < deadline, f"not within {timeout_s} s: {what}"
@@ -41,18 +41,18 @@ async def eventually(condition: Callable[[], Any], what: str, timeout_s: float =
 
 
 def free_addresses(count: int) -> list[str]:
-    """Addresses on loopback that nobody listens on, all different."""
+    """Return distinct unused loopback addresses."""
     return [f"127.0.0.1:{port}" for port in free_ports(count)]
 
 
 def state_of(node: Replica) -> StateMachine:
-    """The state of a replica whose protocol has one order over all commands."""
+    """Return the state machine of a replica whose protocol has a total order."""
     assert isinstance(node.engine.state.machine, StateMachine)
     return node.engine.state.machine
 
 
 class Nodes:
-    """The replicas of one cluster, to be started, stopped, crashed and replaced."""
+    """An in-process cluster, whose replicas a test starts, stops and replaces."""
 
     def __init__(self, root: Path, count: int, settings: dict[str, Any]) -> None:
         self.root = root
@@ -64,7 +64,7 @@ class Nodes:
         self.running: dict[int, Replica] = {}
 
     def config(self, replica: int, **settings: Any) -> NodeConfig:
-        """The configuration of one replica; settings are fields by their path, dots written as two underscores."""
+        """Return a replica's configuration. ``settings`` are field paths, with ``__`` for each dot."""
         peer, client = self.members[replica]
         flags: dict[str, Any] = {
             "cluster": "test",
@@ -85,7 +85,7 @@ class Nodes:
         return load_config(flags=flags)
 
     async def start(self, *replicas: int, **settings: Any) -> None:
-        """Start these replicas (all, when none is named)."""
+        """Start the given replicas, or all of them."""
         names = replicas or tuple(self.members)
         for replica in names:
             node = Replica(self.config(replica, **{"bootstrap": True, **settings}), quiet_logger(replica), make_gateway)
@@ -93,7 +93,7 @@ class Nodes:
             self.running[replica] = node
 
     async def join(self, replica: int, peer: str, client: str) -> Replica:
-        """Start a replica that is to be added; the others are those to ask."""
+        """Start a replica that waits to be added to the cluster."""
         self.members[replica] = (peer, client)
         node = Replica(self.config(replica, join=True), quiet_logger(replica), make_gateway)
         await node.start()
@@ -101,13 +101,13 @@ class Nodes:
         return node
 
     async def stop(self, *replicas: int) -> None:
-        """Stop these replicas cleanly (all, when none is named)."""
+        """Stop the given replicas cleanly, or all of them."""
         names = replicas or tuple(self.running)
         await asyncio.gather(*(self.running.pop(each).stop() for each in names))
 
     async def leader(self) -> Replica:
-        """The replica that would propose, once there is one."""
-        leader: Replica = await eventually(self._leader, "a leader that takes commands")
+        """Wait for a replica that accepts commands, and return it."""
+        leader: Replica = await eventually(self._leader, "a leader that accepts commands")
         return leader
 
     def _leader(self) -> Replica | None:
@@ -119,39 +119,39 @@ class Nodes:
         return leading[0] if leading else None
 
     async def session(self, **hello: Any) -> "RawSession":
-        """A session at the leader, whoever that comes to be. Raises `RequestRejected` for what waiting does not cure."""
+        """Open a session at the leader, retrying across elections. Raises `RequestRejected` for other errors."""
         deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
             try:
                 return await attach(await self.leader(), **hello)
-            except RequestRejected as refused:
-                if refused.code not in {wire.Code.NOT_LEADER, wire.Code.UNAVAILABLE}:
+            except RequestRejected as rejection:
+                if rejection.code not in {wire.Code.NOT_LEADER, wire.Code.UNAVAILABLE}:
                     raise
-                assert time.monotonic() < deadline, "no leader kept its place for long enough to open a session"
+                assert time.monotonic() < deadline, "no leader lasted long enough to open a session"
 
     async def followers(self) -> list[Replica]:
-        """All but the leader."""
+        """Return the running replicas other than the leader."""
         leader = await self.leader()
         return [node for node in self.running.values() if node is not leader]
 
     async def ready(self) -> None:
-        """Wait until every replica that runs is ready."""
+        """Wait until every running replica is ready."""
         for node in self.running.values():
             await eventually(partial(_is_ready, node), "readiness")
 
     async def converge(self) -> str:
-        """Wait until all replicas that run have applied what the leader has, and compare their digests."""
+        """Wait until all running replicas have caught up with the leader, and return their common digest."""
         leader = await self.leader()
         applied = state_of(leader).applied
         for node in self.running.values():
             await eventually(partial(_has_applied, node, applied), f"position {applied} applied")
-        # What clients left behind (the end of a session) may still be on its way: states are compared at one position.
-        await eventually(self._stand_together, "one position of all replicas")
+        # A command that closes a session may still be in flight, so compare the states at one position.
+        await eventually(self._at_same_position, "all replicas at the same position")
         digests = {state_of(node).digest().digest for node in self.running.values()}
         assert len(digests) == 1, digests
         return digests.pop()
 
-    def _stand_together(self) -> bool:
+    def _at_same_position(self) -> bool:
         first, *others = [state_of(node).applied for node in self.running.values()]
         return all(other == first for other in others)
 
@@ -166,7 +166,7 @@ def _has_applied(node: Replica, position: int) -> bool:
 
 @asynccontextmanager
 async def nodes(root: Path, count: int = 3, **settings: Any) -> AsyncIterator[Nodes]:
-    """A cluster that is gone at the end; its replicas are not started yet."""
+    """Yield a cluster whose replicas are not started yet, and stop them on exit."""
     cluster = Nodes(root, count, {name.replace("__", "."): value for name, value in settings.items()})
     try:
         yield cluster
@@ -175,19 +175,19 @@ async def nodes(root: Path, count: int = 3, **settings: Any) -> AsyncIterator[No
 
 
 def quiet_logger(replica: int) -> Any:
-    """A logger that speaks of errors alone."""
+    """Return a logger that logs only errors."""
     return make_logger(LogConfig(level="error"), cluster="test", replica=replica)
 
 
 async def failure_of(node: Replica) -> NodeFailure:
-    """Why a replica stopped by itself, once it has."""
+    """Wait for a replica to fail, and return the failure."""
     async with asyncio.timeout(WAIT_TIMEOUT_S):
         failure: NodeFailure = await asyncio.shield(node.failed)
         return failure
 
 
 class RequestRejected(Exception):
-    """What was asked came back as a rejection."""
+    """The replica answered with a rejection."""
 
     def __init__(self, rejection: wire.Rejection) -> None:
         super().__init__(rejection.message)
@@ -197,7 +197,7 @@ class RequestRejected(Exception):
 
 
 class RawSession:
-    """One stream to one replica: frames by hand, one thing at a time."""
+    """A client stream to one replica that sends frames directly, one request at a time."""
 
     def __init__(self, address: str) -> None:
         self.address = address
@@ -228,19 +228,18 @@ class RawSession:
         return session
 
     async def send(self, frame: wire.ClientFrame) -> None:
-        """Send a frame as it is."""
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             await self.call.write(frame)
 
     async def receive(self) -> wire.ServerFrame:
-        """The next frame, whatever it is; fails at the end of the stream."""
+        """Return the next frame. Fails at the end of the stream."""
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             frame = await self.call.read()
         assert isinstance(frame, wire.ServerFrame), f"the stream ended: {await self.call.details()}"
         return frame
 
     async def ended(self) -> wire.Closing | None:
-        """Read to the end of the stream; its `Closing`, if it said one."""
+        """Read to the end of the stream, and return its `Closing`, if any."""
         closing = None
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             while (frame := await self.call.read()) is not grpc.aio.EOF:
@@ -249,18 +248,18 @@ class RawSession:
         return closing
 
     async def run(self, *operations: kv.AnyOperation, first: int | None = None) -> list[Any]:
-        """Have operations executed under the next sequences (or from ``first`` on). Raises `RequestRejected`."""
+        """Execute a batch with the next sequence numbers, or from ``first``. Raises `RequestRejected`."""
         return await self.run_encoded(batches.encode_operations(operations), len(operations), first=first)
 
     async def run_encoded(self, operations: bytes, count: int, *, first: int | None = None) -> list[Any]:
-        """The same for bytes."""
+        """Like `batch`, for encoded operations."""
         if first is None:
             first = self.sequence + 1
             self.sequence += count
-        run = wire.Run(first_sequence=first, count=count, acknowledged=self.acknowledged, operations=operations)
-        await self.send(wire.ClientFrame(runs=[run]))
+        batch = wire.Run(first_sequence=first, count=count, acknowledged=self.acknowledged, operations=operations)
+        await self.send(wire.ClientFrame(runs=[batch]))
         results: dict[int, Any] = {}
-        # An earlier sequence may be answered once more meanwhile: a command that was forwarded twice is decided twice.
+        # An earlier sequence may be answered again, because a command that is forwarded twice is decided twice.
         while any(first + index not in results for index in range(count)):
             frame = await self.receive()
             for rejection in frame.rejections:
@@ -274,7 +273,7 @@ class RawSession:
     async def read(
         self, *operations: kv.AnyOperation, consistency: wire.Consistency = wire.Consistency.LINEARIZABLE
     ) -> list[Any]:
-        """Read. Raises `RequestRejected`."""
+        """Execute read-only operations. Raises `RequestRejected`."""
         self._read_id += 1
         encoded = msgspec.msgpack.encode(operations)
         read = wire.Read(id=self._read_id, consistency=consistency, count=len(operations), operations=encoded)
@@ -294,13 +293,11 @@ class RawSession:
         return written.revision
 
     async def get(self, key: bytes, consistency: wire.Consistency = wire.Consistency.LINEARIZABLE) -> bytes | None:
-        """Get the value."""
         (got,) = await self.read(kv.Get(key), consistency=consistency)
         assert isinstance(got, kv.Got), got
         return None if got.item is None else got.item.value
 
     async def close(self) -> None:
-        """Hang up."""
         self.call.cancel()
         await self._channel.close()
 
@@ -312,12 +309,12 @@ class RawSession:
 
 
 async def attach(node: Replica, **hello: Any) -> RawSession:
-    """A session at that replica."""
+    """Open a session at ``node``."""
     return await RawSession.open(f"127.0.0.1:{node.client_port}", **hello)
 
 
 @asynccontextmanager
 async def admin(node: Replica) -> AsyncIterator[Any]:
-    """The replica's `Admin` service."""
+    """Yield a stub for the replica's `Admin` service."""
     async with grpc.aio.insecure_channel(f"127.0.0.1:{node.client_port}") as channel:
         yield wire.admin_stub(channel)

@@ -1,4 +1,4 @@
-"""Installs a package of `tests/packages` as a package manager leaves it behind, without one and without network."""
+"""Installs a package from `tests/packages`, with its entry points, without pip or a network."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ PACKAGES = Path(__file__).resolve().parents[1] / "packages"
 
 
 def install(name: str, target: Path, *, source: Path | None = None) -> Path:
-    """Put the package ``name`` with its metadata into ``target``, a directory for the module path; returns it.
+    """Copy the package ``name`` and its metadata into ``target``, and return ``target`` for the module path.
 
-    ``source``: where its project lies; one of `tests/packages` by default.
+    ``source`` is the project directory; by default, the one in `tests/packages`.
     """
     source = source or PACKAGES / name
     project = tomllib.loads((source / "pyproject.toml").read_text())["project"]

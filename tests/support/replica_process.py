@@ -1,4 +1,4 @@
-"""One replica in a process of its own, for tests that fork, stop processes or run the program."""
+"""A single replica in a subprocess, for tests that fork, suspend processes or run the CLI."""
 
 import subprocess
 import sys
@@ -26,10 +26,10 @@ PROGRAM = textwrap.dedent(
 
 
 @contextmanager
-def replica_process(folder: Path) -> Iterator[str]:
-    """The client address of a replica that lives as long as the block."""
+def replica_process(directory: Path) -> Iterator[str]:
+    """Run a replica for the duration of the block, and yield its client address."""
     process = subprocess.Popen(
-        [sys.executable, "-c", PROGRAM, str(folder)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", PROGRAM, str(directory)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
     assert process.stdin is not None
     assert process.stdout is not None

@@ -1,4 +1,4 @@
-"""Training programs as real processes, each with a home directory of the test's."""
+"""Training programs in subprocesses, with a temporary SYNOD_HOME."""
 
 import json
 import os
@@ -36,7 +36,7 @@ def wait_until(condition, what):
 
 
 class Training:
-    """One process. It talks on standard output and waits on standard input."""
+    """A training process. It reports on standard output and pauses by reading standard input."""
 
     def __init__(self, path, environment):
         self.errors = path.with_suffix(".stderr")

@@ -1,4 +1,4 @@
-"""Compaction without anybody asking: on all replicas alike, and who watches is told where to go on."""
+"""Tests of compaction on running replicas: the automatic policy, watches, and garbage collection."""
 
 import asyncio
 from pathlib import Path
@@ -12,7 +12,7 @@ from tests.support.nodes import eventually, nodes
 KEPT = 5
 
 
-async def test_old_revisions_are_given_up_on_all_replicas_and_a_watch_is_told_where_to_resume(tmp_path: Path) -> None:
+async def test_all_replicas_compact_automatically_and_a_watch_learns_where_to_resume(tmp_path: Path) -> None:
     policy: dict[str, Any] = {"compaction__keep_revisions": KEPT, "compaction__every_s": 0.05}
     async with nodes(tmp_path, **policy) as cluster:
         await cluster.start()
@@ -24,7 +24,7 @@ async def test_old_revisions_are_given_up_on_all_replicas_and_a_watch_is_told_wh
             replicas = list(cluster.running.values())
             await eventually(
                 lambda: all(node.engine.state.machine.compacted == 30 - KEPT for node in replicas),
-                "the compaction on all of them",
+                "compaction on all replicas",
             )
             await cluster.converge()
             with pytest.raises(Compacted) as compacted:
@@ -38,7 +38,7 @@ async def test_old_revisions_are_given_up_on_all_replicas_and_a_watch_is_told_wh
             assert found.value == b"29"
 
 
-async def test_what_a_compaction_frees_is_given_back_though_nothing_more_comes(tmp_path: Path) -> None:
+async def test_compaction_frees_space_without_further_writes(tmp_path: Path) -> None:
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -49,5 +49,5 @@ async def test_what_a_compaction_frees_is_given_back_though_nothing_more_comes(t
             assert before > 1_000_000
             deleted = await store.delete_range("key/")
             await store.compact(deleted.revision)
-            await eventually(lambda: leader.disk.storage.state.used_bytes < before / 10, "the room of what was deleted")
+            await eventually(lambda: leader.disk.storage.state.used_bytes < before / 10, "the space is freed")
             assert await store.count("key/") == 0

@@ -1,4 +1,4 @@
-"""Replicas find out by themselves who holds something else, and from which revision on."""
+"""Tests of the consistency check, which finds diverged replicas and the revision at which they diverged."""
 
 import asyncio
 
@@ -17,8 +17,8 @@ from replica.wire import typed as wire
 from tests.support.nodes import Nodes, admin, attach, eventually, nodes, state_of
 
 
-def forge(node: Replica, key: bytes, value: bytes) -> None:
-    """Have a replica hold another value, whose checksum is right: something is wrong that no disk did."""
+def tamper(node: Replica, key: bytes, value: bytes) -> None:
+    """Change a stored value and keep its checksum valid, so that only a comparison of replicas finds it."""
     machine = state_of(node)
     machine.commit()
     record_key, data = machine.store.seek(HISTORY, prefix_of(key))
@@ -41,7 +41,7 @@ async def fill(cluster: Nodes, count: int) -> None:
     await cluster.converge()
 
 
-async def test_replicas_that_hold_the_same_are_said_to(tmp_path):
+async def test_identical_replicas_pass_the_check(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -53,26 +53,27 @@ async def test_replicas_that_hold_the_same_are_said_to(tmp_path):
         assert [each.replica for each in reply.replicas] == [1, 2, 3]
 
 
-async def test_who_contradicts_the_majority_is_named_and_serves_no_more(tmp_path):
+async def test_a_diverged_replica_is_named_and_stops_serving(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
         await fill(cluster, 3000)
-        [odd, other] = await cluster.followers()
-        name = odd.config.replica
-        forge(odd, b"key1234", b"value-1234")
+        [diverged, other] = await cluster.followers()
+        name = diverged.config.replica
+        tamper(diverged, b"key1234", b"value-1234")
 
         reply = await verify(cluster)
 
         assert reply.differ
         assert reply.finding == "from revision 1235 on"
-        said = {each.replica: each.problem for each in reply.replicas}
-        assert said.pop(name).startswith(f"replica {name} differs from ")
-        assert set(said.values()) == {""}
+        problems = {each.replica: each.problem for each in reply.replicas}
+        assert problems.pop(name).startswith(f"replica {name} differs from ")
+        assert set(problems.values()) == {""}
         await eventually(
-            lambda: (Condition.DAMAGED in odd.engine.availability) and not odd.housekeeper.ready, "it serves still"
+            lambda: (Condition.DAMAGED in diverged.engine.availability) and not diverged.housekeeper.ready,
+            "the replica stops serving",
         )
-        assert f"synod member replace {name}" in odd.links.readiness_problem()
+        assert f"synod member replace {name}" in diverged.links.readiness_problem()
         async with admin(other) as stub:
             status = await stub.Status(wire.StatusRequest())
         assert {each.replica for each in status.members if each.alarm} == {name}
@@ -86,13 +87,13 @@ async def test_who_contradicts_the_majority_is_named_and_serves_no_more(tmp_path
             await cluster.start(name)
 
 
-async def test_of_two_replicas_both_raise_an_alarm_and_go_on(tmp_path):
+async def test_two_replicas_that_differ_both_raise_an_alarm_and_keep_serving(tmp_path):
     async with nodes(tmp_path, count=2) as cluster:
         await cluster.start()
         await cluster.ready()
         await fill(cluster, 10)
-        [odd] = await cluster.followers()
-        forge(odd, b"key3", b"value-3")
+        [diverged] = await cluster.followers()
+        tamper(diverged, b"key3", b"value-3")
         reply = await verify(cluster)
         assert reply.differ
         assert all(each.problem for each in reply.replicas)
@@ -102,30 +103,30 @@ async def test_of_two_replicas_both_raise_an_alarm_and_go_on(tmp_path):
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "mencius", "chain"])
-async def test_replicas_compare_by_themselves(tmp_path, protocol):
-    """Also where nobody leads."""
+async def test_the_check_runs_periodically(tmp_path, protocol):
+    """Includes protocols without a leader."""
     async with nodes(tmp_path, protocol__name=protocol, integrity__compare_every_s=0.2) as cluster:
         await cluster.start()
         await cluster.ready()
         await fill(cluster, 10)
-        [odd, _] = await cluster.followers()
-        forge(odd, b"key7", b"value-7")
-        await eventually(lambda: Condition.DAMAGED in odd.engine.availability, "nobody compared")
+        [diverged, _] = await cluster.followers()
+        tamper(diverged, b"key7", b"value-7")
+        await eventually(lambda: Condition.DAMAGED in diverged.engine.availability, "the divergence is detected")
 
 
-async def test_a_replica_that_is_down_takes_no_part_and_is_named(tmp_path):
+async def test_a_stopped_replica_is_listed_without_a_digest(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
-        [late, _] = await cluster.followers()
-        await cluster.stop(late.config.replica)
+        [stopped, _] = await cluster.followers()
+        await cluster.stop(stopped.config.replica)
         reply = await verify(cluster)
         assert not reply.differ
-        assert [each.replica for each in reply.replicas if not each.digest] == [late.config.replica]
+        assert [each.replica for each in reply.replicas if not each.digest] == [stopped.config.replica]
 
 
 @pytest.mark.parametrize("protocol", ["epaxos", "wpaxos"])
-async def test_orders_by_object_are_compared_key_by_key(tmp_path, protocol):
+async def test_per_key_protocols_are_compared_key_by_key(tmp_path, protocol):
     async with nodes(tmp_path, protocol__name=protocol) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -133,13 +134,13 @@ async def test_orders_by_object_are_compared_key_by_key(tmp_path, protocol):
         async with await attach(node) as session:
             for number in range(50):
                 await session.put(b"key%d" % number, b"value-%d" % number)
-        odd = cluster.running[3]
+        diverged = cluster.running[3]
         await eventually(
             lambda: all(
                 each.engine.state.machine.progress == node.engine.state.machine.progress
                 for each in cluster.running.values()
             ),
-            "all has been applied everywhere",
+            "all replicas have applied everything",
         )
 
         finding, answers = await node.checker.check()
@@ -147,19 +148,19 @@ async def test_orders_by_object_are_compared_key_by_key(tmp_path, protocol):
         assert finding.compared == finding.parts
         assert {each.keys for each in answers.values()} == {50}
 
-        odd.engine.state.machine.commit()
-        record = odd.engine.state.machine.change(b"key7")
+        diverged.engine.state.machine.commit()
+        record = diverged.engine.state.machine.change(b"key7")
         record.item = replace(record.item, value=b"value-!")
         finding, _ = await node.checker.check()
         assert finding.diverged == (3,)
-        assert Condition.DAMAGED in odd.engine.availability
+        assert Condition.DAMAGED in diverged.engine.availability
 
 
 async def test_registers_are_compared_where_they_have_the_same_stamp(tmp_path):
     async with nodes(tmp_path, protocol__name="abd") as cluster:
         await cluster.start()
         await cluster.ready()
-        node, odd = cluster.running[1], cluster.running[3]
+        node, diverged = cluster.running[1], cluster.running[3]
         async with await attach(node) as session:
             for number in range(30):
                 await session.put(b"key%d" % number, b"value-%d" % number)
@@ -169,28 +170,28 @@ async def test_registers_are_compared_where_they_have_the_same_stamp(tmp_path):
             return finding if {each.keys for each in answers.values()} == {30} else None
 
         while not (finding := await found()):
-            pass  # the last writes are on their way to one of them
+            pass  # the last writes have not reached every replica yet
         assert not finding.differing
 
-        reader = odd.disk.storage.log.reader(odd.engine.driver.spec)
+        reader = diverged.disk.storage.log.reader(diverged.engine.driver.spec)
         register = reader.get(TABLE, b"key7")
-        await odd.engine.loop.commit([Put(TABLE, b"key7", replace(register, record=register.record[:-1] + b"!"))])
+        await diverged.engine.loop.commit([Put(TABLE, b"key7", replace(register, record=register.record[:-1] + b"!"))])
         assert (await found()).diverged == (3,)
-        assert Condition.DAMAGED in odd.engine.availability
+        assert Condition.DAMAGED in diverged.engine.availability
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "epaxos", "wpaxos", "abd"])
-async def test_replicas_that_are_being_written_to_are_never_said_to_differ(tmp_path, protocol):
+async def test_concurrent_writes_never_cause_a_reported_divergence(tmp_path, protocol):
     async with nodes(tmp_path, protocol__name=protocol) as cluster:
         await cluster.start()
         await cluster.ready()
-        asked = await cluster.leader()
-        writing = [asked] if asked.engine.driver.capabilities.routing == "leader" else list(cluster.running.values())
-        enough = asyncio.Event()
+        leader = await cluster.leader()
+        writing = [leader] if leader.engine.driver.capabilities.routing == "leader" else list(cluster.running.values())
+        stop = asyncio.Event()
 
         async def write(node: Replica, number: int) -> None:
             async with await attach(node) as session:
-                while not enough.is_set():
+                while not stop.is_set():
                     for key in range(20):
                         await session.put(
                             b"key%d" % (key * (number + 1) % 30), b"%d by %d" % (session.sequence, number)
@@ -199,9 +200,9 @@ async def test_replicas_that_are_being_written_to_are_never_said_to_differ(tmp_p
         writers = [asyncio.ensure_future(write(node, number)) for number, node in enumerate(writing * 2)]
         try:
             for _ in range(5):
-                finding, answers = await asked.checker.check()
+                finding, answers = await leader.checker.check()
                 assert not finding.differing, finding
                 assert all(isinstance(each, Fingerprint) for each in answers.values()), answers
         finally:
-            enough.set()
+            stop.set()
             await asyncio.gather(*writers)

@@ -1,4 +1,4 @@
-"""One replica within the process, as ``memory:`` and ``file:PATH`` give it to the client."""
+"""Tests of the embedded replica behind the ``memory:`` and ``file:PATH`` URLs."""
 
 import asyncio
 import os
@@ -19,79 +19,79 @@ OPTIONS = PortOptions()
 
 
 def hello() -> wire.Hello:
-    """The greeting of a client that has not been here."""
+    """Return the handshake of a new client."""
     return wire.Hello(wire_version=wire.WIRE_VERSION, nonce=os.urandom(16))
 
 
-async def welcome_of(port: EmbeddedPort, greeting: wire.Hello | None = None):
-    attachment = await port.attach(port.endpoints[0], greeting or hello())
-    frame = await attachment.receive()
-    return attachment, frame.welcome
+async def open_stream(port: EmbeddedPort, handshake: wire.Hello | None = None):
+    stream = await port.attach(port.endpoints[0], handshake or hello())
+    frame = await stream.receive()
+    return stream, frame.welcome
 
 
-async def put(attachment, sequence: int, key: bytes, value: bytes) -> int:
+async def put(stream, sequence: int, key: bytes, value: bytes) -> int:
     operations = batches.encode_operations([kv.Put(key, value)])
-    run = wire.Run(first_sequence=sequence, count=1, acknowledged=sequence - 1, operations=operations)
-    await attachment.send(wire.ClientFrame(runs=[run]))
-    (result,) = (await attachment.receive()).results
+    batch = wire.Run(first_sequence=sequence, count=1, acknowledged=sequence - 1, operations=operations)
+    await stream.send(wire.ClientFrame(runs=[batch]))
+    (result,) = (await stream.receive()).results
     (written,) = batches.decode_results(result.results, 1)
     assert isinstance(written, kv.Written), written
     return written.revision
 
 
-async def get(attachment, key: bytes) -> bytes | None:
+async def get(stream, key: bytes) -> bytes | None:
     read = wire.Read(id=1, count=1, operations=batches.encode_operations([kv.Get(key)]))
-    await attachment.send(wire.ClientFrame(reads=[read]))
-    (result,) = (await attachment.receive()).read_results
+    await stream.send(wire.ClientFrame(reads=[read]))
+    (result,) = (await stream.receive()).read_results
     (got,) = batches.decode_results(result.results, 1)
     assert isinstance(got, kv.Got), got
     return None if got.item is None else got.item.value
 
 
-async def test_a_store_in_memory_begins_empty_and_is_gone_with_its_port():
+async def test_a_memory_store_starts_empty_and_ends_with_its_port():
     for _ in range(2):
         port = memory_port("memory:", OPTIONS)
-        attachment, welcome = await welcome_of(port)
+        stream, welcome = await open_stream(port)
         assert (welcome.protocol, welcome.exactly_once) == ("null", True)
-        assert await get(attachment, b"key") is None
-        assert await put(attachment, 1, b"key", b"value") == 1
-        assert await get(attachment, b"key") == b"value"
+        assert await get(stream, b"key") is None
+        assert await put(stream, 1, b"key", b"value") == 1
+        assert await get(stream, b"key") == b"value"
         status = await port.status(port.endpoints[0])
         assert (status.ready, status.revision, status.durability) == (True, 1, "none")
         await port.close()
         with pytest.raises(StreamLost):
             await port.attach(port.endpoints[0], hello())
         with pytest.raises(StreamLost):
-            await attachment.send(wire.ClientFrame())
+            await stream.send(wire.ClientFrame())
 
 
-async def test_a_store_in_a_file_is_there_again(tmp_path):
+async def test_a_file_store_keeps_its_data_when_reopened(tmp_path):
     url = f"file:{tmp_path}/store"
     session = 0
     for number in range(3):
         port = file_port(url, OPTIONS)
         again = wire.Hello(wire_version=wire.WIRE_VERSION, session=session) if session else hello()
-        attachment, welcome = await welcome_of(port, again)
+        stream, welcome = await open_stream(port, again)
         session = welcome.session
-        assert await put(attachment, number + 1, b"key%d" % number, b"value") == number + 1
+        assert await put(stream, number + 1, b"key%d" % number, b"value") == number + 1
         for earlier in range(number + 1):
-            assert await get(attachment, b"key%d" % earlier) == b"value"
+            assert await get(stream, b"key%d" % earlier) == b"value"
         await port.close()
 
 
 async def test_a_file_that_is_open_already_is_not_opened_twice(tmp_path):
     first, second = (file_port(f"file:{tmp_path}/store", OPTIONS) for _ in range(2))
-    await welcome_of(first)
+    await open_stream(first)
     with pytest.raises(StreamLost, match="in use by this process"):
         await second.attach(second.endpoints[0], hello())
     await first.close()
-    await welcome_of(second)
+    await open_stream(second)
     await second.close()
 
 
 @pytest.fixture
 def slow_disk(monkeypatch):
-    """Opening a folder takes until this is set."""
+    """Block the opening of data directories until the yielded event is set."""
     free = threading.Event()
 
     def open_slowly(config):
@@ -103,7 +103,7 @@ def slow_disk(monkeypatch):
     free.set()
 
 
-def test_a_store_that_takes_long_to_open_is_open_for_the_next_attempt(tmp_path, slow_disk):
+def test_a_slow_open_continues_for_the_next_attempt(tmp_path, slow_disk):
     with connect(f"file:{tmp_path}/store", stall_s=0.05) as store:
         for _ in range(2):
             with pytest.raises(Unavailable, match="no connection within"):
@@ -142,7 +142,7 @@ def test_a_loop_that_ended_while_a_store_opened_leaves_no_lock(tmp_path, slow_di
         store.put("key", "value", timeout_s=60)
 
 
-async def test_a_folder_of_something_else_is_left_alone(tmp_path):
+async def test_an_unrelated_directory_is_left_untouched(tmp_path):
     (tmp_path / "notes.txt").write_text("mine")
     port = file_port(f"file:{tmp_path}", OPTIONS)
     with pytest.raises(StreamLost, match="not empty"):
@@ -150,25 +150,25 @@ async def test_a_folder_of_something_else_is_left_alone(tmp_path):
     assert sorted(os.listdir(tmp_path)) == ["notes.txt"]
 
 
-async def test_the_log_of_a_store_in_memory_does_not_grow_without_end():
+async def test_the_log_of_a_memory_store_is_bounded():
     port = memory_port("memory:", OPTIONS)
-    attachment, _ = await welcome_of(port)
+    stream, _ = await open_stream(port)
     for number in range(2 * MEMORY_LOG_POSITIONS_MAX + 10):
-        await put(attachment, number + 1, b"key", b"%d" % number)
+        await put(stream, number + 1, b"key", b"%d" % number)
     assert port._starting is not None
     replica = port._starting.result()
     assert isinstance(replica, MemoryReplica)
     frontier = replica.engine.driver.manifest.frontier
     assert isinstance(frontier, int)
     assert frontier >= MEMORY_LOG_POSITIONS_MAX
-    assert await get(attachment, b"key") == b"%d" % (2 * MEMORY_LOG_POSITIONS_MAX + 9)
+    assert await get(stream, b"key") == b"%d" % (2 * MEMORY_LOG_POSITIONS_MAX + 9)
     await port.close()
 
 
 async def test_several_streams_share_the_store():
     port = memory_port("memory:", OPTIONS)
-    first, _ = await welcome_of(port)
-    second, _ = await welcome_of(port)
+    first, _ = await open_stream(port)
+    second, _ = await open_stream(port)
     await put(first, 1, b"key", b"of the first")
     assert await get(second, b"key") == b"of the first"
     await first.close()
@@ -178,13 +178,13 @@ async def test_several_streams_share_the_store():
 
 def test_a_port_belongs_to_the_loop_that_used_it_first():
     port = memory_port("memory:", OPTIONS)
-    asyncio.run(welcome_of(port))
+    asyncio.run(open_stream(port))
     with pytest.raises(StreamLost, match="connect again"):
-        asyncio.run(welcome_of(port))
+        asyncio.run(open_stream(port))
 
 
 @pytest.mark.parametrize("url", ["file:", "file:?durability=none", "file:/x?durability=maybe", "file:/x?colour=red"])
-def test_a_url_that_makes_no_sense_is_refused(url):
+def test_an_invalid_url_is_rejected(url):
     with pytest.raises(InvalidArgument, match="file:PATH"):
         file_port(url, OPTIONS)
     with pytest.raises(InvalidArgument, match="nothing follows"):

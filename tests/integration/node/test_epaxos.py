@@ -1,4 +1,4 @@
-"""EPaxos on real replicas: many writers of one key, clients anywhere, paths that are counted, what it refuses."""
+"""Tests of EPaxos on running replicas: conflicting writers, the fast path, and catch-up."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ WRITERS = 8
 WRITES = 20
 
 
-def counted(cluster: Nodes, name: str) -> int:
-    """What the protocol counted under that name, on all replicas."""
+def counter_total(cluster: Nodes, name: str) -> int:
+    """Return the sum of a protocol counter over all replicas."""
     return sum(node.engine.driver.status().counters.get(name, 0) for node in cluster.running.values())
 
 
@@ -39,11 +39,11 @@ async def test_many_writers_of_one_key_on_all_replicas_get_one_order(tmp_path):
         assert counter.value == b"%d" % (WRITERS * WRITES)
         assert last is not None
         assert last.mod_revision == WRITERS * WRITES
-        assert counted(cluster, "slow") > 0
+        assert counter_total(cluster, "slow") > 0
         assert len({repr(state(cluster, each).find(b"last")) for each in cluster.members}) == 1
 
 
-async def test_commands_of_clients_that_keep_to_keys_of_their_own_take_the_fast_path(tmp_path):
+async def test_commands_without_conflicts_take_the_fast_path(tmp_path):
     async with nodes(tmp_path, protocol__name="epaxos") as cluster:
         await cluster.start()
         await ready(cluster)
@@ -54,22 +54,22 @@ async def test_commands_of_clients_that_keep_to_keys_of_their_own_take_the_fast_
                     await store.put(f"of-{replica}", str(write))
 
         async with asyncio.timeout(60):
-            while True:  # on a busy machine one may be given up for lost and decided by another: then once more
-                fast, slow = counted(cluster, "fast"), counted(cluster, "slow")
+            while True:  # on a busy machine another replica may recover a slow command; then retry
+                fast, slow = counter_total(cluster, "fast"), counter_total(cluster, "slow")
                 await asyncio.gather(*(writer(replica) for replica in cluster.members))
-                assert counted(cluster, "fast") > fast
-                if counted(cluster, "slow") == slow:
+                assert counter_total(cluster, "fast") > fast
+                if counter_total(cluster, "slow") == slow:
                     break
 
 
 def has_discarded(cluster: Nodes, replica: int) -> bool:
-    """Is anything gone from the records of a replica?"""
+    """Return True if the replica has discarded any instance records."""
     protocol: Any = cluster.running[replica].engine.driver.protocol
     return any(protocol._instances.floor)
 
 
 async def test_a_replica_that_missed_everything_catches_up(tmp_path):
-    options = {"tail_instances": 5, "progress_s": 0.005}  # and so a silence of one second is a long one
+    options = {"tail_instances": 5, "progress_s": 0.005}  # so that one second of silence counts as long
     async with nodes(
         tmp_path, protocol__name="epaxos", protocol__options=options, snapshot__every_positions=20
     ) as cluster:

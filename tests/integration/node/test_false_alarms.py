@@ -1,4 +1,4 @@
-"""A guard that strikes where nothing is wrong costs more than what it guards against: here none may."""
+"""Tests that safety checks do not stop a healthy replica, for example after a transient OS error."""
 
 import asyncio
 import errno
@@ -8,7 +8,7 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from replica.node import startup as folder_module
+from replica.node import startup
 from replica.node.availability import Condition
 from replica.node.errors import EXIT_FAILED, NodeFailure
 from replica.storage.recovery import Storage
@@ -20,7 +20,7 @@ def out_of_files(*_arguments, **_options):
     raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
 
-async def test_an_address_that_another_cluster_has_taken_over_stops_nobody_who_looks_for_its_member(tmp_path):
+async def test_another_cluster_at_the_address_of_a_member_stops_no_replica(tmp_path):
     async with nodes(tmp_path / "one") as cluster:
         await cluster.start()
         await cluster.ready()
@@ -28,12 +28,12 @@ async def test_an_address_that_another_cluster_has_taken_over_stops_nobody_who_l
         async with nodes(tmp_path / "other", cluster="another") as other:
             other.members[3] = cluster.members[3]
             await other.start()
-            await other.housekeeper.ready()
+            await other.ready()
             for node in cluster.running.values():
                 await eventually(
-                    lambda node=node: "WRONG_CLUSTER" in node.links.transport.peers()[3].problem, "nobody answers there"
+                    lambda node=node: "WRONG_CLUSTER" in node.links.transport.peers()[3].problem, "the refusal"
                 )
-            # Also not those who are started while the stranger is the only one to answer.
+            # Nor does it stop a replica that starts while the other cluster is the first to answer.
             await cluster.stop(1)
             await cluster.start(1)
             await cluster.ready()
@@ -42,7 +42,7 @@ async def test_an_address_that_another_cluster_has_taken_over_stops_nobody_who_l
                 await session.put(b"key", b"value")
 
 
-async def test_a_replica_that_may_open_no_more_files_does_not_take_its_state_for_damaged(tmp_path, monkeypatch):
+async def test_running_out_of_file_descriptors_is_not_reported_as_corruption(tmp_path, monkeypatch):
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -56,7 +56,7 @@ async def test_a_replica_that_may_open_no_more_files_does_not_take_its_state_for
             assert await session.get(b"key") == b"value"
 
 
-async def test_a_snapshot_is_taken_though_its_layers_cannot_be_opened_for_now(tmp_path, monkeypatch):
+async def test_a_snapshot_succeeds_while_its_layers_cannot_be_opened(tmp_path, monkeypatch):
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -77,7 +77,7 @@ async def test_a_snapshot_is_taken_though_its_layers_cannot_be_opened_for_now(tm
 
 
 def only_new_files():
-    """`lmdb.open` in a process that may open no layer any more."""
+    """Return an `lmdb.open` that fails with EMFILE for read-only layers."""
     opened = lmdb.open
 
     def open_it(path, **options):
@@ -88,9 +88,9 @@ def only_new_files():
     return open_it
 
 
-async def test_a_look_at_the_state_that_fails_by_itself_does_not_end_the_replica(tmp_path, monkeypatch):
+async def test_an_internal_error_in_a_scrub_does_not_stop_the_replica(tmp_path, monkeypatch):
     def fail(_storage):
-        raise RuntimeError("something is wrong with the looking")
+        raise RuntimeError("a bug in the scrub")
 
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
@@ -102,8 +102,8 @@ async def test_a_look_at_the_state_that_fails_by_itself_does_not_end_the_replica
         assert not node.failed.done()
 
 
-async def test_files_are_measured_while_the_state_is_read(tmp_path, monkeypatch):
-    """Reading it takes hours where it is large, and a file that is cut short can end the process at any moment."""
+async def test_file_sizes_are_checked_during_a_scrub(tmp_path, monkeypatch):
+    """A scrub of a large state takes hours, and a truncated file can crash the process at any time."""
 
     async def forever(_integrity):
         reading.set()
@@ -117,12 +117,12 @@ async def test_files_are_measured_while_the_state_is_read(tmp_path, monkeypatch)
         [node] = cluster.running.values()
         await asyncio.wait_for(reading.wait(), 30)
         monkeypatch.setattr(node.disk.storage, "layer_files", lambda: [Path(tmp_path / "gone")])
-        await eventually(lambda: Condition.DAMAGED in node.engine.availability, "nobody measures")
+        await eventually(lambda: Condition.DAMAGED in node.engine.availability, "the missing file is detected")
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EMFILE, errno.ENOMEM])
-async def test_a_start_that_fails_for_want_of_something_is_worth_another(tmp_path, monkeypatch, code):
-    """A supervisor leaves a replica alone whose exit status says that its configuration is wrong."""
+async def test_a_start_that_runs_out_of_resources_exits_with_a_retryable_status(tmp_path, monkeypatch, code):
+    """A supervisor does not restart a replica whose exit status indicates a configuration error."""
 
     def fail(*_arguments, **_options):
         raise OSError(code, os.strerror(code))
@@ -131,7 +131,7 @@ async def test_a_start_that_fails_for_want_of_something_is_worth_another(tmp_pat
         await cluster.start()
         await cluster.ready()
         await cluster.stop()
-        monkeypatch.setattr(folder_module, "open_storage", fail)
+        monkeypatch.setattr(startup, "open_storage", fail)
         with pytest.raises(NodeFailure) as failure:
             await cluster.start()
         assert failure.value.exit_status == EXIT_FAILED

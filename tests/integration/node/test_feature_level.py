@@ -1,4 +1,4 @@
-"""The feature level among running replicas, some of which advertise what an earlier release does."""
+"""Tests of feature level negotiation, with replicas that advertise the level of an earlier release."""
 
 import asyncio
 
@@ -29,8 +29,8 @@ def test_an_embedded_store_has_the_level_at_once(tmp_path, url):
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "epaxos", "abd"])
-def test_the_level_waits_for_the_last_member_is_kept_and_then_shuts_out_earlier_releases(tmp_path, protocol):
-    async def story():
+def test_the_level_rises_with_the_last_member_persists_and_excludes_earlier_releases(tmp_path, protocol):
+    async def scenario():
         async with nodes(tmp_path, protocol__name=protocol) as cluster:
             await cluster.start(1, 2)
             await start_as_old(cluster, 3)
@@ -60,15 +60,15 @@ def test_the_level_waits_for_the_last_member_is_kept_and_then_shuts_out_earlier_
                     "the refusal",
                 )
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_the_first_client_of_a_new_cluster_finds_the_level_in_the_log(tmp_path):
-    async def story():
+    async def scenario():
         async with nodes(tmp_path) as cluster:
             await cluster.start()
             async with connect_async(",".join(client for _, client in cluster.members.values())) as store:
                 await store.put("key", "value")
                 assert state_of(await cluster.leader()).feature_level == 2
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""A data folder of any earlier format opens whole, and has the present one from then on."""
+"""Tests that a data directory of any earlier format opens without loss and is upgraded to the current format."""
 
 import json
 import tarfile
@@ -14,12 +14,12 @@ from tests.formats.__main__ import COUNTED, KEYS, LONG_KEY
 ARCHIVES = sorted(Path(formats).parent.glob("*.tar.xz"))
 
 
-def test_there_is_a_folder_of_each_format():
+def test_there_is_an_archive_of_each_format():
     assert [path.name for path in ARCHIVES] == [f"{number}.tar.xz" for number in range(1, FORMAT_VERSION + 1)]
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
-def test_a_folder_whose_replica_was_killed_opens_whole_and_goes_on(tmp_path, archive):
+def test_the_directory_of_a_killed_replica_opens_without_loss_and_accepts_writes(tmp_path, archive):
     with tarfile.open(archive) as packed:
         packed.extractall(tmp_path, filter="data")
     written = {b"k/%02d" % number: f"value {number} ü".encode() for number in range(KEYS - 1)}

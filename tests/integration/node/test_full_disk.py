@@ -1,4 +1,4 @@
-"""A replica whose disk fills up, whoever fills it: it takes part in nothing, says so, goes on when there is room."""
+"""Tests that a replica pauses when its disk is full, reports it, and resumes when space is freed."""
 
 import asyncio
 import errno
@@ -20,7 +20,7 @@ MIB = 1 << 20
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 64 MiB, where the folder of replica 3 lies."""
+    """A 64 MiB file system for the data directory of replica 3."""
     path = tmp_path / "replica-3"
     path.mkdir()
     mounted = subprocess.run(
@@ -32,8 +32,8 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "--lazy", str(path)], check=True)
 
 
-def pretend(node: Replica, problem: str | None) -> None:
-    """Have the replica find that there is no room."""
+def set_disk_problem(node: Replica, problem: str | None) -> None:
+    """Make the replica's free space check report ``problem``."""
     node.disk.storage.space.exhausted = lambda: problem  # type: ignore[method-assign]
 
 
@@ -44,40 +44,40 @@ async def write(cluster: Nodes, count: int) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
-async def test_a_follower_without_room_rests_and_then_makes_up_for_it(tmp_path: Path, protocol: str) -> None:
+async def test_a_follower_with_a_full_disk_pauses_and_then_catches_up(tmp_path: Path, protocol: str) -> None:
     async with nodes(tmp_path, protocol__name=protocol) as cluster:
         await cluster.start()
         await cluster.ready()
         await write(cluster, 10)
         await cluster.converge()
         follower = (await cluster.followers())[0]
-        pretend(follower, "the disk is full")
-        await eventually(lambda: Condition.LOW_DISK in follower.engine.availability, "the lack of room noticed")
-        standing = state_of(follower).applied
+        set_disk_problem(follower, "the disk is full")
+        await eventually(lambda: Condition.LOW_DISK in follower.engine.availability, "the pause for low disk")
+        paused_at = state_of(follower).applied
         await write(cluster, 20)
-        assert state_of(follower).applied == standing
+        assert state_of(follower).applied == paused_at
         assert follower.links.readiness_problem() == "the disk is full"
-        await eventually(lambda: not follower.housekeeper.ready, "its health tells")
+        await eventually(lambda: not follower.housekeeper.ready, "the replica is not ready")
         follower.housekeeper.refresh_gauges()
         assert follower.engine.metrics.values()["resting"] == 1
         assert not follower.failed.done()
-        pretend(follower, None)
+        set_disk_problem(follower, None)
         await cluster.ready()
         await cluster.converge()
-        assert state_of(follower).applied > standing
+        assert state_of(follower).applied > paused_at
         follower.housekeeper.refresh_gauges()
         assert follower.engine.metrics.values()["resting"] == 0
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
-async def test_a_leader_without_room_is_relieved_by_others(tmp_path: Path, protocol: str) -> None:
+async def test_another_replica_replaces_a_leader_with_a_full_disk(tmp_path: Path, protocol: str) -> None:
     async with nodes(tmp_path, protocol__name=protocol) as cluster:
         await cluster.start()
         await cluster.ready()
         leader = await cluster.leader()
         async with await cluster.session() as session:
             await session.put(b"key", b"before")
-            pretend(leader, "the disk is full")
+            set_disk_problem(leader, "the disk is full")
             closing = await session.ended()
             assert closing is not None
             assert "the disk is full" in closing.message
@@ -86,33 +86,33 @@ async def test_a_leader_without_room_is_relieved_by_others(tmp_path: Path, proto
         del cluster.running[leader.config.replica]
         await write(cluster, 5)
         cluster.running[leader.config.replica] = leader
-        pretend(leader, None)
+        set_disk_problem(leader, None)
         await cluster.ready()
         await cluster.converge()
 
 
-async def test_two_replicas_without_room_stop_the_cluster_and_nothing_is_lost(tmp_path: Path) -> None:
+async def test_two_full_disks_pause_the_cluster_and_lose_nothing(tmp_path: Path) -> None:
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
         await write(cluster, 10)
         followers = await cluster.followers()
         for node in followers:
-            pretend(node, "the disk is full")
+            set_disk_problem(node, "the disk is full")
         await eventually(
             lambda: all((Condition.LOW_DISK in node.engine.availability) for node in followers),
-            "the lack of room noticed",
+            "the pause for low disk",
         )
         await asyncio.sleep(0)
         for node in followers:
-            pretend(node, None)
+            set_disk_problem(node, None)
         await cluster.ready()
         async with await cluster.session() as session:
             assert await session.get(b"key 9") == b"value"
         await cluster.converge()
 
 
-async def test_a_disk_that_is_filled_by_somebody_else_is_survived(tmp_path: Path, small_disk: Path) -> None:
+async def test_a_replica_survives_a_disk_filled_by_another_process(tmp_path: Path, small_disk: Path) -> None:
     settings: dict[str, Any] = {"limits__storage_reserve_bytes": 8 * MIB}
     async with nodes(tmp_path, **settings) as cluster:
         await cluster.start()
@@ -122,14 +122,17 @@ async def test_a_disk_that_is_filled_by_somebody_else_is_survived(tmp_path: Path
         ballast = small_disk / "ballast"
         with ballast.open("wb") as file:
             while Condition.LOW_DISK not in small.engine.availability:
-                # In steps smaller than what is left when it rests, so that no commit can meet a disk without any room.
+                # Each step is smaller than the free space at which it pauses, so no commit meets a completely full
+                # disk.
                 if small.disk.storage.space.exhausted() is None:
                     file.write(bytes(MIB // 2))
                     file.flush()
                 await asyncio.sleep(0.01)
         assert "the file system has" in small.links.readiness_problem()
         others = [node for node in cluster.running.values() if node is not small]
-        await eventually(lambda: any(node.engine.driver.status().accepting for node in others), "a leader with room")
+        await eventually(
+            lambda: any(node.engine.driver.status().accepting for node in others), "a leader with free space"
+        )
         del cluster.running[3]
         await write(cluster, 20)
         cluster.running[3] = small
@@ -139,32 +142,30 @@ async def test_a_disk_that_is_filled_by_somebody_else_is_survived(tmp_path: Path
         await cluster.converge()
 
 
-async def test_a_follower_without_room_for_a_snapshot_goes_on_and_fetches_it_again(
-    tmp_path: Path, monkeypatch: Any
-) -> None:
-    announce = StateDirectory.set_pending
+async def test_a_follower_without_space_for_a_snapshot_fetches_it_again(tmp_path: Path, monkeypatch: Any) -> None:
+    set_pending = StateDirectory.set_pending
     refused: list[str] = []
 
     def full_once(states: StateDirectory, *arguments: Any) -> None:
         if not refused:
             refused.append("once")
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        announce(states, *arguments)
+        set_pending(states, *arguments)
 
     async with nodes(tmp_path, protocol__options="tail_slots=0,tail_bytes_max=0") as cluster:
         await cluster.start()
         await cluster.ready()
-        away = (await cluster.followers())[0].config.replica
-        await cluster.stop(away)
+        stopped = (await cluster.followers())[0].config.replica
+        await cluster.stop(stopped)
         leader = await cluster.leader()
         await write(cluster, 20)
         for node in list(cluster.running.values()):
             await node.engine.loop.until(lambda node=node: state_of(node).applied >= state_of(leader).applied)
             await node.snapshots.take()
         monkeypatch.setattr(StateDirectory, "set_pending", full_once)
-        await cluster.start(away)
-        back = cluster.running[away]
+        await cluster.start(stopped)
+        restarted = cluster.running[stopped]
         await cluster.converge()
         assert refused
-        assert back.engine.metrics.snapshots_installed == 1
-        assert not back.failed.done()
+        assert restarted.engine.metrics.snapshots_installed == 1
+        assert not restarted.failed.done()

@@ -1,4 +1,4 @@
-"""Changes of the members: those that are refused change nothing, and who comes learns before it votes."""
+"""Tests of reconfiguration: rejected changes have no effect, and a learner catches up before it votes."""
 
 import asyncio
 from pathlib import Path
@@ -13,18 +13,18 @@ from replica.transport import LinkRefused, RefusalCode
 from replica.wire import typed as wire
 from tests.support.nodes import attach, eventually, free_addresses, nodes
 
-CALM = "election_timeout_min_s=4.0,election_timeout_max_s=6.0"
-"""Who leads when a lesson begins is to lead when it ends, however busy the machine is."""
+STABLE_LEADER = "election_timeout_min_s=4.0,election_timeout_max_s=6.0"
+"""Election timeouts that keep the leader in place throughout a learner's catch-up on a busy machine."""
 
 
 async def change(node: Replica, **request: Any) -> wire.ReplaceMemberReply:
-    """Ask a replica to change the members."""
+    """Send a reconfiguration request to ``node``."""
     async with grpc.aio.insecure_channel(f"127.0.0.1:{node.client_port}") as channel:
         return await wire.admin_stub(channel).ReplaceMember(wire.ReplaceMemberRequest(**request))
 
 
-async def refused(node: Replica, code: grpc.StatusCode, what: str, **request: Any) -> None:
-    """The change is refused for certain, and the members are what they were."""
+async def assert_rejected(node: Replica, code: grpc.StatusCode, what: str, **request: Any) -> None:
+    """Assert that the change is definitely rejected and the configuration is unchanged."""
     before = node.engine.driver.configuration
     with pytest.raises(grpc.aio.AioRpcError, match=what) as refusal:
         await change(node, **request)
@@ -37,28 +37,30 @@ async def test_the_last_member_cannot_be_removed(tmp_path: Path) -> None:
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         node = await cluster.leader()
-        await refused(node, grpc.StatusCode.INVALID_ARGUMENT, "is the last member", remove=1)
-        await refused(node, grpc.StatusCode.INVALID_ARGUMENT, "name a replica to remove or one to add")
-        await refused(node, grpc.StatusCode.INVALID_ARGUMENT, "replica 7 is not a member", remove=7)
+        await assert_rejected(node, grpc.StatusCode.INVALID_ARGUMENT, "is the last member", remove=1)
+        await assert_rejected(node, grpc.StatusCode.INVALID_ARGUMENT, "name a replica to remove or one to add")
+        await assert_rejected(node, grpc.StatusCode.INVALID_ARGUMENT, "replica 7 is not a member", remove=7)
         session = await cluster.session()
         await session.close()
 
 
-async def test_a_member_is_not_removed_when_the_others_that_are_up_would_be_no_majority(tmp_path: Path) -> None:
+async def test_a_removal_that_would_leave_no_live_majority_is_rejected(tmp_path: Path) -> None:
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
         leader = await cluster.leader()
         up, down = (node.config.replica for node in await cluster.followers())
         await cluster.stop(down)
-        await eventually(lambda: not leader.links.transport.peers()[down].connected, "the loss of a replica noticed")
-        await refused(leader, grpc.StatusCode.FAILED_PRECONDITION, "2 are a majority", remove=up)
+        await eventually(
+            lambda: not leader.links.transport.peers()[down].connected, "the leader notices the disconnect"
+        )
+        await assert_rejected(leader, grpc.StatusCode.FAILED_PRECONDITION, "2 are a majority", remove=up)
         reply = await change(leader, remove=down)
         assert reply.epoch == 2
         assert set(leader.engine.driver.configuration.replicas) == {leader.config.replica, up}
 
 
-async def test_a_member_that_leads_is_removed_and_another_goes_on(tmp_path: Path) -> None:
+async def test_another_replica_leads_after_the_leader_is_removed(tmp_path: Path) -> None:
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -71,13 +73,13 @@ async def test_a_member_that_leads_is_removed_and_another_goes_on(tmp_path: Path
         await session.close()
 
 
-async def test_who_is_to_come_and_never_asks_for_the_state_is_not_made_a_member(tmp_path: Path) -> None:
+async def test_a_replica_that_never_requests_the_state_is_not_added(tmp_path: Path) -> None:
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
         leader = await cluster.leader()
         peer, client = free_addresses(2)
-        await refused(
+        await assert_rejected(
             leader,
             grpc.StatusCode.FAILED_PRECONDITION,
             "replica 4 did not catch up within 0.2 s .it never asked for the state",
@@ -87,7 +89,7 @@ async def test_who_is_to_come_and_never_asks_for_the_state_is_not_made_a_member(
             client_address=client,
             catch_up_s=0.2,
         )
-        await refused(
+        await assert_rejected(
             leader,
             grpc.StatusCode.INVALID_ARGUMENT,
             "catch_up_s: -1",
@@ -101,8 +103,8 @@ async def test_who_is_to_come_and_never_asks_for_the_state_is_not_made_a_member(
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "fpaxos", "raft"])
-async def test_who_comes_has_everything_before_it_votes(tmp_path: Path, protocol: str, monkeypatch: Any) -> None:
-    async with nodes(tmp_path, protocol__name=protocol, protocol__options=CALM) as cluster:
+async def test_a_learner_catches_up_before_it_votes(tmp_path: Path, protocol: str, monkeypatch: Any) -> None:
+    async with nodes(tmp_path, protocol__name=protocol, protocol__options=STABLE_LEADER) as cluster:
         await cluster.start()
         await cluster.ready()
         leader = await cluster.leader()
@@ -111,46 +113,46 @@ async def test_who_comes_has_everything_before_it_votes(tmp_path: Path, protocol
             await session.put(b"before %d" % number, b"value")
         peer, client = free_addresses(2)
         held, release = asyncio.Event(), asyncio.Event()
-        near = leader.engine.learners.wait_until_caught_up
+        caught_up = leader.engine.learners.wait_until_caught_up
 
-        async def held_near(learner: int) -> None:
-            await near(learner)
+        async def hold_when_caught_up(learner: int) -> None:
+            await caught_up(learner)
             held.set()
             await release.wait()
-            await near(learner)
+            await caught_up(learner)
 
-        monkeypatch.setattr(leader.engine.learners, "wait_until_caught_up", held_near)
+        monkeypatch.setattr(leader.engine.learners, "wait_until_caught_up", hold_when_caught_up)
         new = await cluster.join(4, peer, client)
 
-        async def fetched(*_: Any) -> bool:
+        async def never_fetch(*_: Any) -> bool:
             return False
 
-        # Nothing is fetched at the seal: what it knows by then it was taught.
-        monkeypatch.setattr(new.fetcher, "fetch", fetched)
-        gone = (await cluster.followers())[0]
+        # Disable the snapshot fetch at the seal, so that all of its state comes from learner catch-up.
+        monkeypatch.setattr(new.fetcher, "fetch", never_fetch)
+        removed = (await cluster.followers())[0]
         changing = asyncio.create_task(
-            change(leader, remove=gone.config.replica, add=4, peer_address=peer, client_address=client)
+            change(leader, remove=removed.config.replica, add=4, peer_address=peer, client_address=client)
         )
         await held.wait()
         for number in range(20):
             await session.put(b"during %d" % number, b"value")
         reached = leader.engine.state.machine.applied
         await eventually(
-            lambda: new.engine.state.machine.applied == reached, "the learner is told of what is written meanwhile"
+            lambda: new.engine.state.machine.applied == reached, "the learner applies the concurrent writes"
         )
         assert leader.engine.driver.epoch == 1
         assert 4 not in leader.engine.driver.configuration.replicas
         assert not new.engine.started
         assert "learns from replica" in new.links.readiness_problem()
-        assert new.disk.storage.manifest is None, "a learner has no place in the epoch that could be recovered"
+        assert new.disk.storage.manifest is None, "a learner must not be recoverable as a member"
         release.set()
         assert (await changing).epoch == 2
-        await gone.failed
-        await cluster.stop(gone.config.replica)
+        await removed.failed
+        await cluster.stop(removed.config.replica)
         await cluster.ready()
         await session.close()
         assert new.engine.metrics.snapshots_installed == 0
-        # It is needed for a majority now.
+        # Make the new member necessary for a majority.
         other = next(node for node in await cluster.followers() if node is not new)
         await cluster.stop(other.config.replica)
         async with await cluster.session() as again:
@@ -159,37 +161,37 @@ async def test_who_comes_has_everything_before_it_votes(tmp_path: Path, protocol
         await cluster.converge()
 
 
-async def test_a_lesson_that_breaks_changes_nothing_and_is_begun_again(tmp_path: Path, monkeypatch: Any) -> None:
-    async with nodes(tmp_path, protocol__options=CALM) as cluster:
+async def test_an_interrupted_learner_catch_up_changes_nothing_and_is_retried(tmp_path: Path, monkeypatch: Any) -> None:
+    async with nodes(tmp_path, protocol__options=STABLE_LEADER) as cluster:
         await cluster.start()
         await cluster.ready()
         leader = await cluster.leader()
         async with await attach(leader) as session:
             await session.put(b"key", b"value")
-        teaching = leader.engine.learners
-        begun = []
-        begin = teaching.begin
+        learners = leader.engine.learners
+        feeds = []
+        begin = learners.begin
 
-        def begin_badly(learner: int, start: int) -> Any:
-            given = begin(learner, start)
-            begun.append(given)
-            if len(begun) == 1:
-                given.sender.abort("the first is to break")
-            return given
+        def abort_first(learner: int, start: int) -> Any:
+            feed = begin(learner, start)
+            feeds.append(feed)
+            if len(feeds) == 1:
+                feed.sender.abort("injected failure")
+            return feed
 
-        monkeypatch.setattr(teaching, "begin", begin_badly)
+        monkeypatch.setattr(learners, "begin", abort_first)
         peer, client = free_addresses(2)
         await cluster.join(4, peer, client)
         reply = await change(leader, add=4, peer_address=peer, client_address=client)
         assert reply.epoch == 2
-        assert len(begun) >= 2
+        assert len(feeds) >= 2
         await cluster.ready()
         await cluster.converge()
-        await eventually(lambda: not teaching.feeds, "the end of the lesson")
+        await eventually(lambda: not learners.feeds, "the end of the catch-up")
 
 
-async def test_a_leader_that_is_deposed_while_it_teaches_has_changed_nothing(tmp_path: Path, monkeypatch: Any) -> None:
-    async with nodes(tmp_path, protocol__options=CALM) as cluster:
+async def test_a_leader_change_during_learner_catch_up_changes_nothing(tmp_path: Path, monkeypatch: Any) -> None:
+    async with nodes(tmp_path, protocol__options=STABLE_LEADER) as cluster:
         await cluster.start()
         await cluster.ready()
         leader = await cluster.leader()
@@ -202,18 +204,18 @@ async def test_a_leader_that_is_deposed_while_it_teaches_has_changed_nothing(tmp
         monkeypatch.setattr(leader.engine.learners, "wait_until_caught_up", not_yet)
         await cluster.join(4, peer, client)
         changing = asyncio.create_task(change(leader, add=4, peer_address=peer, client_address=client))
-        await eventually(lambda: leader.engine.learners.feeds, "a lesson")
+        await eventually(lambda: leader.engine.learners.feeds, "the start of the catch-up")
         async with grpc.aio.insecure_channel(f"127.0.0.1:{leader.client_port}") as channel:
             await wire.admin_stub(channel).Yield(wire.YieldRequest())
         with pytest.raises(grpc.aio.AioRpcError, match="the members were not changed: not leader"):
             await changing
-        await eventually(lambda: not leader.engine.learners.feeds, "the end of the lesson")
+        await eventually(lambda: not leader.engine.learners.feeds, "the end of the catch-up")
         assert await change(await cluster.leader(), add=4, peer_address=peer, client_address=client)
         await cluster.ready()
         await cluster.converge()
 
 
-async def test_a_refusal_of_what_a_replica_was_before_it_became_a_member_does_not_end_it(tmp_path: Path) -> None:
+async def test_a_stale_refusal_from_before_a_replica_joined_does_not_stop_it(tmp_path: Path) -> None:
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         node = await cluster.leader()

@@ -1,4 +1,4 @@
-"""Clients of the last release with keys of 250 bytes, against a cluster that holds longer ones."""
+"""Tests that clients of a release with a 250-byte key limit work against a cluster that holds longer keys."""
 
 import asyncio
 import subprocess

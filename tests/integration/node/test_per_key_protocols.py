@@ -1,4 +1,4 @@
-"""Protocols that are not one log, on real replicas: by object, from a package outside the tree, and registers."""
+"""Tests of protocols without a total order on running replicas: per-key logs, a plug-in, and registers."""
 
 import asyncio
 import sys
@@ -21,7 +21,7 @@ KEYS = 40
 
 @pytest.fixture
 def partitioned(tmp_path, monkeypatch):
-    """The package `partitioned`, installed where this process looks for packages."""
+    """Install the package `partitioned` on this process's module path."""
     monkeypatch.syspath_prepend(str(install("partitioned", tmp_path / "site")))
     yield "partitioned"
     sys.modules.pop("partitioned", None)
@@ -43,7 +43,7 @@ async def ready(cluster: Nodes) -> None:
 
 
 def _is_ready(node: Any) -> Callable[[], bool]:
-    # Not admitted, a replica names no session; and that takes both others, one of which may be stopped next.
+    # A replica issues no session ids until both peers admit it, and the test may stop one of them next.
     return lambda: node.engine.started and node.engine.driver.voting and node.engine.driver.status().accepting
 
 
@@ -52,7 +52,7 @@ async def value(store: AsyncStore, key: str) -> bytes | None:
     return None if item is None else item.value
 
 
-async def everything(store: AsyncStore) -> list[KeyValue]:
+async def read_all(store: AsyncStore) -> list[KeyValue]:
     return [item async for item in store.range(prefix="")]
 
 
@@ -63,7 +63,7 @@ async def overwrite(store: AsyncStore) -> None:
 
 
 async def converge(cluster: Nodes) -> str:
-    """The one digest of all replicas, once they stand alike."""
+    """Wait until all replicas have the same state, and return its digest."""
 
     digests: list[Any] = []
 
@@ -89,7 +89,7 @@ async def test_a_protocol_from_another_package_serves_clients_on_any_replica(tmp
         await converge(cluster)
 
 
-async def test_what_was_applied_is_there_after_every_replica_was_started_again(tmp_path, partitioned):
+async def test_applied_writes_survive_a_restart_of_all_replicas(tmp_path, partitioned):
     async with nodes(tmp_path, protocol__name=partitioned, snapshot__every_positions=20) as cluster:
         await cluster.start()
         await ready(cluster)
@@ -105,7 +105,7 @@ async def test_what_was_applied_is_there_after_every_replica_was_started_again(t
             assert await store.put("k/7", b"again") == Written(2)
 
 
-async def test_what_needs_one_revision_or_several_keys_is_refused_with_reasons(tmp_path, partitioned):
+async def test_operations_that_need_a_global_revision_or_several_keys_are_rejected(tmp_path, partitioned):
     async with nodes(tmp_path, protocol__name=partitioned) as cluster:
         await cluster.start()
         await ready(cluster)
@@ -114,7 +114,7 @@ async def test_what_needs_one_revision_or_several_keys_is_refused_with_reasons(t
             with pytest.raises(Unsupported, match="one revision for all keys"):
                 await store.get("a", revision=1)
             with pytest.raises(Unsupported, match="spans several keys"):
-                await everything(store)
+                await read_all(store)
             with pytest.raises(Unsupported, match="one revision for all keys"):
                 await store.compact(1)
 
@@ -135,7 +135,7 @@ async def test_registers_are_read_and_written_through_any_replica(tmp_path):
             assert await store.get("k/1") is None
 
 
-async def test_many_large_registers_at_once_are_more_than_a_frame_and_pass_all_the_same(tmp_path):
+async def test_concurrent_large_register_operations_succeed_beyond_the_frame_limit(tmp_path):
     async with nodes(tmp_path, protocol__name="abd") as cluster:
         await cluster.start()
         await ready(cluster)
@@ -164,7 +164,7 @@ async def test_registers_survive_the_loss_of_one_replica_and_the_restart_of_all(
             assert await value(store, "a") == b"meanwhile"
 
 
-async def test_registers_refuse_what_depends_on_what_they_hold(tmp_path):
+async def test_registers_reject_operations_that_depend_on_the_stored_value(tmp_path):
     async with nodes(tmp_path, protocol__name="abd") as cluster:
         await cluster.start()
         await ready(cluster)
@@ -176,36 +176,36 @@ async def test_registers_refuse_what_depends_on_what_they_hold(tmp_path):
             with pytest.raises(Unsupported, match="transaction depends"):
                 await overwrite(store)
             with pytest.raises(Unsupported, match="spans several keys"):
-                await everything(store)
+                await read_all(store)
             assert await store.get("a") is None
 
 
-async def test_a_digest_or_a_snapshot_of_registers_is_refused_with_reasons(tmp_path):
+async def test_registers_reject_digests_and_snapshots_with_a_reason(tmp_path):
     async with nodes(tmp_path, protocol__name="abd") as cluster:
         await cluster.start()
         await ready(cluster)
-        async with admin(cluster.running[1]) as asked:
+        async with admin(cluster.running[1]) as stub:
             with pytest.raises(grpc.aio.AioRpcError, match="linearizable reads of the keys"):
-                await asked.Digest(wire.DigestRequest())
+                await stub.Digest(wire.DigestRequest())
             with pytest.raises(grpc.aio.AioRpcError, match="has no snapshots"):
-                await asked.TakeSnapshot(wire.TakeSnapshotRequest())
+                await stub.TakeSnapshot(wire.TakeSnapshotRequest())
 
 
-async def test_transactions_and_ranges_over_keys_that_are_ordered_one_by_one(tmp_path):
+async def test_transactions_and_ranges_work_under_a_per_key_order(tmp_path):
     async with nodes(tmp_path, protocol__name="epaxos") as cluster:
         await cluster.start()
         await ready(cluster)
         async with connect_async(urls(cluster, 1)) as one, connect_async(urls(cluster, 2)) as other:
             await one.put("from", b"100")
             await asyncio.gather(*(transfer(store) for store in (one, other) * 10))
-            assert [(item.key, item.value) for item in await everything(other)] == [(b"from", b"80"), (b"to", b"20")]
+            assert [(item.key, item.value) for item in await read_all(other)] == [(b"from", b"80"), (b"to", b"20")]
             with pytest.raises(Unsupported, match="one revision for all keys"):
                 await one.get("from", revision=1)
         await converge(cluster)
 
 
 def owned_by(*replicas: int) -> list[str]:
-    """Some keys that are led by one of these replicas."""
+    """Return some keys that these replicas own."""
     owner_of = sys.modules["partitioned"].owner_of
     return [name for name in (f"k/{key}" for key in range(KEYS)) if owner_of(name, (1, 2, 3)) in replicas]
 
@@ -228,13 +228,13 @@ async def test_a_replica_that_missed_everything_fetches_the_state_of_others(tmp_
         await converge(cluster)
 
 
-async def test_a_session_id_that_was_made_up_does_not_use_up_the_clock_of_the_replicas(tmp_path, partitioned):
+async def test_a_forged_session_id_does_not_exhaust_the_session_ids(tmp_path, partitioned):
     async with nodes(tmp_path, protocol__name=partitioned) as cluster:
         await cluster.start()
         await ready(cluster)
         node = cluster.running[1]
-        async with await attach(node, session=(1 << 63) - 1) as made_up:
-            assert made_up.session == 0, "it was not welcomed"
+        async with await attach(node, session=(1 << 63) - 1) as forged:
+            assert forged.session == 0, "the handshake must fail"
         async with await attach(node) as session:
             assert session.session < 1 << 48
 

@@ -1,4 +1,4 @@
-"""A replica as a process of its own: the lines for scripts, signals, exit statuses, and what it says when it cannot."""
+"""Tests of ``synod serve`` as a process: status lines, signals, exit statuses and startup errors."""
 
 import asyncio
 import json
@@ -65,7 +65,7 @@ def synod(*arguments: object) -> subprocess.CompletedProcess[str]:
 def serving(
     *arguments: object, program: Sequence[str] = tuple(SYNOD)
 ) -> Iterator[tuple[subprocess.Popen[str], dict[str, str]]]:
-    """A replica that has said that it is ready, and what it said before."""
+    """Start a replica, wait until it is ready, and yield the process and the fields of its ``listening`` line."""
     process = subprocess.Popen(
         [*program, "serve", *map(str, arguments)],
         env=ENVIRONMENT,
@@ -96,11 +96,11 @@ async def value_of(address: str, key: bytes) -> bytes | None:
         return await session.get(key)
 
 
-def test_a_replica_says_when_it_listens_and_when_it_is_ready_and_stops_when_told(configuration):
-    with serving("--config", configuration, "--bootstrap") as (process, said):
-        assert said["replica"] == "1"
-        assert said["cluster"] == "test"
-        asyncio.run(put_and_get(said["client"], b"key", b"value"))
+def test_a_replica_announces_listening_and_readiness_and_stops_on_sigterm(configuration):
+    with serving("--config", configuration, "--bootstrap") as (process, fields):
+        assert fields["replica"] == "1"
+        assert fields["cluster"] == "test"
+        asyncio.run(put_and_get(fields["client"], b"key", b"value"))
         process.send_signal(signal.SIGTERM)
         _, errors = process.communicate(timeout=WAIT_TIMEOUT_S)
         assert process.returncode == 0
@@ -109,25 +109,25 @@ def test_a_replica_says_when_it_listens_and_when_it_is_ready_and_stops_when_told
         assert "stopping" in events
         assert events[-1] == "stopped"
         assert all(line["replica"] == 1 for line in lines)
-    with serving("--config", configuration) as (process, said):
-        assert asyncio.run(value_of(said["client"], b"key")) == b"value"
+    with serving("--config", configuration) as (process, fields):
+        assert asyncio.run(value_of(fields["client"], b"key")) == b"value"
 
 
-def test_what_was_acknowledged_survives_a_kill(configuration):
-    with serving("--config", configuration, "--bootstrap") as (process, said):
+def test_acknowledged_writes_survive_a_kill(configuration):
+    with serving("--config", configuration, "--bootstrap") as (process, fields):
         for number in range(5):
-            asyncio.run(put_and_get(said["client"], b"key%d" % number, b"value"))
+            asyncio.run(put_and_get(fields["client"], b"key%d" % number, b"value"))
         process.kill()
         process.wait()
-    with serving("--config", configuration) as (_, said):
+    with serving("--config", configuration) as (_, fields):
         for number in range(5):
-            assert asyncio.run(value_of(said["client"], b"key%d" % number)) == b"value"
+            assert asyncio.run(value_of(fields["client"], b"key%d" % number)) == b"value"
 
 
-def test_health_reflection_and_metrics_are_there(configuration):
-    with serving("--config", configuration, "--bootstrap") as (_, said):
-        asyncio.run(put_and_get(said["client"], b"key", b"value"))
-        with grpc.insecure_channel(said["client"]) as channel:
+def test_health_reflection_and_metrics_are_served(configuration):
+    with serving("--config", configuration, "--bootstrap") as (_, fields):
+        asyncio.run(put_and_get(fields["client"], b"key", b"value"))
+        with grpc.insecure_channel(fields["client"]) as channel:
             health: Any = health_pb2_grpc.HealthStub(channel)
             answer = health.Check(health_pb2.HealthCheckRequest())
             assert answer.status == health_pb2.HealthCheckResponse.SERVING
@@ -142,7 +142,7 @@ def test_health_reflection_and_metrics_are_there(configuration):
             assert {"synod.v1.Session", "synod.v1.Admin", "grpc.health.v1.Health"} <= names
         deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
-            with urllib.request.urlopen(f"http://{said['metrics']}/metrics") as response:
+            with urllib.request.urlopen(f"http://{fields['metrics']}/metrics") as response:
                 text = response.read().decode()
             if "synod_ready 1.0" in text and "synod_revision 1.0" in text:
                 break
@@ -154,17 +154,17 @@ def test_health_reflection_and_metrics_are_there(configuration):
 
 def test_faults_are_refused_unless_they_were_enabled(configuration):
     with (
-        serving("--config", configuration, "--bootstrap") as (_, said),
-        grpc.insecure_channel(said["client"]) as channel,
+        serving("--config", configuration, "--bootstrap") as (_, fields),
+        grpc.insecure_channel(fields["client"]) as channel,
     ):
         with pytest.raises(grpc.RpcError) as refused:
             AdminStub(channel).InjectFaults(wire.InjectFaultsRequest(disk_full=True))
         assert refused.value.code() == grpc.StatusCode.PERMISSION_DENIED
-        asyncio.run(put_and_get(said["client"], b"key", b"value"))
+        asyncio.run(put_and_get(fields["client"], b"key", b"value"))
 
 
-def one_line(result: subprocess.CompletedProcess[str]) -> str:
-    """Of a replica that did not start: JSON once it has read that it is to log in JSON."""
+def error_line(result: subprocess.CompletedProcess[str]) -> str:
+    """Return the single error line of a failed start. It is JSON if the log format had been loaded."""
     (line,) = result.stderr.splitlines()
     assert not result.stdout
     if line.startswith("Error: "):
@@ -179,31 +179,31 @@ def test_a_configuration_can_be_checked_without_starting(configuration, tmp_path
     assert "is valid" in result.stdout
     result = synod("serve", "--config", configuration, "--set", "listen.peer=nowhere", "--check-config")
     assert result.returncode == 2
-    assert one_line(result).startswith("Error: listen.peer: ")
+    assert error_line(result).startswith("Error: listen.peer: ")
     result = synod("serve", "--config", configuration, "--protocol", "paxish")
     assert result.returncode == 2
-    assert "multipaxos" in one_line(result)
+    assert "multipaxos" in error_line(result)
     assert not (tmp_path / "data").exists()
 
 
-def test_a_folder_that_is_not_formatted_is_not_served(configuration):
+def test_an_unformatted_directory_is_not_served(configuration):
     result = synod("serve", "--config", configuration)
     assert result.returncode == 2
-    assert "--bootstrap" in one_line(result)
+    assert "--bootstrap" in error_line(result)
 
 
-def test_a_folder_is_formatted_once(configuration):
+def test_a_directory_is_formatted_only_once(configuration):
     result = synod("format", "--config", configuration)
     assert (result.returncode, result.stderr) == (0, "")
     assert "formatted" in result.stdout
     result = synod("format", "--config", configuration)
     assert result.returncode == 2
-    assert "already formatted" in one_line(result)
+    assert "already formatted" in error_line(result)
     with serving("--config", configuration):
         pass
 
 
-def test_a_port_in_use_has_a_status_of_its_own(configuration):
+def test_a_port_in_use_has_its_own_exit_status(configuration):
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -213,35 +213,35 @@ def test_a_port_in_use_has_a_status_of_its_own(configuration):
     assert f"listen.client: cannot listen on {address}" in result.stderr.splitlines()[-1]
 
 
-def test_a_disk_on_which_nothing_can_be_written_ends_in_one_line(configuration, tmp_path):
+def test_an_unwritable_data_directory_is_a_one_line_error(configuration, tmp_path):
     (tmp_path / "file").touch()
     result = synod("serve", "--config", configuration, "--bootstrap", "--data", tmp_path / "file" / "data")
     assert result.returncode == 2
-    assert "file/data: cannot be formatted: " in one_line(result)
+    assert "file/data: cannot be formatted: " in error_line(result)
 
 
 @pytest.mark.parametrize("operation", [kv.Get(b"x")])
-def test_a_stream_of_a_replica_that_stops_is_told_so(configuration, operation):
-    async def until_told(process: subprocess.Popen[str], address: str) -> wire.Closing | None:
+def test_a_stopping_replica_notifies_its_client_streams(configuration, operation):
+    async def stop_and_read_closing(process: subprocess.Popen[str], address: str) -> wire.Closing | None:
         async with await RawSession.open(address) as session:
             await session.read(operation)
             process.send_signal(signal.SIGTERM)
             return await session.ended()
 
-    with serving("--config", configuration, "--bootstrap") as (process, said):
-        closing = asyncio.run(until_told(process, said["client"]))
+    with serving("--config", configuration, "--bootstrap") as (process, fields):
+        closing = asyncio.run(stop_and_read_closing(process, fields["client"]))
         assert closing is not None
         assert closing.code == wire.Code.UNAVAILABLE
         assert process.wait(WAIT_TIMEOUT_S) == 0
 
 
-def test_a_replica_told_to_read_its_configuration_again_goes_on_and_says_what_changed(configuration, tmp_path):
+def test_sighup_reloads_the_configuration_and_logs_what_changed(configuration, tmp_path):
     key = tmp_path / "tokens.toml"
     key.write_text("tokens = []\n")
     key.chmod(0o644)
     text = configuration.read_text()
-    with serving("--config", configuration, "--bootstrap") as (process, said):
-        asyncio.run(put_and_get(said["client"], b"key", b"value"))
+    with serving("--config", configuration, "--bootstrap") as (process, fields):
+        asyncio.run(put_and_get(fields["client"], b"key", b"value"))
         assert process.stderr is not None
         lines = map(json.loads, process.stderr)
         configuration.write_text("this is not TOML")
@@ -257,15 +257,15 @@ def test_a_replica_told_to_read_its_configuration_again_goes_on_and_says_what_ch
         read = next(line for line in lines if line["event"] == "configuration reloaded")
         assert read["changed"] == ["compaction", "log"]
         assert read["at_the_next_start"] == ["security", "limits"]
-        asyncio.run(put_and_get(said["client"], b"key", b"again"))
+        asyncio.run(put_and_get(fields["client"], b"key", b"again"))
         assert next(line for line in lines if line["event"] == "compaction")["revision"] == 1
-    with serving("--config", configuration) as (process, said):
+    with serving("--config", configuration) as (process, fields):
         assert process.stderr is not None
         warning = next(line for line in map(json.loads, process.stderr) if "a secret file is readable" in line["event"])
         assert (warning["file"], warning["mode"]) == (str(key), "0644")
 
 
-def test_with_json_logs_the_last_word_of_a_replica_is_json_too(configuration):
+def test_with_json_logs_a_fatal_error_is_json_too(configuration):
     with serving("--config", configuration, "--bootstrap"):
         other = synod("serve", "--config", configuration, "--set", "log.announce=false")
     assert other.returncode != 0
@@ -275,8 +275,8 @@ def test_with_json_logs_the_last_word_of_a_replica_is_json_too(configuration):
     assert last["exit_status"] == other.returncode
 
 
-def test_a_date_that_jumps_ends_no_lease_and_stops_nobody(configuration, tmp_path):
-    """Only this process sees the jumps: its date is off by as many seconds as a file says."""
+def test_a_wall_clock_jump_expires_no_lease_and_does_not_stop_the_replica(configuration, tmp_path):
+    """Only the replica's process sees the jumps: its clock is offset by the seconds in a file."""
     offset = tmp_path / "offset"
     offset.write_text("0")
     program = (
@@ -284,8 +284,8 @@ def test_a_date_that_jumps_ends_no_lease_and_stops_nobody(configuration, tmp_pat
         "from replica.cli import main; main()"
     )
     with (
-        serving("--config", configuration, "--bootstrap", program=(sys.executable, "-c", program)) as (process, said),
-        connect(said["client"], timeout_s=WAIT_TIMEOUT_S) as store,
+        serving("--config", configuration, "--bootstrap", program=(sys.executable, "-c", program)) as (process, fields),
+        connect(fields["client"], timeout_s=WAIT_TIMEOUT_S) as store,
     ):
         with store.lease(60.0) as held:
             store.put("held", "value", lease=held.id)

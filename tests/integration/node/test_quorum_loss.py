@@ -1,4 +1,4 @@
-"""Survivors of a lost majority: logs that hold more than was carried out, and disks of different moments."""
+"""Tests of forcing a new cluster after quorum loss, with unapplied log entries or disks of different ages."""
 
 import shutil
 from pathlib import Path
@@ -11,7 +11,7 @@ from tests.support.nodes import eventually, nodes
 from .test_membership import change
 
 
-async def test_a_change_of_the_members_that_was_under_way_does_not_bring_the_lost_ones_back(tmp_path: Path) -> None:
+async def test_a_pending_reconfiguration_does_not_bring_back_lost_members(tmp_path: Path) -> None:
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -25,25 +25,25 @@ async def test_a_change_of_the_members_that_was_under_way_does_not_bring_the_los
         await eventually(lambda: survivor.engine.loop.sealed, "the seal")
         assert survivor.disk.storage.manifest is not None
         assert survivor.disk.storage.manifest.configuration.epoch == 1
-        left = survivor.config.replica
+        survivor_id = survivor.config.replica
         await cluster.stop()
 
-        force_new_cluster(Path(survivor.config.data), "new", find_protocol("multipaxos"), [left])
-        await cluster.start(left, cluster="new")
+        force_new_cluster(Path(survivor.config.data), "new", find_protocol("multipaxos"), [survivor_id])
+        await cluster.start(survivor_id, cluster="new")
         await cluster.ready()
-        alone = await cluster.leader()
-        configuration = alone.engine.driver.configuration
-        assert (configuration.epoch, configuration.replicas) == (2, (left,))
-        assert set(configuration.retired) == {1, 2, 3} - {left}
+        recovered = await cluster.leader()
+        configuration = recovered.engine.driver.configuration
+        assert (configuration.epoch, configuration.replicas) == (2, (survivor_id,))
+        assert set(configuration.retired) == {1, 2, 3} - {survivor_id}
         async with await cluster.session() as session:
             assert await session.get(b"key") == b"value"
             assert await session.put(b"key", b"again") > REVISION_GAP
 
 
-async def test_disks_that_were_all_put_back_to_different_moments_recover_from_the_two_that_have_most(
+async def test_disks_rolled_back_to_different_times_recover_from_the_two_newest(
     tmp_path: Path,
 ) -> None:
-    """As volumes are that were copied one after the other, and restored together."""
+    """This happens when volumes are backed up one after another and restored together."""
     async with nodes(tmp_path / "data") as cluster:
         await cluster.start()
         await cluster.ready()
@@ -58,8 +58,8 @@ async def test_disks_that_were_all_put_back_to_different_moments_recover_from_th
         shutil.move(tmp_path / "copies", tmp_path / "data")
 
         for replica in (2, 3):
-            folder = Path(cluster.config(replica).data)
-            force_new_cluster(folder, "new", find_protocol("multipaxos"), [2, 3])
+            directory = Path(cluster.config(replica).data)
+            force_new_cluster(directory, "new", find_protocol("multipaxos"), [2, 3])
         await cluster.start(2, 3, cluster="new")
         await cluster.ready()
         await cluster.converge()

@@ -1,4 +1,4 @@
-"""Replicas that stop, start again, fall behind, lose their disk, and are replaced."""
+"""Tests of replica recovery: restarts, snapshots, lost disks, member replacement, startup errors and full storage."""
 
 import asyncio
 import re
@@ -47,7 +47,7 @@ def _caught_up(node: Replica, leader: Replica) -> bool:
 
 
 @pytest.mark.parametrize("sync_mode", ["inline", "thread"])
-async def test_when_the_leader_stops_another_leads_and_nothing_is_lost(tmp_path, sync_mode):
+async def test_leader_failover_loses_nothing(tmp_path, sync_mode):
     async with nodes(tmp_path, sync_mode=sync_mode) as cluster:
         await cluster.start()
         first = await cluster.leader()
@@ -67,7 +67,7 @@ async def test_when_the_leader_stops_another_leads_and_nothing_is_lost(tmp_path,
         await cluster.converge()
 
 
-async def test_a_cluster_that_was_stopped_goes_on_from_its_disks(tmp_path):
+async def test_a_stopped_cluster_restarts_from_its_disks(tmp_path):
     async with nodes(tmp_path) as cluster:
         for round_number in range(3):
             await cluster.start()
@@ -96,14 +96,14 @@ async def test_yielding_hands_leadership_over(tmp_path):
         await cluster.leader()
 
 
-async def test_a_snapshot_truncates_the_log_and_a_replica_that_was_away_catches_up_by_it(tmp_path):
+async def test_a_snapshot_truncates_the_log_and_a_lagging_replica_catches_up_from_it(tmp_path):
     options = "tail_slots=0,tail_bytes_max=0"
     async with nodes(tmp_path, protocol__options=options) as cluster:
         await cluster.start()
         await cluster.ready()
         leader = await cluster.leader()
-        (away, _) = await cluster.followers()
-        await cluster.stop(away.config.replica)
+        (stopped, _) = await cluster.followers()
+        await cluster.stop(stopped.config.replica)
         leader = await cluster.leader()
         async with await attach(leader) as session:
             for number in range(200):
@@ -115,10 +115,10 @@ async def test_a_snapshot_truncates_the_log_and_a_replica_that_was_away_catches_
                 assert reply.frontier == state_of(node).applied
                 assert 1 < reply.log_first <= reply.frontier + 1
                 assert reply.bytes > 0
-        await cluster.start(away.config.replica)
-        back = cluster.running[away.config.replica]
+        await cluster.start(stopped.config.replica)
+        restarted = cluster.running[stopped.config.replica]
         await cluster.converge()
-        assert back.engine.metrics.snapshots_installed == 1
+        assert restarted.engine.metrics.snapshots_installed == 1
         await cluster.stop()
         await cluster.start()
         async with await cluster.session() as session:
@@ -126,7 +126,7 @@ async def test_a_snapshot_truncates_the_log_and_a_replica_that_was_away_catches_
         await cluster.converge()
 
 
-async def test_what_follows_a_snapshot_is_still_there_when_it_has_been_sent(tmp_path, monkeypatch):
+async def test_the_log_after_a_snapshot_is_retained_during_state_transfer(tmp_path, monkeypatch):
     read, begun, released = SnapshotSource.read, threading.Event(), threading.Event()
 
     def slow(source: SnapshotSource, size: int) -> bytes:
@@ -139,23 +139,23 @@ async def test_what_follows_a_snapshot_is_still_there_when_it_has_been_sent(tmp_
     async with nodes(tmp_path, protocol__options=options, snapshot__every_positions=20) as cluster:
         await cluster.start()
         await cluster.ready()
-        (away, _) = await cluster.followers()
-        await cluster.stop(away.config.replica)
+        (stopped, _) = await cluster.followers()
+        await cluster.stop(stopped.config.replica)
         leader = await cluster.leader()
         async with await attach(leader) as session:
             for number in range(100):
                 await session.put(b"key%d" % number, b"value")
             await eventually(lambda: leader.engine.metrics.snapshots_taken >= 2, "a truncated log")
-            await cluster.start(away.config.replica)
-            await eventually(begun.is_set, "a snapshot on its way")
+            await cluster.start(stopped.config.replica)
+            await eventually(begun.is_set, "the start of the state transfer")
             for number in range(100):
                 await session.put(b"key%d" % number, b"another")
         released.set()
         await cluster.converge()
-        assert cluster.running[away.config.replica].engine.metrics.snapshots_installed == 1
+        assert cluster.running[stopped.config.replica].engine.metrics.snapshots_installed == 1
 
 
-async def test_snapshots_are_taken_by_themselves(tmp_path):
+async def test_snapshots_are_taken_automatically(tmp_path):
     async with nodes(tmp_path, count=1, snapshot__every_positions=20) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -167,14 +167,14 @@ async def test_snapshots_are_taken_by_themselves(tmp_path):
         await eventually(lambda: len(list(snapshots.glob("*.snapshot"))) == 1, "only the newest snapshot kept")
 
 
-async def test_a_snapshot_asked_of_a_replica_that_has_failed_does_not_keep_half_a_turn(tmp_path):
+async def test_a_snapshot_request_to_a_failed_replica_does_not_commit_a_partial_iteration(tmp_path):
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         node = await cluster.leader()
         async with await attach(node) as session:
             await session.put(b"key", b"value")
-        node.disk.storage.state.put("left over", b"by", b"a turn that failed")
-        node.engine.fail(NodeFailure("in the middle of a turn"))
+        node.disk.storage.state.put("left over", b"by", b"a failed iteration")
+        node.engine.fail(NodeFailure("in the middle of an iteration"))
         with pytest.raises(NodeFailure, match="has stopped"):
             async with asyncio.timeout(WAIT_TIMEOUT_S):
                 await node.snapshots.take()
@@ -186,7 +186,7 @@ async def test_a_snapshot_asked_of_a_replica_that_has_failed_does_not_keep_half_
             assert await session.get(b"key") == b"value"
 
 
-async def test_a_snapshot_that_cannot_be_written_is_not_tried_again_at_each_turn(tmp_path, monkeypatch):
+async def test_a_failed_snapshot_is_not_retried_in_every_iteration(tmp_path, monkeypatch):
     def full(*_arguments: object, **_options: object) -> None:
         raise StorageFull("no space left")
 
@@ -201,7 +201,7 @@ async def test_a_snapshot_that_cannot_be_written_is_not_tried_again_at_each_turn
         assert len(node.disk.storage.state.frozen) == 1
 
 
-async def test_a_replica_that_stops_gives_up_the_snapshot_that_it_is_writing(tmp_path, monkeypatch):
+async def test_a_stopping_replica_abandons_the_snapshot_in_progress(tmp_path, monkeypatch):
     monkeypatch.setattr("replica.storage.snapshots.store.PAUSE_S", 0.5)
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
@@ -216,7 +216,7 @@ async def test_a_replica_that_stops_gives_up_the_snapshot_that_it_is_writing(tmp
         assert not list(snapshots.glob("*.snapshot"))
 
 
-async def test_a_state_that_is_not_trusted_is_rebuilt_from_snapshot_and_log(tmp_path):
+async def test_a_lost_state_is_rebuilt_from_snapshot_and_log(tmp_path):
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -232,7 +232,7 @@ async def test_a_state_that_is_not_trusted_is_rebuilt_from_snapshot_and_log(tmp_
         await cluster.start()
         leader = await cluster.leader()
         assert leader.disk.storage.state_rebuilt
-        await eventually(lambda: state_of(leader).applied >= digest.applied, "what the log holds applied again")
+        await eventually(lambda: state_of(leader).applied >= digest.applied, "the log is replayed")
         assert state_of(leader).digest().digest == digest.digest
         async with await attach(leader) as session:
             assert await session.get(b"before") == b"1"
@@ -292,13 +292,15 @@ async def test_a_member_is_replaced_and_the_old_one_retires(tmp_path):
             await session.put(b"in epoch two", b"yes")
         await cluster.converge()
         assert new.disk.storage.log.admitted
-        assert new.engine.driver.configuration.retired == (old.config.replica,), "though it never met that one"
-        # One of the old members goes: the new one is needed for a majority.
+        assert new.engine.driver.configuration.retired == (old.config.replica,), (
+            "although the two were never members together"
+        )
+        # Stop an old member, so that the new one is needed for a majority.
         other = next(node for node in cluster.running.values() if node not in {leader, new})
         await cluster.stop(other.config.replica)
         async with await cluster.session() as session:
             await session.put(b"with the new one", b"yes")
-        # The retired one learns at its next start, too, that it is none any more.
+        # After a restart, the retired replica learns again that it is not a member.
         members = dict(cluster.members)
         del cluster.members[4]
         await cluster.start(old.config.replica)
@@ -331,7 +333,7 @@ async def test_the_leader_itself_can_be_replaced(tmp_path):
         await cluster.converge()
 
 
-async def test_a_leader_that_is_replaced_says_so_though_the_others_have_gone_on_before_it(tmp_path, monkeypatch):
+async def test_a_replaced_leader_replies_even_if_the_others_enter_the_next_epoch_first(tmp_path, monkeypatch):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -345,7 +347,7 @@ async def test_a_leader_that_is_replaced_says_so_though_the_others_have_gone_on_
 
         async def write_slowly(task: Any) -> Any:
             if task.manifest.configuration.epoch == 1:
-                return await write(task)  # for the newcomer
+                return await write(task)  # the learner's snapshot
             await asyncio.wait_for(refused.wait(), WAIT_TIMEOUT_S)
             return await write(task)
 
@@ -361,25 +363,25 @@ async def test_a_leader_that_is_replaced_says_so_though_the_others_have_gone_on_
         assert "is not a member of epoch 2" in str(await failure_of(leader))
 
 
-async def test_a_replica_that_missed_a_change_of_members_follows_by_snapshot(tmp_path):
+async def test_a_replica_that_missed_a_reconfiguration_catches_up_from_a_snapshot(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
         leader = await cluster.leader()
-        away = (await cluster.followers())[0].config.replica
-        await cluster.stop(away)
+        stopped = (await cluster.followers())[0].config.replica
+        await cluster.stop(stopped)
         peer, client = free_addresses(2)
         await cluster.join(4, peer, client)
         async with admin(leader) as operator:
             await operator.ReplaceMember(wire.ReplaceMemberRequest(add=4, peer_address=peer, client_address=client))
-        # It is started as it always was, and knows nothing of the new one.
+        # Restart it with its old member list, which lacks the new replica.
         members = dict(cluster.members)
         del cluster.members[4]
-        await cluster.start(away)
+        await cluster.start(stopped)
         cluster.members = members
-        back = cluster.running[away]
-        await eventually(lambda: back.engine.started and back.engine.driver.epoch == 2, "the later epoch")
-        assert back.engine.metrics.snapshots_installed == 1
+        restarted = cluster.running[stopped]
+        await eventually(lambda: restarted.engine.started and restarted.engine.driver.epoch == 2, "the later epoch")
+        assert restarted.engine.metrics.snapshots_installed == 1
         await cluster.ready()
         async with await cluster.session() as session:
             await session.put(b"key", b"value")
@@ -394,7 +396,7 @@ async def test_a_replica_that_missed_a_change_of_members_follows_by_snapshot(tmp
         (lambda node: {"remove": 1, "add": 4, "peer_address": "nowhere"}, "peer_address: "),
     ],
 )
-async def test_a_change_of_members_that_makes_no_sense_is_refused(tmp_path, request_of, words):
+async def test_an_invalid_reconfiguration_is_rejected(tmp_path, request_of, words):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -415,11 +417,11 @@ async def test_a_change_of_members_that_makes_no_sense_is_refused(tmp_path, requ
         assert leader.engine.driver.epoch == 1
 
 
-# ------------------------------------------------------------------------------------------- what ends in one line
+# ------------------------------------------------------------------------------------------------------- startup errors
 
 
-async def start_of(cluster: Nodes, replica: int = 1, /, **settings: Any) -> Exception:
-    """Why the replica does not start."""
+async def start_failure(cluster: Nodes, replica: int = 1, /, **settings: Any) -> Exception:
+    """Start a replica that must fail with a one-line message, and return the error."""
     with pytest.raises(NodeFailure) as refused:
         await cluster.start(replica, **settings)
     assert "\n" not in str(refused.value)
@@ -427,8 +429,8 @@ async def start_of(cluster: Nodes, replica: int = 1, /, **settings: Any) -> Exce
 
 
 @pytest.fixture
-async def used(tmp_path):
-    """A cluster of one that has been used and stopped."""
+async def stopped_cluster(tmp_path):
+    """A stopped single-replica cluster that holds some keys."""
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         async with await cluster.session() as session:
@@ -436,73 +438,73 @@ async def used(tmp_path):
                 await session.put(b"key%d" % number, b"value")
         await cluster.stop()
         yield cluster
-        # Whatever was refused: the data is as it was.
-        if not (tmp_path / "spoilt").exists():
+        # A failed start must leave the data intact.
+        if not (tmp_path / "corrupted").exists():
             await cluster.start()
             async with await cluster.session() as session:
                 assert await session.get(b"key9") == b"value"
 
 
-async def test_a_folder_that_was_never_formatted_is_not_taken(tmp_path):
+async def test_an_unformatted_directory_is_refused(tmp_path):
     async with nodes(tmp_path, count=1) as cluster:
-        failure = await start_of(cluster, bootstrap=False)
+        failure = await start_failure(cluster, bootstrap=False)
         assert isinstance(failure, BadDataDirectory)
         assert "--bootstrap" in str(failure)
         assert not (tmp_path / "replica-1").exists()
 
 
-async def test_the_folder_of_another_cluster_is_refused(used):
-    failure = await start_of(used, cluster="other")
+async def test_the_directory_of_another_cluster_is_refused(stopped_cluster):
+    failure = await start_failure(stopped_cluster, cluster="other")
     assert isinstance(failure, BadDataDirectory)
     assert "belongs to cluster 'test', not 'other'" in str(failure)
 
 
-async def test_the_folder_of_another_protocol_is_refused(used):
-    failure = await start_of(used, protocol__name="null")
+async def test_the_directory_of_another_protocol_is_refused(stopped_cluster):
+    failure = await start_failure(stopped_cluster, protocol__name="null")
     assert isinstance(failure, BadDataDirectory)
     assert "'null' is not what" in str(failure)
-    failure = await start_of(used, protocol__options="heartbeat_s=0.01")
+    failure = await start_failure(stopped_cluster, protocol__options="heartbeat_s=0.01")
     assert "heartbeat_s=0.01 is not what" in str(failure)
 
 
-async def test_the_folder_of_a_later_release_is_refused(used):
-    path = Path(used.config(1).data) / "FORMAT"
+async def test_the_directory_of_a_later_release_is_refused(stopped_cluster):
+    path = Path(stopped_cluster.config(1).data) / "FORMAT"
     content = path.read_bytes()
     path.write_bytes(re.sub(rb'"format":\d+', b'"format":99', content))
-    failure = await start_of(used)
+    failure = await start_failure(stopped_cluster)
     assert isinstance(failure, BadDataDirectory)
     assert "format 99" in str(failure)
     path.write_bytes(content)
 
 
-async def test_a_folder_in_use_is_refused(used):
-    await used.start()
-    failure = await start_of(used)
+async def test_a_directory_in_use_is_refused(stopped_cluster):
+    await stopped_cluster.start()
+    failure = await start_failure(stopped_cluster)
     assert isinstance(failure, BadDataDirectory)
     assert "is in use" in str(failure)
-    await used.stop()
+    await stopped_cluster.stop()
 
 
 @pytest.mark.parametrize("field", ["listen.peer", "listen.client", "listen.metrics"])
-async def test_a_port_in_use_is_one_clear_line(used, field):
+async def test_a_port_in_use_is_a_one_line_error(stopped_cluster, field):
     (address,) = free_addresses(1)
     host, port = address.split(":")
     server = await asyncio.start_server(lambda *_: None, host, int(port))
     async with server:
-        failure = await start_of(used, **{field.replace(".", "__"): address})
+        failure = await start_failure(stopped_cluster, **{field.replace(".", "__"): address})
     assert isinstance(failure, CannotListen)
     assert str(failure).startswith(f"{field}: cannot listen on {address}: ")
     assert "in use" in str(failure)
 
 
-async def test_a_damaged_log_ends_the_start_and_nothing_is_guessed(used):
-    (used.root / "spoilt").touch()
-    path = Path(used.config(1).data) / "log" / "data.mdb"
+async def test_a_corrupt_log_fails_the_start(stopped_cluster):
+    (stopped_cluster.root / "corrupted").touch()
+    path = Path(stopped_cluster.config(1).data) / "log" / "data.mdb"
     content = bytearray(path.read_bytes())
     damaged = content.replace(b"key7", b"kex7")
     assert damaged != content
     path.write_bytes(damaged)
-    failure = await start_of(used)
+    failure = await start_failure(stopped_cluster)
     assert isinstance(failure, DataDamaged)
     assert failure.exit_status == EXIT_DAMAGED
     assert "replace" in str(failure)
@@ -531,7 +533,7 @@ async def test_a_failed_sync_stops_the_replica_at_once_and_loses_nothing_acknowl
             assert await session.read(kv.Get(b"k")) == [kv.Got(1)]
 
 
-async def test_what_a_failure_leaves_half_done_is_not_kept(tmp_path):
+async def test_partial_writes_are_discarded_after_a_failure(tmp_path):
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -539,7 +541,7 @@ async def test_what_a_failure_leaves_half_done_is_not_kept(tmp_path):
             for number in range(5):
                 await session.put(b"key", b"value%d" % number)
             digest = state_of(leader).digest().digest
-            # Records reach the store's open transaction before the position that they belong to does.
+            # Put the records in the open transaction without the applied position that belongs to them.
             state_of(leader).history.flush()
             leader.engine.fail(OSError("something broke"))
         await cluster.stop()
@@ -565,21 +567,21 @@ async def test_the_state_is_committed_early_when_much_has_been_written(tmp_path)
             assert leader.engine.metrics.checkpoints == 1
 
 
-async def fill(session: RawSession, node: Replica) -> None:
-    """Put large values until one is refused."""
+async def fill_log(session: RawSession, node: Replica) -> None:
+    """Overwrite one key with large values until a put is rejected."""
     for _ in range(100):
         await session.put(b"key", bytes(100_000))
-        node.disk.storage.space._fresh_until = 0.0  # judge the next one anew
+        node.disk.storage.space._fresh_until = 0.0  # expire the cached free space check
 
 
-async def test_a_log_that_is_nearly_full_refuses_and_a_snapshot_makes_room(tmp_path):
+async def test_a_nearly_full_log_rejects_writes_until_a_snapshot_frees_space(tmp_path):
     settings = {"protocol__options": "tail_slots=0,tail_bytes_max=0", "storage__log_map_bytes": 4 << 20}
     async with nodes(tmp_path, count=1, **settings) as cluster:
         await cluster.start()
         leader = await cluster.leader()
         async with await attach(leader) as session:
             with pytest.raises(RequestRejected) as refused:
-                await fill(session, leader)
+                await fill_log(session, leader)
             assert (refused.value.code, refused.value.definite) == (wire.Code.STORAGE_FULL, True)
             assert "the log uses" in str(refused.value)
             async with admin(leader) as operator:
@@ -590,11 +592,11 @@ async def test_a_log_that_is_nearly_full_refuses_and_a_snapshot_makes_room(tmp_p
 
 
 async def fill_state(session: RawSession, node: Replica) -> None:
-    """Put large values under ever new keys until one is refused."""
+    """Put large values under new keys until a put is rejected."""
     for number in range(1000):
         await session.run(*(kv.Put(b"key%06d/%d" % (number, index), bytes(30_000)) for index in range(10)))
         node.snapshots.checkpointer.commit()
-        node.disk.storage.space._fresh_until = 0.0  # judge the next one anew
+        node.disk.storage.space._fresh_until = 0.0  # expire the cached free space check
 
 
 async def test_a_state_that_is_nearly_full_can_still_be_emptied(tmp_path):
@@ -610,19 +612,19 @@ async def test_a_state_that_is_nearly_full_can_still_be_emptied(tmp_path):
                 with pytest.raises(RequestRejected) as refused:
                     await session.run(*adding)
                 assert (refused.value.code, refused.value.definite) == (wire.Code.STORAGE_FULL, True)
-        # Whoever comes to make room may be somebody else.
+        # A new session must be able to free space too.
         async with await attach(leader) as session:
             (deleted,) = await session.run(kv.DeleteRange(b"key", b"kez"))
             assert deleted.count > 300
-            assert leader.engine.availability.refusal() is not None, "the history still holds what was deleted"
+            assert leader.engine.availability.refusal() is not None, "the history still holds the deleted values"
             await session.run(kv.Get(b"k"), kv.Compact(deleted.revision))
-            await eventually(lambda: leader.engine.availability.refusal() is None, "room again")
+            await eventually(lambda: leader.engine.availability.refusal() is None, "free space")
             assert leader.disk.storage.state.usage().used_bytes < 1 << 20
             await session.put(b"key", b"again")
             assert await session.get(b"key") == b"again"
 
 
-async def test_what_compaction_leaves_behind_is_removed_though_nothing_more_comes(tmp_path):
+async def test_garbage_is_collected_after_a_compaction_without_further_writes(tmp_path):
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -632,5 +634,5 @@ async def test_what_compaction_leaves_behind_is_removed_though_nothing_more_come
                 session.acknowledged = session.sequence
             (compacted,) = await session.run(kv.Compact(20_000))
             assert isinstance(compacted, kv.Compacted)
-            await eventually(lambda: not state_of(leader).gc_pending, "everything superseded removed")
+            await eventually(lambda: not state_of(leader).gc_pending, "garbage collection")
             assert state_of(leader).store.count("history") == 10

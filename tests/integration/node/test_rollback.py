@@ -1,4 +1,4 @@
-"""A data folder that is put back while replicas of this process look on."""
+"""Tests that replicas detect a data directory that was rolled back to an older copy."""
 
 import shutil
 
@@ -8,66 +8,66 @@ from replica.node.errors import EXIT_IDENTITY, WrongIdentity
 from tests.support.nodes import attach, eventually, failure_of, nodes
 
 
-async def test_what_a_peer_was_told_outlives_that_peer_and_gives_an_older_copy_away(tmp_path):
-    """The copy is of the same start, and the peer that knows better was itself killed since."""
+async def test_a_restarted_peer_still_detects_a_rolled_back_directory(tmp_path):
+    """The copy is from the same incarnation, and the peer that saw later writes has restarted since."""
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
         leader = await cluster.leader()
         followers = await cluster.followers()
-        victim, witness = (follower.config.replica for follower in followers)
+        victim, peer = (follower.config.replica for follower in followers)
         async with await attach(leader) as session:
             await session.put(b"key", b"before")
             shutil.copytree(tmp_path / f"replica-{victim}", tmp_path / "copy")
             await session.put(b"key", b"after")
             applied = followers[0].disk.storage.log.last_promise
-        # Followers have nothing to say to each other but this, and write it down within a second or so.
+        # Followers exchange only their disk progress, and persist it within about a second.
         await eventually(
             lambda: followers[1].disk.storage.log.peers[victim].commits >= applied,
-            "the witness has noted the last write",
+            "the peer has recorded the last write",
         )
         remembered = followers[1].disk.storage.log.peers[victim]
         await cluster.stop()
 
         shutil.rmtree(tmp_path / f"replica-{victim}")
         shutil.copytree(tmp_path / "copy", tmp_path / f"replica-{victim}")
-        await cluster.start(witness, victim)
-        back = cluster.running[victim]
-        failure = await failure_of(back)
+        await cluster.start(peer, victim)
+        rolled_back = cluster.running[victim]
+        failure = await failure_of(rolled_back)
         assert isinstance(failure, WrongIdentity)
         assert failure.exit_status == EXIT_IDENTITY
         assert "rolled back" in str(failure)
-        assert cluster.running[witness].links.disks.alarm(victim)
-        assert remembered.starts == cluster.running[witness].disk.storage.log.peers[victim].starts
-        assert not back.housekeeper.ready
+        assert cluster.running[peer].links.disks.alarm(victim)
+        assert remembered.starts == cluster.running[peer].disk.storage.log.peers[victim].starts
+        assert not rolled_back.housekeeper.ready
 
 
-async def test_the_folder_itself_is_welcome_again_after_a_copy_was_refused(tmp_path):
+async def test_the_original_directory_is_accepted_after_a_copy_was_refused(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
         victim = (await cluster.followers())[0].config.replica
-        folder, copy, kept = (tmp_path / name for name in (f"replica-{victim}", "copy", "kept"))
+        directory, copy, original = (tmp_path / name for name in (f"replica-{victim}", "copy", "kept"))
         await cluster.stop(victim)
-        shutil.copytree(folder, copy)
+        shutil.copytree(directory, copy)
         await cluster.start(victim)
         await cluster.ready()
         await cluster.stop(victim)
-        folder.rename(kept)
-        copy.rename(folder)
+        directory.rename(original)
+        copy.rename(directory)
         await cluster.start(victim)
         await failure_of(cluster.running[victim])
         others = [node for replica, node in cluster.running.items() if replica != victim]
         assert any(node.links.disks.alarm(victim) for node in others)
         await cluster.stop(victim)
-        shutil.rmtree(folder)
-        kept.rename(folder)
+        shutil.rmtree(directory)
+        original.rename(directory)
         await cluster.start(victim)
         await cluster.ready()
-        await eventually(lambda: not any(node.links.disks.alarm(victim) for node in others), "no alarm any more")
+        await eventually(lambda: not any(node.links.disks.alarm(victim) for node in others), "the alarm clears")
 
 
-async def test_if_nobody_who_is_up_has_heard_of_it_the_first_who_has_raises_the_alarm(tmp_path):
+async def test_a_rollback_is_detected_once_a_peer_that_saw_later_writes_starts(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -81,10 +81,10 @@ async def test_if_nobody_who_is_up_has_heard_of_it_the_first_who_has_raises_the_
         (tmp_path / "copy").rename(tmp_path / "replica-3")
 
         await cluster.start(1, 3)
-        await cluster.ready()  # nobody here can know
-        back = cluster.running[3]
+        await cluster.ready()  # neither replica can detect the rollback
+        rolled_back = cluster.running[3]
         await cluster.start(2)
-        assert "rolled back" in str(await failure_of(back))
+        assert "rolled back" in str(await failure_of(rolled_back))
         assert cluster.running[2].links.disks.alarm(3)
         await cluster.stop(1, 2, 3)
         with pytest.raises(WrongIdentity, match="is an older copy"):

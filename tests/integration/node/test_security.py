@@ -1,4 +1,4 @@
-"""TLS, certificates and tokens on replicas that run: who is let in, who is not, and what each is told."""
+"""Tests of TLS, certificates, tokens and per-client limits on running replicas."""
 
 import asyncio
 import contextlib
@@ -22,7 +22,7 @@ HOSTS = ["127.0.0.1", "localhost"]
 
 
 def listener(name: str, files: CertificateFiles) -> dict[str, str]:
-    """The settings of one listener."""
+    """Return the TLS settings of one listener."""
     return {
         f"security.{name}.certificate": str(files.certificate),
         f"security.{name}.key": str(files.key),
@@ -30,8 +30,8 @@ def listener(name: str, files: CertificateFiles) -> dict[str, str]:
     }
 
 
-def shown_by(files: CertificateFiles) -> dict[str, str]:
-    """The options of a client."""
+def client_tls(files: CertificateFiles) -> dict[str, str]:
+    """Return the options of a client that presents this certificate."""
     return {
         "tls_authority": str(files.authority),
         "tls_certificate": str(files.certificate),
@@ -47,30 +47,32 @@ async def start(cluster: Nodes, authority: CertificateAuthority, **settings: Any
 
 
 def client(cluster: Nodes, **options: Any) -> AsyncStore:
-    """A client of all replicas that run."""
+    """Return a client of all running replicas."""
     endpoints = ",".join(f"127.0.0.1:{node.client_port}" for node in cluster.running.values())
     return connect_async(endpoints, **{"timeout_s": 20.0, **options})
 
 
 async def value_of(store: AsyncStore, key: str) -> bytes | None:
-    """The value of a key."""
     found = await store.get(key)
     return None if found is None else found.value
 
 
-async def test_with_mutual_tls_only_those_with_a_certificate_of_the_authority_are_served(tmp_path: Path) -> None:
+async def test_mutual_tls_serves_only_clients_certified_by_the_ca(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path / "certs")
     mine, foreign = authority.client("app"), CertificateAuthority(tmp_path / "foreign").client("app")
     async with nodes(tmp_path) as cluster:
         await start(cluster, authority)
         await cluster.ready()
-        async with client(cluster, **shown_by(mine)) as store:
+        async with client(cluster, **client_tls(mine)) as store:
             await store.put("k", "v")
             assert await value_of(store, "k") == b"v"
         refused: list[tuple[dict[str, str], str]] = [
             ({"tls_authority": str(mine.authority)}, "requires a client certificate"),
-            ({**shown_by(foreign), "tls_authority": str(mine.authority)}, "does not accept this client's certificate"),
-            (shown_by(foreign), "certificate is not accepted here"),
+            (
+                {**client_tls(foreign), "tls_authority": str(mine.authority)},
+                "does not accept this client's certificate",
+            ),
+            (client_tls(foreign), "certificate is not accepted here"),
             ({}, "speaks TLS"),
         ]
         for options, what in refused:
@@ -81,7 +83,7 @@ async def test_with_mutual_tls_only_those_with_a_certificate_of_the_authority_ar
                     await store.get("k", consistency="stale")
 
 
-async def test_a_replica_whose_certificate_names_another_is_not_let_in_and_not_connected_to(tmp_path: Path) -> None:
+async def test_a_replica_with_the_certificate_of_another_is_refused_in_both_directions(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path / "certs")
     async with nodes(tmp_path) as cluster:
         for replica in (1, 2):
@@ -109,19 +111,19 @@ async def test_a_certificate_is_renewed_without_a_restart(tmp_path: Path) -> Non
     async with nodes(tmp_path, count=1) as cluster:
         files = authority.replica(1, ["elsewhere.example"])
         await cluster.start(1, **listener("client", files))
-        async with client(cluster, **shown_by(mine)) as store:
+        async with client(cluster, **client_tls(mine)) as store:
             with pytest.raises(Unauthenticated, match="not accepted here"):
                 await store.put("k", "v")
         authority.replica(1, HOSTS, renew=True)
-        async with client(cluster, **shown_by(mine)) as store:
+        async with client(cluster, **client_tls(mine)) as store:
             await store.put("k", "v")
-        # Half a renewal changes nothing.
+        # An incomplete renewal leaves the previous certificate in use.
         files.certificate.write_text("not yet")
-        async with client(cluster, **shown_by(mine)) as store:
+        async with client(cluster, **client_tls(mine)) as store:
             await store.put("k", "w")
 
 
-async def test_files_that_are_of_no_use_end_the_start_in_a_line(tmp_path: Path) -> None:
+async def test_unusable_security_files_fail_the_start_with_one_line(tmp_path: Path) -> None:
     (tmp_path / "a.pem").write_text("nothing")
     async with nodes(tmp_path, count=1) as cluster:
         for settings in (
@@ -135,7 +137,7 @@ async def test_files_that_are_of_no_use_end_the_start_in_a_line(tmp_path: Path) 
 
 
 def write_tokens(path: Path, **roles: str) -> None:
-    """A file of tokens, each of which is the name with ``-secret`` behind it."""
+    """Write a token file. Each token is its name followed by ``-secret``."""
     lines = []
     for name, role in roles.items():
         lines += ["[[tokens]]", f'name = "{name}"', f'sha256 = "{hash_token(name + "-secret")}"', role]
@@ -151,7 +153,7 @@ TOKENS = {
 }
 
 
-async def test_a_token_does_what_its_role_and_prefixes_allow_and_nothing_else(tmp_path: Path) -> None:
+async def test_a_token_is_limited_to_its_role_and_prefixes(tmp_path: Path) -> None:
     path = tmp_path / "tokens.toml"
     write_tokens(path, **TOKENS)
     async with nodes(tmp_path) as cluster:
@@ -168,7 +170,7 @@ async def test_a_token_does_what_its_role_and_prefixes_allow_and_nothing_else(tm
             for act in refused:
                 with pytest.raises(PermissionDenied, match="prefixes"):
                     await act()
-            # One that is refused costs those that travel with it nothing.
+            # A denied operation does not affect the others in its batch.
             outcomes = await asyncio.gather(
                 *(store.put(f"{where}/{n}", "v") for n in range(20) for where in ("runs", "models")),
                 return_exceptions=True,
@@ -187,7 +189,7 @@ async def test_a_token_does_what_its_role_and_prefixes_allow_and_nothing_else(tm
             await store.compact(1)
 
 
-async def test_a_token_that_is_withdrawn_ends_streams_and_watches(tmp_path: Path) -> None:
+async def test_revoking_a_token_ends_its_streams_and_watches(tmp_path: Path) -> None:
     path = tmp_path / "tokens.toml"
     write_tokens(path, **TOKENS)
     async with nodes(tmp_path, count=1) as cluster:
@@ -204,12 +206,12 @@ async def test_a_token_that_is_withdrawn_ends_streams_and_watches(tmp_path: Path
                 with pytest.raises(Unauthenticated, match=r"revoked|not known"):
                     await watch.__anext__()
             with contextlib.suppress(MaybeCommitted, Unauthenticated):
-                await store.put("runs/1", "w")  # it may be under way when the stream is ended
+                await store.put("runs/1", "w")  # may be in flight when the stream ends
             with pytest.raises(Unauthenticated):
                 await store.put("runs/1", "w")
 
 
-async def test_the_admin_service_asks_for_the_role(tmp_path: Path) -> None:
+async def test_the_admin_service_requires_the_admin_role(tmp_path: Path) -> None:
     path = tmp_path / "tokens.toml"
     write_tokens(path, **TOKENS)
     async with nodes(tmp_path, count=1) as cluster:
@@ -217,15 +219,15 @@ async def test_the_admin_service_asks_for_the_role(tmp_path: Path) -> None:
         await cluster.ready()
         address = f"127.0.0.1:{cluster.running[1].client_port}"
 
-        def ask(token: str) -> None:
+        def call_admin(token: str) -> None:
             access = admin.Access(token=token)
             admin.status(address, access=access)
             admin.inject_faults(address, admin_pb2.InjectFaultsRequest(heal=True), access=access)
 
-        await asyncio.to_thread(ask, "boss-secret")
+        await asyncio.to_thread(call_admin, "boss-secret")
         for token, what in (("", "sent none"), ("reader-secret", "needs the role admin"), ("late-secret", "expired")):
             with pytest.raises(admin.AdminError, match=what):
-                await asyncio.to_thread(ask, token)
+                await asyncio.to_thread(call_admin, token)
 
 
 async def test_the_streams_and_the_writes_of_one_client_are_bounded(tmp_path: Path) -> None:
@@ -236,7 +238,7 @@ async def test_the_streams_and_the_writes_of_one_client_are_bounded(tmp_path: Pa
             await first.put("k", "v")
             with pytest.raises(SynodError, match="1 streams to this replica already"):
                 await second.put("k", "w")
-            # What goes beyond the rate is refused before it is proposed, and sent again until there is room.
+            # Writes over the rate limit are rejected before they are proposed, and the client retries them.
             for _ in range(2):
                 await asyncio.gather(*(first.put(f"k{n}", "v") for n in range(60)))
             assert cluster.running[1].engine.metrics.operations_refused > 0

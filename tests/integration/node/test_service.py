@@ -1,4 +1,4 @@
-"""Three replicas in one process, and what a client that speaks the frames by hand gets from them."""
+"""Tests of the Session and Admin services of in-process replicas, through a raw frame-level client."""
 
 import asyncio
 import contextlib
@@ -31,7 +31,7 @@ async def cluster(tmp_path_factory):
 
 
 @pytest.mark.parametrize("sync_mode", ["inline", "thread"])
-async def test_what_is_put_can_be_read_on_every_replica(tmp_path, sync_mode):
+async def test_a_put_can_be_read_on_every_replica(tmp_path, sync_mode):
     async with nodes(tmp_path, sync_mode=sync_mode) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -47,7 +47,7 @@ async def test_what_is_put_can_be_read_on_every_replica(tmp_path, sync_mode):
                 assert await reader.get(b"key3", wire.Consistency.STALE) == b"value"
 
 
-async def test_a_run_is_answered_in_order_and_a_read_sees_it_at_once(cluster):
+async def test_a_batch_is_answered_in_order_and_is_visible_to_the_next_read(cluster):
     async with await cluster.session() as session:
         results = await session.run(
             kv.Put(b"a", b"1"),
@@ -64,7 +64,7 @@ async def test_a_run_is_answered_in_order_and_a_read_sees_it_at_once(cluster):
         assert await session.get(b"n") == b"5"
 
 
-async def test_a_sequence_that_comes_twice_takes_effect_once(cluster):
+async def test_a_retried_sequence_is_applied_exactly_once(cluster):
     leader = await cluster.leader()
     async with await attach(leader) as session:
         (first,) = await session.run(kv.Add(b"counter", 1))
@@ -128,9 +128,9 @@ async def test_a_read_through_the_log_is_answered_like_any_other(cluster):
         ([kv.Put(b"", b"v")], wire.Code.INVALID),
         ([kv.OpenSession(b"nonce")], wire.Code.INVALID),
     ],
-    ids=["key", "value", "operations in a run", "bytes in a run", "empty key", "operation that is not for clients"],
+    ids=["key", "value", "operations in a batch", "bytes in a batch", "empty key", "operation that is not for clients"],
 )
-async def test_what_is_too_large_or_malformed_is_refused_before_it_is_proposed(cluster, operations, code):
+async def test_oversized_or_malformed_operations_are_rejected_before_they_are_proposed(cluster, operations, code):
     leader = await cluster.leader()
     async with await attach(leader) as session:
         applied = state_of(leader).applied
@@ -142,7 +142,7 @@ async def test_what_is_too_large_or_malformed_is_refused_before_it_is_proposed(c
         assert await session.put(b"key", b"the session goes on")
 
 
-async def test_bytes_that_are_no_operations_are_refused_and_the_stream_goes_on(cluster):
+async def test_undecodable_operations_are_rejected_and_the_stream_stays_open(cluster):
     async with await cluster.session() as session:
         for junk in (b"", b"\xc1", b"\x91\x91\x01", b"\x92" * 40, b"\xdd\xff\xff\xff\xff"):
             with pytest.raises(RequestRejected) as refused:
@@ -151,7 +151,7 @@ async def test_bytes_that_are_no_operations_are_refused_and_the_stream_goes_on(c
         assert await session.put(b"key", b"value")
 
 
-async def test_a_frame_beyond_the_limit_ends_the_stream_and_nothing_else(cluster):
+async def test_an_oversized_frame_ends_the_stream_but_not_the_session(cluster):
     leader = await cluster.leader()
     async with await attach(leader) as session:
         name = session.session
@@ -163,7 +163,7 @@ async def test_a_frame_beyond_the_limit_ends_the_stream_and_nothing_else(cluster
         assert await session.put(b"key", b"value")
 
 
-async def test_a_client_of_another_version_is_told_so(cluster):
+async def test_a_client_of_another_wire_version_is_rejected(cluster):
     leader = await cluster.leader()
     with pytest.raises(RequestRejected) as refused:
         await attach(leader, wire_version=99)
@@ -172,7 +172,7 @@ async def test_a_client_of_another_version_is_told_so(cluster):
     assert refused.value.definite
 
 
-async def test_a_client_of_another_cluster_is_told_so(cluster):
+async def test_a_client_of_another_cluster_is_rejected(cluster):
     with pytest.raises(RequestRejected) as refused:
         await cluster.session(cluster="elsewhere")
     assert refused.value.code == wire.Code.WRONG_CLUSTER
@@ -180,7 +180,7 @@ async def test_a_client_of_another_cluster_is_told_so(cluster):
         assert session.welcome.cluster == "test"
 
 
-async def test_a_stream_that_does_not_greet_is_turned_away(cluster):
+async def test_a_stream_without_a_handshake_is_rejected(cluster):
     leader = await cluster.leader()
     async with RawSession(f"127.0.0.1:{leader.client_port}") as session:
         await session.send(wire.ClientFrame(runs=[wire.Run(first_sequence=1, count=1)]))
@@ -189,15 +189,15 @@ async def test_a_stream_that_does_not_greet_is_turned_away(cluster):
         assert await session.ended() is None
 
 
-async def test_an_unknown_session_is_answered_so_and_never_created(cluster):
+async def test_an_unknown_session_is_reported_and_never_created(cluster):
     leader = await cluster.leader()
     async with await attach(leader, session=4711) as session:
-        (result,) = await session.run(kv.Put(b"of nobody", b"value"))
+        (result,) = await session.run(kv.Put(b"unknown session", b"value"))
         assert result.code == kv.Failure.SESSION_UNKNOWN
-        assert await session.get(b"of nobody") is None
+        assert await session.get(b"unknown session") is None
 
 
-async def test_a_session_that_was_asked_for_on_a_stream_before_is_not_opened_twice(cluster):
+async def test_opening_a_session_is_idempotent_for_the_same_nonce(cluster):
     leader = await cluster.leader()
     before = len(leader.engine.state.machine.sessions)
     nonce = b"the same client"
@@ -207,7 +207,7 @@ async def test_a_session_that_was_asked_for_on_a_stream_before_is_not_opened_twi
     assert len(leader.engine.state.machine.sessions) == before + 1
 
 
-async def test_a_client_that_comes_again_while_its_session_is_being_opened_gets_that_one(cluster, monkeypatch):
+async def test_a_client_that_reconnects_while_its_session_is_opening_gets_that_session(cluster, monkeypatch):
     leader = await cluster.leader()
     before = len(leader.engine.state.machine.sessions)
     held = []
@@ -217,30 +217,30 @@ async def test_a_client_that_comes_again_while_its_session_is_being_opened_gets_
         held.append(lambda: propose(*arguments, **options))
 
     monkeypatch.setattr(leader.engine, "propose_detached", hold)
-    nonce = b"an impatient client"
-    asking = asyncio.create_task(attach(leader, nonce=nonce))
-    await eventually(lambda: held, "the opening")
+    nonce = b"a reconnecting client"
+    first_attempt = asyncio.create_task(attach(leader, nonce=nonce))
+    await eventually(lambda: held, "the proposal that opens the session")
     again = asyncio.create_task(attach(leader, nonce=nonce))
-    await asyncio.gather(asking, return_exceptions=True)
+    await asyncio.gather(first_attempt, return_exceptions=True)
     held[0]()
     async with await again as session:
         assert await session.put(b"key", b"value")
     assert len(held) == 1
     assert len(leader.engine.state.machine.sessions) == before + 1
-    if not asking.cancelled() and asking.exception() is None:
-        await asking.result().close()
+    if not first_attempt.cancelled() and first_attempt.exception() is None:
+        await first_attempt.result().close()
 
 
 @pytest.mark.parametrize("session", [1 << 63, (1 << 64) - 1])
-async def test_an_id_that_no_session_can_have_is_refused(cluster, session):
+async def test_an_out_of_range_session_id_is_refused(cluster, session):
     leader = await cluster.leader()
-    async with await attach(leader, session=session) as made_up:
-        assert made_up.session == 0, "it was not welcomed"
+    async with await attach(leader, session=session) as forged:
+        assert forged.session == 0, "the handshake must fail"
     async with await attach(leader) as good:
         assert await good.put(b"key", b"value")
 
 
-async def test_a_second_stream_takes_the_session_over(cluster):
+async def test_a_second_stream_of_a_session_replaces_the_first(cluster):
     leader = await cluster.leader()
     async with await attach(leader) as first, await attach(leader, session=first.session) as second:
         closing = await first.ended()
@@ -259,7 +259,7 @@ async def test_goodbye_closes_the_session(cluster):
     await eventually(lambda: name not in state_of(leader).sessions, "the session closed")
 
 
-async def test_one_operation_a_command_can_be_asked_for(tmp_path):
+async def test_a_batch_max_of_one_preserves_the_order_of_operations(tmp_path):
     async with nodes(tmp_path, batch_max=1) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -281,7 +281,7 @@ async def test_a_full_queue_refuses_before_proposing(tmp_path):
             assert len(await session.run(*(kv.Put(b"k%d" % number, b"v") for number in range(10)))) == 10
 
 
-async def test_a_client_that_does_not_take_its_answers_is_closed(tmp_path):
+async def test_a_client_that_does_not_read_its_responses_is_disconnected(tmp_path):
     async with nodes(tmp_path, count=1, limits__read_timeout_s=1.0) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -289,7 +289,7 @@ async def test_a_client_that_does_not_take_its_answers_is_closed(tmp_path):
             await session.put(b"big", bytes(1 << 20))
             encoded = batches.encode_operations([kv.Get(b"big"), kv.Get(b"big")])
             closing = None
-            # Sending on a stream that has ended is an error, and hides what the stream said last.
+            # Sending on an ended stream raises an error, which hides the stream's last frame.
             with contextlib.suppress(grpc.RpcError):
                 for number in range(100):
                     if leader.engine.metrics.sessions_closed_slow:
@@ -305,7 +305,7 @@ async def test_a_client_that_does_not_take_its_answers_is_closed(tmp_path):
             assert closing is None or closing.code == wire.Code.OVERLOADED
 
 
-async def test_a_full_disk_refuses_before_proposing_and_goes_on_when_there_is_room(cluster):
+async def test_a_full_disk_rejects_writes_before_proposing_until_space_is_freed(cluster):
     leader = await cluster.leader()
     async with admin(leader) as operator, await attach(leader) as session:
         await session.put(b"key", b"before")
@@ -320,7 +320,7 @@ async def test_a_full_disk_refuses_before_proposing_and_goes_on_when_there_is_ro
         assert await session.get(b"key") == b"after"
 
 
-async def test_the_stages_of_commands_and_what_a_replica_uses_are_among_its_metrics(cluster):
+async def test_metrics_include_command_stages_and_resource_usage(cluster):
     leader = await cluster.leader()
     async with admin(leader) as operator, await attach(leader) as session:
         for number in range(20):
@@ -337,13 +337,13 @@ async def test_the_stages_of_commands_and_what_a_replica_uses_are_among_its_metr
     assert found["synod_peer_bytes_received"] > 0
 
 
-async def test_links_are_shaped_apart_from_faults_and_their_round_trips_measured(cluster):
+async def test_link_shaping_is_independent_of_faults_and_shows_in_round_trips(cluster):
     leader = await cluster.leader()
     peers = [replica for replica in cluster.members if replica != leader.config.replica]
     async with admin(leader) as operator:
         shapes = [wire.LinkFault(peer=peer, delay_ms=30) for peer in peers]
         await operator.InjectFaults(wire.InjectFaultsRequest(shapes=shapes, reshape=True))
-        await operator.InjectFaults(wire.InjectFaultsRequest(heal=True))  # takes no shape away
+        await operator.InjectFaults(wire.InjectFaultsRequest(heal=True))  # does not remove the shaping
         reply = await operator.MeasureLinks(wire.MeasureLinksRequest(samples=2))
         assert sorted(link.peer for link in reply.links) == peers
         assert all(len(link.round_trip_ms) == 2 and min(link.round_trip_ms) >= 29.5 for link in reply.links)
@@ -353,12 +353,12 @@ async def test_links_are_shaped_apart_from_faults_and_their_round_trips_measured
         assert "jitter_shape" in str(refused.value.details())
 
 
-async def test_a_digest_is_worked_out_while_the_replica_goes_on(tmp_path, monkeypatch):
-    begun, go_on = threading.Event(), threading.Event()
+async def test_a_replica_keeps_serving_while_it_computes_a_digest(tmp_path, monkeypatch):
+    begun, release = threading.Event(), threading.Event()
 
     def slow_digest(reader, *, between):
         begun.set()
-        go_on.wait(60)
+        release.wait(60)
         return digest_of(reader, between=between)
 
     monkeypatch.setattr("replica.node.state.digest_of", slow_digest)
@@ -368,29 +368,29 @@ async def test_a_digest_is_worked_out_while_the_replica_goes_on(tmp_path, monkey
         async with admin(leader) as operator, await attach(leader) as session:
             await session.put(b"key", b"value")
             before = state_of(leader).digest()
-            asked = asyncio.ensure_future(operator.Digest(wire.DigestRequest(at_least=before.applied)))
+            request = asyncio.ensure_future(operator.Digest(wire.DigestRequest(at_least=before.applied)))
             try:
-                await eventually(begun.is_set, "the digest being worked out")
+                await eventually(begun.is_set, "the start of the digest")
                 await session.put(b"key", b"another")
                 assert await session.get(b"key") == b"another"
-                assert not asked.done()
+                assert not request.done()
             finally:
-                go_on.set()
-            reply = await asked
+                release.set()
+            reply = await request
             assert (reply.applied, reply.revision, reply.keys, reply.digest) == msgspec.structs.astuple(before)
             reply = await operator.Digest(wire.DigestRequest())
             assert reply.digest == state_of(leader).digest().digest != before.digest
 
 
-async def test_a_replica_that_stops_gives_up_the_digest_that_it_is_working_out(tmp_path, monkeypatch):
-    given_up = threading.Event()
+async def test_a_stopping_replica_cancels_the_digest_in_progress(tmp_path, monkeypatch):
+    cancelled = threading.Event()
 
     def endless_digest(_reader, *, between):
         try:
             while True:
                 between()
         except ScanCancelled:
-            given_up.set()
+            cancelled.set()
             raise
 
     monkeypatch.setattr("replica.node.state.digest_of", endless_digest)
@@ -398,9 +398,9 @@ async def test_a_replica_that_stops_gives_up_the_digest_that_it_is_working_out(t
         await cluster.start()
         leader = await cluster.leader()
         async with admin(leader) as operator:
-            asked = asyncio.ensure_future(operator.Digest(wire.DigestRequest()))
-            await eventually(lambda: leader.snapshots.scans.exclusive is not None, "the digest being worked out")
+            request = asyncio.ensure_future(operator.Digest(wire.DigestRequest()))
+            await eventually(lambda: leader.snapshots.scans.exclusive is not None, "the start of the digest")
             await cluster.stop()
-            assert given_up.is_set()
+            assert cancelled.is_set()
             with pytest.raises(grpc.RpcError):
-                await asked
+                await request

@@ -1,4 +1,4 @@
-"""Large requests on replicas in this process: work per iteration is bounded, and slicing changes no result."""
+"""Tests that large requests run in slices: work per iteration is bounded, and slicing changes no result."""
 
 import asyncio
 import gc
@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 
 from replica.client import InvalidArgument, TooLarge, connect_async
+from replica.gateways.etcd import range_reads
 from replica.kv import batches
 from replica.kv.layout import HISTORY
 from replica.kv.objects import evaluation
@@ -34,14 +35,14 @@ def address(node):
 
 
 def largest_slice(node):
-    """The upper bound of the bucket that holds the largest slice so far."""
+    """Return the upper bound of the histogram bucket that holds the largest slice so far."""
     family = node.engine.metrics.slice_records.family("slices", "")
     buckets = [(float(each.labels["le"]), each.value) for each in family.samples if each.labels]
     return min(bound for bound, count in buckets if count == buckets[-1][1])
 
 
 @pytest.fixture
-async def alone(tmp_path):
+async def node(tmp_path):
     limits = {"limits__response_memory_bytes_max": 16 * MIB, "limits__read_timeout_s": 600.0}
     async with nodes(tmp_path, 1, etcd__enabled=True, **limits) as cluster:
         await cluster.start()
@@ -49,7 +50,7 @@ async def alone(tmp_path):
         yield await cluster.leader()
 
 
-async def test_what_follows_a_large_delete_waits_for_all_of_it_while_the_protocol_goes_on(tmp_path, monkeypatch):
+async def test_later_requests_wait_for_a_large_delete_while_the_protocol_continues(tmp_path, monkeypatch):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -99,39 +100,39 @@ async def test_a_replica_that_stops_in_the_middle_of_a_delete_applies_all_of_it_
             assert await store.count() == 0
 
 
-async def test_a_scrub_in_the_middle_of_a_delete_waits_for_its_end(alone, monkeypatch):
-    async with connect_async(address(alone)) as store:
+async def test_a_scrub_in_the_middle_of_a_delete_waits_for_its_end(node, monkeypatch):
+    async with connect_async(address(node)) as store:
         await fill(store, 3000)
-        history, apply_slice = state_of(alone).history, alone.engine.loop.applier.apply_slice
+        history, apply_slice = state_of(node).history, node.engine.loop.applier.apply_slice
         with monkeypatch.context() as stalled:
-            stalled.setattr(alone.engine.loop.applier, "apply_slice", lambda: 0 if history.writing else apply_slice())
+            stalled.setattr(node.engine.loop.applier, "apply_slice", lambda: 0 if history.writing else apply_slice())
             delete = store.delete_range("k/")
             await eventually(lambda: history.writing, "the middle of the delete")
-            scrub = asyncio.create_task(alone.integrity.scrub())
+            scrub = asyncio.create_task(node.integrity.scrub())
             await asyncio.sleep(0)
         await scrub
-        assert not alone.failed.done()
-        assert ((await delete).count, alone.engine.metrics.scrubs) == (3000, 1)
+        assert not node.failed.done()
+        assert ((await delete).count, node.engine.metrics.scrubs) == (3000, 1)
 
 
-async def test_garbage_is_collected_after_the_caller_of_a_physical_compaction_has_gone(alone):
-    async with connect_async(address(alone)) as store:
+async def test_garbage_is_collected_after_the_caller_of_a_physical_compaction_has_gone(node):
+    async with connect_async(address(node)) as store:
         await fill(store, 100)
         revision = (await store.delete_range("k/")).revision
-        with state_of(alone).history.pinned(1):
+        with state_of(node).history.pinned(1):
             await store.compact(revision)
-            waiting = asyncio.create_task(alone.snapshots.collect_garbage())
+            waiting = asyncio.create_task(node.snapshots.collect_garbage())
             await asyncio.sleep(0)
-            await alone.snapshots.checkpointer.checkpoint()
+            await node.snapshots.checkpointer.checkpoint()
             waiting.cancel()
-        await eventually(lambda: not state_of(alone).gc_pending, "garbage collection")
+        await eventually(lambda: not state_of(node).gc_pending, "garbage collection")
 
 
-async def test_a_client_that_waits_for_a_sliced_read_gets_signs_of_life_and_then_its_answer(alone):
-    async with connect_async(address(alone)) as store:
+async def test_a_client_that_waits_for_a_sliced_read_gets_keepalives_and_then_its_response(node):
+    async with connect_async(address(node)) as store:
         await fill(store, 2000)
-    held = [await alone.engine.responses.reserve() for _ in range(4)]
-    async with await attach(alone) as session:
+    held = [await node.engine.responses.reserve() for _ in range(4)]
+    async with await attach(node) as session:
         read = wire.Read(id=1, count=1, operations=batches.encode_operations([Range(b"", b"")]))
         await session.send(wire.ClientFrame(reads=[read]))
         assert (await session.call.read()).ByteSize() == 0
@@ -139,7 +140,7 @@ async def test_a_client_that_waits_for_a_sliced_read_gets_signs_of_life_and_then
         while not (frame := await session.call.read()).read_results:
             pass
         assert batches.decode_results(frame.read_results[0].results, 1)[0].count == 2000
-    assert alone.engine.responses.used == sum(each.size for each in held)
+    assert node.engine.responses.used == sum(each.size for each in held)
 
 
 async def test_a_read_that_misses_its_deadline_is_refused_and_unpins_its_revision(tmp_path):
@@ -158,18 +159,18 @@ async def test_a_read_that_misses_its_deadline_is_refused_and_unpins_its_revisio
         assert not state_of(leader).history.garbage.pins
 
 
-async def test_large_responses_share_the_budget_and_one_over_the_limit_is_refused(alone):
-    async with connect_async(address(alone)) as store:
+async def test_large_responses_share_the_budget_and_one_over_the_limit_is_refused(node):
+    async with connect_async(address(node)) as store:
         await fill(store, 150, bytes(100_000))
     peak = 0
 
     async def observe():
         nonlocal peak
         while True:
-            peak = max(peak, alone.engine.responses.used)
+            peak = max(peak, node.engine.responses.used)
             await asyncio.sleep(0)
 
-    async with Channel(address(alone), message_bytes_max=64 * MIB) as channel:
+    async with Channel(address(node), message_bytes_max=64 * MIB) as channel:
 
         def read(**fields):
             return call(channel, "KV/Range", pb.RangeRequest(key=b"k", range_end=b"l", **fields), pb.RangeResponse)
@@ -191,15 +192,15 @@ async def test_large_responses_share_the_budget_and_one_over_the_limit_is_refuse
         everything = pb.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True)
         with pytest.raises(RpcError, match="took effect at revision 152"):
             await call(channel, "KV/DeleteRange", everything, pb.DeleteRangeResponse)
-    await eventually(lambda: not alone.engine.responses.used, "all memory is released")
-    assert largest_slice(alone) <= 2 * slices.SLICE_COST
+    await eventually(lambda: not node.engine.responses.used, "all memory is released")
+    assert largest_slice(node) <= 2 * slices.SLICE_COST
 
 
-async def test_abandoned_attempts_at_a_response_are_freed_without_the_cycle_collector(alone):
-    async with connect_async(address(alone)) as store:
+async def test_abandoned_attempts_at_a_response_are_freed_without_the_cycle_collector(node):
+    async with connect_async(address(node)) as store:
         await fill(store, 150, bytes(100_000))
-    await alone.snapshots.take()
-    async with Channel(address(alone), message_bytes_max=64 * MIB) as channel:
+    await node.snapshots.take()
+    async with Channel(address(node), message_bytes_max=64 * MIB) as channel:
 
         async def read(**fields):
             with suppress(RpcError):
@@ -209,18 +210,18 @@ async def test_abandoned_attempts_at_a_response_are_freed_without_the_cycle_coll
         tracemalloc.start()
         try:
             await asyncio.gather(*(read(limit=100) for _ in range(4)), read(min_mod_revision=1))
-            await eventually(lambda: not alone.engine.responses.used, "all reservations are released")
-            held = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/etcd/reading.py")])
+            await eventually(lambda: not node.engine.responses.used, "all reservations are released")
+            held = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, range_reads.__file__)])
         finally:
             tracemalloc.stop()
             gc.enable()
     assert sum(each.size for each in held.traces) < MIB
 
 
-async def test_gets_of_large_values_wait_for_memory_instead_of_overflowing_their_connection(alone):
-    async with connect_async(address(alone)) as store:
+async def test_gets_of_large_values_wait_for_memory_instead_of_overflowing_their_connection(node):
+    async with connect_async(address(node)) as store:
         await store.put("k", bytes(2 * MIB))
-    async with Channel(address(alone)) as channel:
+    async with Channel(address(node)) as channel:
 
         async def get(serializable):
             request = pb.RangeRequest(key=b"k", serializable=serializable)
@@ -229,38 +230,38 @@ async def test_gets_of_large_values_wait_for_memory_instead_of_overflowing_their
         assert await asyncio.gather(*(get(number % 2 == 0) for number in range(300))) == [2 * MIB] * 300
 
 
-async def test_physical_compaction_returns_when_the_data_are_gone_and_defragmenting_frees_their_space(alone):
-    async with connect_async(address(alone)) as store, Channel(address(alone)) as channel:
+async def test_physical_compaction_returns_when_the_data_are_gone_and_defragmenting_frees_their_space(node):
+    async with connect_async(address(node)) as store, Channel(address(node)) as channel:
         await fill(store, 2000, bytes(4000))
-        await alone.snapshots.take()
+        await node.snapshots.take()
         revision = (await store.delete_range("k/")).revision
-        before = alone.snapshots.state_bytes()
+        before = node.snapshots.state_bytes()
         request = pb.CompactionRequest(revision=revision + 1, physical=True)
         await call(channel, "KV/Compact", request, pb.CompactionResponse)
-        assert state_of(alone).store.count(HISTORY) == 0
+        assert state_of(node).store.count(HISTORY) == 0
         await call(channel, "Maintenance/Defragment", pb.DefragmentRequest(), pb.DefragmentResponse)
-        assert alone.snapshots.state_bytes() < before / 10
+        assert node.snapshots.state_bytes() < before / 10
 
         await fill(store, 2000, bytes(4000))
         await store.compact((await store.delete_range("k/")).revision)
-        await alone.snapshots.defragment()  # as `synod defrag`, at once after the compaction
-        assert alone.snapshots.state_bytes() < before / 10
+        await node.snapshots.defragment()  # as `synod defrag`, at once after the compaction
+        assert node.snapshots.state_bytes() < before / 10
 
 
-async def test_the_request_that_overran_is_logged_by_its_keys(alone, monkeypatch):
-    async with connect_async(address(alone)) as store:
+async def test_the_request_that_overran_is_logged_by_its_keys(node, monkeypatch):
+    async with connect_async(address(node)) as store:
         await store.put("secret\nkey", "secret value")
         lines = []
         monkeypatch.setattr(lag, "OVERRUN_S", 0.0)
         monkeypatch.setattr(lag, "LOG_INTERVAL_S", 0.0)
-        monkeypatch.setattr(alone.engine.lag._log, "info", lambda _event, **fields: lines.append(fields.get("request")))
+        monkeypatch.setattr(node.engine.lag._log, "info", lambda _event, **fields: lines.append(fields.get("request")))
         await store.count("secret\n")
         await store.delete_range("secret\n")
     assert {r"Range 'secret\n' 'secret\x0b'", r"DeleteRange 'secret\n' 'secret\x0b'"} <= set(lines)
-    await eventually(lambda: alone.engine.metrics.loop_lag_seconds.count, "a sample of the lag")
+    await eventually(lambda: node.engine.metrics.loop_lag_seconds.count, "a sample of the lag")
 
 
-async def test_a_protocol_by_key_limits_what_a_request_examines(tmp_path, monkeypatch):
+async def test_a_per_key_protocol_limits_the_keys_that_a_request_examines(tmp_path, monkeypatch):
     monkeypatch.setattr(evaluation, "KEYED_RANGE_RECORDS_MAX", 20)
     monkeypatch.setattr("replica.client.ranges.PAGE_KEYS", 10)
     monkeypatch.setattr("replica.client.ranges.PAGE_KEYS_MAX", 10)

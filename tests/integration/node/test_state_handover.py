@@ -1,4 +1,4 @@
-"""Members of protocols without one leader are changed on real replicas: nothing that was acknowledged is lost."""
+"""Tests that reconfiguration by state handover, in protocols without a single leader, loses no acknowledged write."""
 
 import asyncio
 import time
@@ -29,7 +29,7 @@ def urls(cluster: Nodes, *replicas: int) -> str:
 
 
 async def change(node: Replica, **request: Any) -> wire.ReplaceMemberReply:
-    """Ask a replica to change the members."""
+    """Send a reconfiguration request to ``node``."""
     async with grpc.aio.insecure_channel(f"127.0.0.1:{node.client_port}") as channel:
         return await wire.admin_stub(channel).ReplaceMember(wire.ReplaceMemberRequest(**request))
 
@@ -39,23 +39,23 @@ async def write(cluster: Nodes, value: bytes, *replicas: int) -> None:
         await asyncio.gather(*(store.put(f"key {number}", value) for number in range(KEYS)))
 
 
-async def holds(cluster: Nodes, value: bytes, *replicas: int) -> bool:
-    """Have all keys this value? Where replicas agree in the end, they are given the time."""
-    agrees_in_the_end = cluster.settings["protocol.name"] == "dynamo"
-    consistency: Consistency = "stale" if agrees_in_the_end else "linearizable"
+async def all_keys_equal(cluster: Nodes, value: bytes, *replicas: int) -> bool:
+    """Return True if every key has ``value``. Retries if the protocol is eventually consistent."""
+    eventual = cluster.settings["protocol.name"] == "dynamo"
+    consistency: Consistency = "stale" if eventual else "linearizable"
     deadline = time.monotonic() + WAIT_TIMEOUT_S
     async with connect_async(urls(cluster, *replicas), consistency=consistency) as store:
         while True:
             items = await asyncio.gather(*(store.get(f"key {number}") for number in range(KEYS)))
             found = {None if item is None else item.value for item in items}
-            if found == {value} or not agrees_in_the_end or time.monotonic() > deadline:
+            if found == {value} or not eventual or time.monotonic() > deadline:
                 return found == {value}
             await asyncio.sleep(0.05)
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-async def test_a_lost_disk_is_replaced_and_the_newcomer_stands_in_for_it(tmp_path: Path, protocol: str) -> None:
-    # By default Dynamo acknowledges what one replica has, and that one may be the next to go.
+async def test_a_new_replica_replaces_a_lost_one_without_data_loss(tmp_path: Path, protocol: str) -> None:
+    # By default Dynamo acknowledges a write on one replica, which may be the next one to be stopped.
     options = {"protocol__options": "w=2"} if protocol == "dynamo" else {}
     async with nodes(tmp_path, protocol__name=protocol, **options) as cluster:
         await cluster.start()
@@ -69,14 +69,14 @@ async def test_a_lost_disk_is_replaced_and_the_newcomer_stands_in_for_it(tmp_pat
         assert reply.epoch == 2
         await cluster.ready()
         assert new.engine.driver.configuration.replicas == (1, 2, 4)
-        # One of those that were there before goes: what is left holds everything.
+        # Stop an original member: the remaining two must hold every write.
         await cluster.stop(1)
-        assert await holds(cluster, b"by two", 2, 4)
+        assert await all_keys_equal(cluster, b"by two", 2, 4)
         await write(cluster, b"after", 2, 4)
         await cluster.start(1)
         await cluster.ready()
         await cluster.stop(2)
-        assert await holds(cluster, b"after", 1, 4)
+        assert await all_keys_equal(cluster, b"after", 1, 4)
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -86,25 +86,25 @@ async def test_a_cluster_grows_and_shrinks_to_one_and_grows_again(tmp_path: Path
         await cluster.ready()
         await write(cluster, b"value")
         for leaving in (1, 2):
-            gone = cluster.running[leaving]
+            removed = cluster.running[leaving]
             await change(cluster.running[3], remove=leaving)
-            assert isinstance(await gone.failed, NotAMember)
+            assert isinstance(await removed.failed, NotAMember)
             await cluster.stop(leaving)
-        assert await holds(cluster, b"value", 3)
+        assert await all_keys_equal(cluster, b"value", 3)
         peer, client = free_addresses(2)
         await cluster.join(4, peer, client)
         await change(cluster.running[3], add=4, peer_address=peer, client_address=client)
         await cluster.ready()
-        gone = cluster.running[3]
-        await change(gone, remove=3)
-        assert isinstance(await gone.failed, NotAMember)
+        removed = cluster.running[3]
+        await change(removed, remove=3)
+        assert isinstance(await removed.failed, NotAMember)
         await cluster.stop(3)
         await cluster.ready()
-        assert await holds(cluster, b"value", 4)
+        assert await all_keys_equal(cluster, b"value", 4)
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-async def test_a_member_that_slept_through_a_change_follows(tmp_path: Path, protocol: str) -> None:
+async def test_a_member_that_missed_a_reconfiguration_catches_up(tmp_path: Path, protocol: str) -> None:
     async with nodes(tmp_path, protocol__name=protocol) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -113,17 +113,17 @@ async def test_a_member_that_slept_through_a_change_follows(tmp_path: Path, prot
         peer, client = free_addresses(2)
         await cluster.join(4, peer, client)
         await change(cluster.running[1], add=4, peer_address=peer, client_address=client)
-        await eventually(lambda: cluster.running[4].housekeeper.ready, "the newcomer serves")
+        await eventually(lambda: cluster.running[4].housekeeper.ready, "the new member is ready")
         await write(cluster, b"meanwhile", 1, 3)
         await cluster.start(2)
         await cluster.ready()
-        await eventually(lambda: cluster.running[2].engine.driver.epoch == 2, "who slept follows")
+        await eventually(lambda: cluster.running[2].engine.driver.epoch == 2, "the restarted member enters epoch 2")
         await cluster.ready()
-        assert await holds(cluster, b"meanwhile", 2)
+        assert await all_keys_equal(cluster, b"meanwhile", 2)
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-async def test_nobody_is_made_a_member_who_is_not_there(tmp_path: Path, protocol: str) -> None:
+async def test_an_absent_replica_is_not_added(tmp_path: Path, protocol: str) -> None:
     async with nodes(tmp_path, protocol__name=protocol) as cluster:
         await cluster.start()
         await cluster.ready()

@@ -1,7 +1,6 @@
-"""WPaxos on real replicas: keys that move to their users, a zone that is lost, catch-up key by key, what it refuses.
+"""Tests of WPaxos on running replicas: key stealing, zone loss, per-key catch-up and unsupported operations.
 
-Replicas that name no zone are zones of their own: f_z = 1 and f_n = 0 with three of them, f_n = 1 in three zones of
-three.
+By default each replica is its own zone. Three replicas give f_z = 1 and f_n = 0; three zones of three give f_n = 1.
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ WRITERS = 6
 WRITES = 20
 
 ACCESSES = 5
-"""So many accesses in a row are more than a key needs to be offered to where they come from."""
+"""Enough consecutive accesses from one zone for the owner to offer the key to that zone."""
 
 
 def owner_of(cluster: Nodes, replica: int, key: str) -> int | None:
-    """Who owns a key, as far as a replica knows."""
+    """Return the owner of ``key`` according to ``replica``."""
     protocol: Any = cluster.running[replica].engine.driver.protocol
     owner: int | None = protocol.owner_of(key)
     return owner
@@ -66,8 +65,8 @@ async def test_a_key_moves_to_where_it_is_used_with_its_value_and_its_sessions(t
             sessions = dict(state(cluster, 1).find(b"n").sessions)  # type: ignore[union-attr]
             total = ACCESSES
             async with asyncio.timeout(60):
-                # An offer that comes while the machine is too busy for a claim is repeated as long as the key is used;
-                # and a client that a busy replica has driven to another comes back when it begins anew.
+                # Retry on a busy machine: a missed offer is repeated while the key is in use, and a client that failed
+                # over to another replica returns when it reconnects.
                 while total == ACCESSES or not owned_by(cluster, 3, "n")():
                     async with connect_async(urls(cluster, 3)) as other:
                         for _ in range(ACCESSES):
@@ -81,7 +80,7 @@ async def test_a_key_moves_to_where_it_is_used_with_its_value_and_its_sessions(t
 
 
 @pytest.mark.parametrize(("count", "options", "lost"), [(3, {}, (1,)), (9, {"zones": 3}, (1, 4, 7))], ids=str)
-async def test_what_a_lost_zone_owned_is_written_again_and_the_rest_goes_on(tmp_path, count, options, lost):
+async def test_keys_of_a_lost_zone_become_writable_again_and_other_keys_stay_available(tmp_path, count, options, lost):
     async with nodes(tmp_path, count, protocol__name="wpaxos", protocol__options=options) as cluster:
         await cluster.start()
         await ready(cluster)
@@ -89,7 +88,7 @@ async def test_what_a_lost_zone_owned_is_written_again_and_the_rest_goes_on(tmp_
             await here.put("lost", b"1")
             await there.put("kept", b"1")
         async with connect_async(urls(cluster, 2)) as store:
-            # Whoever stalls on a busy machine may have lost a key before: it is asked for at its first owner again.
+            # A replica that stalls on a busy machine may have lost the key, so move it back to its first owner.
             async with asyncio.timeout(60):
                 while not owned_by(cluster, 1, "lost")():
                     async with connect_async(urls(cluster, 1)) as here:
@@ -107,7 +106,7 @@ async def test_what_a_lost_zone_owned_is_written_again_and_the_rest_goes_on(tmp_
             assert await value(store, "kept") == b"2"
 
 
-async def test_a_replica_that_missed_everything_is_handed_every_key(tmp_path):
+async def test_a_replica_that_missed_everything_receives_every_key(tmp_path):
     async with nodes(tmp_path, protocol__name="wpaxos", snapshot__every_positions=20) as cluster:
         await cluster.start()
         await ready(cluster)
@@ -121,13 +120,13 @@ async def test_a_replica_that_missed_everything_is_handed_every_key(tmp_path):
             assert await value(store, "k7") is not None
 
 
-async def test_a_replica_that_is_cut_off_says_what_it_lacks_and_not_a_leader(tmp_path):
+async def test_an_isolated_replica_reports_too_few_members_rather_than_no_leader(tmp_path):
     async with nodes(tmp_path, protocol__name="wpaxos") as cluster:
         await cluster.start()
         await ready(cluster)
         await cluster.stop(1, 2)
         left = cluster.running[3]
-        await eventually(left.links.readiness_problem, "it has noticed")
+        await eventually(left.links.readiness_problem, "the replica is not ready")
         assert "too few members" in left.links.readiness_problem()
 
 
@@ -137,7 +136,7 @@ async def write_two(store: AsyncStore) -> None:
         transaction.put("b", b"1")
 
 
-async def test_what_it_can_not_do_is_refused_with_reasons(tmp_path):
+async def test_multi_key_transactions_are_rejected_with_a_reason(tmp_path):
     async with nodes(tmp_path, protocol__name="wpaxos") as cluster:
         await cluster.start()
         await ready(cluster)
