@@ -1,11 +1,11 @@
-"""gRPC on asyncio and uvloop, for calls that must cost microseconds.
+"""A low-latency gRPC client and server on asyncio and uvloop, with its own HTTP/2 implementation.
 
-It is gRPC on the wire: every stock client talks to `Server`, and `Channel` to every stock server. Hot methods are
-served and called by callbacks (`Call`, `Receiver`); everything else by the handlers, servicers and stubs that grpcio's
-tools generate, which find here what they know from ``grpc.aio``.
+`Server` and `Channel` interoperate with standard gRPC clients and servers. Hot methods use callbacks (`Call`,
+`Receiver`). Other methods use the servicers and stubs that grpcio's tools generate, through a ``grpc.aio``-compatible
+API.
 
-The parts, from the bytes up: `frames` and `headers` encode, `connection` is the protocol as a pure machine, `link` puts
-it on a transport, `server` and `channel` make such links, and `bounds` names every limit.
+From the bottom up: `frames` and `headers` encode, `connection` is the sans-I/O state machine, `link` binds it to a
+transport, and `server` and `channel` create links. `bounds` names every limit.
 """
 
 from .call import Call

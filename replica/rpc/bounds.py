@@ -1,94 +1,94 @@
-"""Every bound of the engine, by name. Times are seconds, sizes bytes unless the name says otherwise."""
+"""Limits and timeouts of the gRPC engine. Times are in seconds and sizes in bytes, unless the name says otherwise."""
 
 from __future__ import annotations
 
 from typing import Final
 
 FRAME_BYTES_MAX: Final = 1 << 20
-"""The largest frame that we take. What arrives of one is passed on before the rest is there, so none is ever held."""
+"""The largest frame accepted. DATA payloads are passed on as they arrive, so no whole frame is buffered."""
 
-SENT_AT_ONCE_BYTES_MAX: Final = 256 * 1024
-"""What is gathered of one turn of the loop before it is handed to the kernel."""
+WRITE_BATCH_BYTES_MAX: Final = 256 * 1024
+"""Output that is batched within one event loop iteration before it is written to the socket."""
 
 JOINED_BYTES_MAX: Final = 64 * 1024
-"""Up to so much is joined into one piece first, which is cheaper than many pieces."""
+"""Batches up to this size are joined into one buffer, which is cheaper than a vectored write."""
 
 HEADER_BLOCK_BYTES_MAX: Final = 64 * 1024
-"""One header block, its continuations included, compressed or not."""
+"""The encoded size of one header block, including its CONTINUATION frames."""
 
 HEADERS_BYTES_MAX: Final = 16 * 1024
-"""What the fields of one block may say, decoded, with 32 bytes for each. The call that passes it fails."""
+"""The decoded size of one header list, counting 32 extra bytes per field. A call that exceeds it fails."""
 
 DETAILS_CHARACTERS_MAX: Final = 8 * 1024
-"""What is sent of the text of a status, encoded: a longer one would pass that bound and be lost."""
+"""Encoded status messages are truncated to this length, to stay within `HEADERS_BYTES_MAX`."""
 
 CONTINUATIONS_MAX: Final = 64
-"""Frames that one header block may be spread over."""
+"""Frames per header block."""
 
 CONTROL_PAYLOAD_BYTES_MAX: Final = 16 * 1024
-"""The payload of any frame but DATA and headers. The longest sensible one is the text of a GOAWAY."""
+"""The payload of any frame other than DATA, HEADERS and CONTINUATION. Only GOAWAY's debug data is long."""
 
-BLOCKS_REMEMBERED_MAX: Final = 128
-BLOCK_REMEMBERED_BYTES_MAX: Final = 512
-"""Decoded header blocks, and single fields, that a connection remembers, and how long one may be."""
+CACHED_BLOCKS_MAX: Final = 128
+CACHED_BLOCK_BYTES_MAX: Final = 512
+"""The number of decoded header blocks (and of single fields) cached per connection, and the size of each."""
 
 STREAMS_MAX: Final = 4096
-"""Calls that one client may have open on one connection. One more is refused, and may be tried again."""
+"""Concurrent streams per connection. Further ones get REFUSED_STREAM and may be retried."""
 
 STREAM_WINDOW_BYTES: Final = 8 << 20
-"""What may be under way to us in one call, or wait while its reader pauses. Granted anew in halves."""
+"""The receive window of a stream. It is replenished when half of it is consumed, unless the stream is paused."""
 
 CONNECTION_GRANT_BYTES: Final = 1 << 30
-"""The window of a connection is always open: it is granted anew in steps of so much."""
+"""The connection's receive window is replenished in steps of this size, so it never closes."""
 
-KEPT_BYTES_MAX: Final = 256 << 20
-"""What one connection may keep of messages that are incomplete, or that their readers do not take. The call that
-passes it is ended."""
+BUFFERED_BYTES_MAX: Final = 256 << 20
+"""Incomplete and undelivered messages buffered per connection. The call that exceeds it fails."""
 
-PIECE_BYTES: Final = 64
-"""What a piece of a message costs beside its bytes."""
+CHUNK_OVERHEAD_BYTES: Final = 64
+"""The memory overhead charged for each buffered chunk of a message."""
 
 UNSENT_BYTES_MAX: Final = 256 << 20
-"""What the calls of one connection may hold back, because the other side does not take it. The call that passes it is
-ended. Who sends much looks at `Call.unsent`, or awaits `Call.drained`."""
+"""Output queued per connection while the peer applies backpressure. The call that exceeds it fails, so bulk senders
+should check `Call.unsent` or await `Call.drained`.
+"""
 
 UNREAD_BYTES_MAX: Final = 4 << 20
-"""What a socket may owe in this process, before the other side is taken for one that does not read."""
+"""The size of the transport's write buffer at which the connection is aborted, because the peer is not reading."""
 
 COPIED_BYTES_MAX: Final = 8 * 1024
-"""A message up to this size is copied behind its head: that is cheaper than to hand over two pieces."""
+"""Messages up to this size are concatenated with their prefix, which is cheaper than emitting two buffers."""
 
 READ_AHEAD_BYTES: Final = 256 * 1024
-"""Messages that wait for a handler, or for who reads a stub's answers, before the sender is held back."""
+"""Unread messages queued for a handler or a stub's caller before the stream is paused."""
 
 MESSAGE_BYTES_MAX: Final = 4 << 20
-"""The largest message that is taken, unless a server or channel is told otherwise."""
+"""The default limit on the size of a received message."""
 
 CONTROL_FRAMES_MAX: Final = 20_000
-"""Pings, settings, resets, empty frames and the like that a peer may send between two `Connection.tick`."""
+"""Flood protection: PING, SETTINGS, RST_STREAM, empty and similar frames allowed per `Connection.tick`."""
 
 MESSAGE_BYTES_PER_CONTROL_FRAME: Final = 8
-"""Beside so much of messages it may send one more: some clients ping whenever they have received something."""
+"""Message bytes that earn the peer one more control frame. Some clients ping after everything they receive."""
 
 SETTINGS_COST: Final = 100
-"""As how many such frames SETTINGS count, which concern every call."""
+"""The number of control frames that a SETTINGS frame counts as, because it affects every stream."""
 
 TICK_S: Final = 10.0
-"""How often that allowance is renewed."""
+"""How often the control frame allowance is reset."""
 
 RESETS_REMEMBERED_MAX: Final = 1024
-"""Calls that we ended while the other side was still speaking: what it had sent by then is no offence."""
+"""Locally reset streams that are remembered, so that their in-flight frames are not treated as errors."""
 
-OPENING_TIMEOUT_S: Final = 10.0
-"""For a TLS handshake, and for the first bytes of a connection."""
+HANDSHAKE_TIMEOUT_S: Final = 10.0
+"""Applies to the TLS handshake and to the connection preface."""
 
 ACCEPT_PAUSE_S: Final = 1.0
-"""No connections are taken for so long when there are too many open files."""
+"""How long a listener stops accepting after running out of file descriptors."""
 
 CONNECT_TIMEOUT_S: Final = 10.0
 KEEPALIVE_INTERVAL_S: Final = 10.0
 KEEPALIVE_TIMEOUT_S: Final = 5.0
-"""A connection on which nothing arrives is asked for a sign after the first, and given up after the second."""
+"""An idle connection is pinged after the interval, and aborted if nothing arrives within the timeout."""
 
 CLOSE_TIMEOUT_S: Final = 1.0
-"""For the last bytes of a connection to leave, and for handlers that were cancelled to end."""
+"""How long to wait for a closing connection to flush, and for cancelled handlers to finish."""

@@ -1,4 +1,4 @@
-"""A call as both sides hold it: a stream of a `Connection`, with what needs a clock or the event loop."""
+"""A gRPC call: a `Stream` plus the parts that need the event loop, such as deadlines and waiting."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ __all__ = ["Call"]
 
 
 class Call(Stream):
-    """One call, on the client's side or the server's. Not made directly: `Channel.open` and `Server` do.
+    """One call, on the client or the server. Created by `Channel.open` and `Server`, not directly.
 
-    Everything happens on the event loop's thread, by callbacks and without tasks. What `Stream` says holds for it.
+    Everything runs in callbacks on the event loop's thread, without tasks. See `Stream` for sending and receiving.
     """
 
     __slots__ = ("_deadline", "_timer", "_waiters")
@@ -30,37 +30,35 @@ class Call(Stream):
 
     @property
     def link(self) -> Link:
-        """The connection that carries it."""
+        """The connection that the call uses."""
         owner: Link = self._connection.owner  # type: ignore[assignment]
         return owner
 
     @property
     def peer(self) -> str:
-        """Address of the other end, as ``ipv4:127.0.0.1:1234`` or ``ipv6:[::1]:1234``."""
+        """The peer's address, as ``ipv4:127.0.0.1:1234`` or ``ipv6:[::1]:1234``."""
         return self.link.peer
 
     @property
     def auth(self) -> dict[str, list[bytes]]:
-        """What the other side's certificate says: the same names as in grpcio's ``auth_context()``
-        (``x509_common_name``, ``x509_subject_alternative_name``, …). Empty without TLS."""
+        """The peer certificate's fields, keyed as in grpcio's ``auth_context()``. Empty without TLS."""
         return self.link.auth
 
     def time_remaining(self) -> float | None:
-        """Seconds until the deadline; None without one."""
+        """Return the seconds until the deadline, or None if there is none."""
         return None if self._deadline is None else max(0.0, self._deadline - self.link.loop.time())
 
     async def drained(self) -> None:
-        """Wait until `unsent` is 0, or the call is over."""
+        """Wait until `unsent` is 0 or the call has ended."""
         while self.unsent and not self.done:
-            await self._something()
+            await self._wait_for_change()
 
     async def answered(self) -> None:
-        """Client: wait until the server has begun its `answer`, or the call is over."""
+        """Client: wait until the response headers (`answer`) have arrived or the call has ended."""
         while self.answer is None and not self.done:
-            await self._something()
+            await self._wait_for_change()
 
-    async def _something(self) -> None:
-        """Wait until what somebody waits for may have come about."""
+    async def _wait_for_change(self) -> None:
         waiter: asyncio.Future[None] = self.link.loop.create_future()
         if self._waiters is None:
             self._waiters = []
@@ -68,25 +66,25 @@ class Call(Stream):
         await waiter
 
     def flush(self) -> None:
-        """Hand what was sent to the kernel now, and not at the end of this turn of the loop.
+        """Write pending output to the socket now instead of at the end of this event loop iteration.
 
-        That saves a turn to who sends one message and waits for what comes back. Who sends several leaves it be.
+        This saves an iteration when sending one message and awaiting its response. Avoid it when sending several.
         """
         self.link.flush()
 
     def push(self, message: bytes) -> None:
-        """`send` and `flush` at once, which is cheaper: no callback has to see to it that the message leaves."""
+        """`send` and `flush` in one step, which avoids scheduling a flush callback."""
         self.link.push(self, message)
 
     def limit(self, timeout_s: float) -> None:
-        """End the call when so much time has passed."""
+        """Set the call's deadline to ``timeout_s`` from now."""
         loop = self.link.loop
         self._deadline = loop.time() + timeout_s
         self._timer = loop.call_later(timeout_s, self._expire)
 
     def _expire(self) -> None:
         self._timer = None
-        self._connection.drop(self, Status.DEADLINE_EXCEEDED, "the call did not end in its time")
+        self._connection.drop(self, Status.DEADLINE_EXCEEDED, "the call did not finish before its deadline")
 
     def _wake(self) -> None:
         if self._waiters is not None:

@@ -1,4 +1,4 @@
-"""The client's side: a channel is one connection, made when it is needed."""
+"""The gRPC client: a channel to one address, which connects lazily and reconnects on demand."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from .link import Link
 from .status import Metadata, RpcError, Status
 from .stream import Receiver
 from .stubs import Multicallable
-from .tls import HTTP2, Contexts, refusal
+from .tls import HTTP2, Contexts, describe_tls_failure
 
 
 class Channel:
-    """Calls to one address, on one connection; after it broke, the next call makes a new one. No proxy, ever.
+    """Makes calls to one address over one connection. After a failure the next call reconnects. Never uses a proxy.
 
-    Generated asynchronous stubs take it in place of a ``grpc.aio.Channel``.
+    Generated asynchronous stubs accept it in place of a ``grpc.aio.Channel``.
     """
 
     def __init__(
@@ -34,13 +34,17 @@ class Channel:
         keepalive_s: float | None = KEEPALIVE_INTERVAL_S,
         keepalive_timeout_s: float = KEEPALIVE_TIMEOUT_S,
     ) -> None:
-        """``address`` is ``host:port``, with brackets around an IPv6 address. ``tls`` is a `TlsFiles` or has its
-        fields, or is `Contexts` that channels share; ``name`` is whom the other side's certificate must name, if that
-        is not the host. ``keepalive_s`` is None for a server of somebody else's that takes pings for abuse.
+        """Create a channel without connecting.
+
+        Args:
+            address: ``host:port``, with brackets around an IPv6 address.
+            tls: A `TlsFiles`, an object with the same fields, or `Contexts` shared between channels.
+            name: The name that the server's certificate must have, if it is not the host.
+            keepalive_s: None disables pings, for third-party servers that treat them as abuse.
 
         Raises:
-            ValueError: the address or the files make no sense.
-            OSError: the files cannot be read.
+            ValueError: The address or the TLS files are invalid.
+            OSError: The TLS files cannot be read.
         """
         host, _, port = address.rpartition(":")
         self._host = host[1:-1] if host.startswith("[") and host.endswith("]") else host
@@ -59,26 +63,26 @@ class Channel:
             "keepalive_timeout_s": keepalive_timeout_s,
         }
         self._link: Link | None = None
-        """For new calls."""
-        self._retired: list[Link] = []
-        """Those that a server is leaving, with calls that go on."""
+        """The connection for new calls."""
+        self._draining: list[Link] = []
+        """Connections that take no new calls (after GOAWAY, for example) but may still have open ones."""
         self._closed = False
         self._connecting: set[asyncio.Task[None]] = set()
 
     # ------------------------------------------------------------------------------------------------------------ calls
 
     def open(self, path: str, receiver: Receiver, *, metadata: Metadata = (), timeout_s: float | None = None) -> Call:
-        """Begin a call. Never waits: what is sent before there is a connection leaves in order when there is.
+        """Start a call without blocking. Messages sent before the connection is established are queued in order.
 
-        Raises `ValueError` for metadata that gRPC cannot carry, and `RuntimeError` when the channel is closed.
+        Raises `ValueError` for invalid metadata, and `RuntimeError` if the channel is closed.
         """
         call, block = self._call(path, receiver, metadata, timeout_s)
         call._connection.start(call, block)
         return call
 
     def ask(self, path: str, request: bytes, *, metadata: Metadata = ()) -> asyncio.Future[bytes]:
-        """One request, one answer, without a task or a time limit: the future gets the answer, or an `RpcError`."""
-        waiter = _Waiter(asyncio.get_running_loop())
+        """Start a unary call without a task or deadline. The future yields the response or an `RpcError`."""
+        waiter = _UnaryReceiver(asyncio.get_running_loop())
         call, block = self._call(path, waiter, metadata, None)
         call._connection.start_unary(call, block, request)
         return waiter.future
@@ -86,12 +90,12 @@ class Channel:
     async def unary(
         self, path: str, request: bytes, *, metadata: Metadata = (), timeout_s: float | None = None
     ) -> bytes:
-        """One request, one answer. Raises `RpcError`."""
-        waiter = _Waiter(asyncio.get_running_loop())
+        """Make a unary call and return the response. Raises `RpcError`."""
+        waiter = _UnaryReceiver(asyncio.get_running_loop())
         call, block = self._call(path, waiter, metadata, timeout_s)
         call._connection.start_unary(call, block, request)
         if call.link.connection.calls == 1:
-            call.flush()  # nobody else has anything to add
+            call.flush()  # there is no other call to batch with
         try:
             return await waiter.future
         except asyncio.CancelledError:
@@ -101,28 +105,26 @@ class Channel:
     def unary_unary(
         self, method: str, request_serializer: Any = None, response_deserializer: Any = None, **_options: Any
     ) -> Multicallable:
-        """A method with one request and one answer. Generated stubs call this and the next three."""
+        """Return a callable for a unary method. Generated stubs call this and the next three."""
         return Multicallable(self, method, request_serializer, response_deserializer)
 
     def unary_stream(
         self, method: str, request_serializer: Any = None, response_deserializer: Any = None, **_options: Any
     ) -> Multicallable:
-        """One request, many answers."""
-        return Multicallable(self, method, request_serializer, response_deserializer, response_streaming=True)
+        """Return a callable for a server-streaming method."""
+        return Multicallable(self, method, request_serializer, response_deserializer)
 
     def stream_unary(
         self, method: str, request_serializer: Any = None, response_deserializer: Any = None, **_options: Any
     ) -> Multicallable:
-        """Many requests, one answer."""
+        """Return a callable for a client-streaming method."""
         return Multicallable(self, method, request_serializer, response_deserializer, request_streaming=True)
 
     def stream_stream(
         self, method: str, request_serializer: Any = None, response_deserializer: Any = None, **_options: Any
     ) -> Multicallable:
-        """Many requests, many answers."""
-        return Multicallable(
-            self, method, request_serializer, response_deserializer, request_streaming=True, response_streaming=True
-        )
+        """Return a callable for a bidirectional streaming method."""
+        return Multicallable(self, method, request_serializer, response_deserializer, request_streaming=True)
 
     def _call(self, path: str, receiver: Receiver, metadata: Metadata, timeout_s: float | None) -> tuple[Call, bytes]:
         block = request_block(self._scheme, self._authority, path, metadata)
@@ -139,12 +141,12 @@ class Channel:
     # ------------------------------------------------------------------------------------------------------- connection
 
     def _connect(self) -> Link:
-        """A link that can be used at once: it keeps what is sent until it is connected."""
+        """Start connecting. The returned link is usable at once and buffers output until it is connected."""
         if self._closed:
             raise RuntimeError(f"the channel to {self._address} is closed")
         loop = asyncio.get_running_loop()
         if self._link is not None:
-            self._retired = [link for link in (*self._retired, self._link) if link.stands or link.connection.calls]
+            self._draining = [link for link in (*self._draining, self._link) if link.connected or link.connection.calls]
         link = self._link = Link(loop, client=True, stream_class=Call, **self._options)
         link.connection.open()
         task = loop.create_task(self._establish(link))
@@ -153,27 +155,27 @@ class Channel:
         return link
 
     async def _establish(self, link: Link) -> None:
-        """Connect, or tell the calls why not."""
+        """Connect, or fail the link's calls with the reason."""
         status = Status.UNAVAILABLE
         try:
             async with asyncio.timeout(self._connect_timeout_s):
                 problem = await self._try_addresses(link)
         except ssl.SSLError as error:
-            status, problem = Status.UNAUTHENTICATED, refusal(error)
+            status, problem = Status.UNAUTHENTICATED, describe_tls_failure(error)
         except TimeoutError:
             problem = f"no connection within {self._connect_timeout_s:g} s"
         except asyncio.CancelledError:
-            link.connection.lose("the channel was closed")
+            link.connection.terminate("the channel was closed")
             raise
-        except Exception as error:  # noqa: BLE001 - whatever it is, the calls must not wait for ever
-            problem = _problem(error)
+        except Exception as error:  # noqa: BLE001 - the calls must fail instead of hanging
+            problem = _describe_error(error)
         if problem:
-            link.connection.lose(f"{self._address}: {problem}", status)
+            link.connection.terminate(f"{self._address}: {problem}", status)
 
     async def _try_addresses(self, link: Link) -> str:
-        """Connect to the first address of the host that answers. Returns what went wrong, or nothing.
+        """Try each address of the host in turn. Return an error description, or "" on success.
 
-        Raises `ssl.SSLError` when one answers who is not to be trusted, or does not trust this side.
+        Raises `ssl.SSLError` if the TLS handshake fails.
         """
         try:
             found = await link.loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
@@ -181,34 +183,34 @@ class Channel:
             return f"the name {self._host} was not found: {error.strerror or error}"
         problems: dict[str, None] = {}
         for family, kind, protocol, _, target in found:
-            end = socket.socket(family, kind, protocol)
+            sock = socket.socket(family, kind, protocol)
             try:
-                end.setblocking(False)
-                await link.loop.sock_connect(end, target)
-                await self._begin(link, end)
+                sock.setblocking(False)
+                await link.loop.sock_connect(sock, target)
+                await self._attach_socket(link, sock)
                 return ""
             except ssl.SSLError:
-                end.close()
+                sock.close()
                 raise
             except OSError as error:
-                end.close()
-                problems[_problem(error)] = None
+                sock.close()
+                problems[_describe_error(error)] = None
             except BaseException:
-                end.close()
-                link.called_off()
+                sock.close()
+                link.cancel_connect()
                 raise
         return "; ".join(problems) or "the name has no address"
 
-    async def _begin(self, link: Link, end: socket.socket) -> None:
+    async def _attach_socket(self, link: Link, sock: socket.socket) -> None:
         if self._contexts is None:
-            await link.loop.create_connection(lambda: link, sock=end)
+            await link.loop.create_connection(lambda: link, sock=sock)
             return
         transport, _ = await link.loop.create_connection(
-            lambda: link, sock=end, ssl=self._contexts.current(), server_hostname=self._name
+            lambda: link, sock=sock, ssl=self._contexts.current(), server_hostname=self._name
         )
         secured = transport.get_extra_info("ssl_object")
         if secured is not None and secured.selected_alpn_protocol() not in {HTTP2, None}:
-            link.abort(f"{self._address}: the other side does not speak HTTP/2")
+            link.abort(f"{self._address}: the peer does not speak HTTP/2")
 
     async def __aenter__(self) -> Self:
         return self
@@ -217,7 +219,7 @@ class Channel:
         await self.close()
 
     async def close(self, grace: float | None = None) -> None:
-        """Cancel what is open, and close the connection: when this returns, no socket is left."""
+        """Cancel open calls and close the connection. No socket remains when this returns."""
         self._closed = True
         connecting = list(self._connecting)
         for task in connecting:
@@ -226,39 +228,39 @@ class Channel:
             if connecting:
                 await asyncio.wait(connecting)
         finally:
-            links = [*self._retired, *([] if self._link is None else [self._link])]
-            self._retired, self._link = [], None
+            links = [*self._draining, *([] if self._link is None else [self._link])]
+            self._draining, self._link = [], None
             for link in links:
-                link.connection.lose("the channel was closed")
+                link.connection.terminate("the channel was closed")
                 link.close()
-        standing = [link for link in links if link.stands]
-        if standing:
-            await asyncio.sleep(0)  # what was sent leaves
-            for link in standing:
-                link.abort("the channel was closed")  # with TLS, the other side would be waited for
-            await asyncio.wait([link.lost for link in standing], timeout=CLOSE_TIMEOUT_S)
+        connected = [link for link in links if link.connected]
+        if connected:
+            await asyncio.sleep(0)  # let pending output flush
+            for link in connected:
+                link.abort("the channel was closed")  # a graceful TLS close would wait for the peer
+            await asyncio.wait([link.lost for link in connected], timeout=CLOSE_TIMEOUT_S)
 
 
-def _problem(error: Exception) -> str:
-    """What kept a connection from coming about, for people."""
+def _describe_error(error: Exception) -> str:
+    """Describe why a connection attempt failed."""
     if isinstance(error, ConnectionRefusedError):
         return "Connection refused"
     if isinstance(error, ConnectionResetError | ConnectionAbortedError):
-        return "the other side closed the connection at once"
+        return "the peer closed the connection at once"
     return getattr(error, "strerror", None) or str(error) or type(error).__name__
 
 
-class _Waiter:
-    """Waits for the one answer of a unary call."""
+class _UnaryReceiver:
+    """Resolves a future with the response of a unary call."""
 
-    __slots__ = ("answer", "future")
+    __slots__ = ("response", "future")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.future: asyncio.Future[bytes] = loop.create_future()
-        self.answer: bytes | None = None
+        self.response: bytes | None = None
 
     def message(self, data: bytes, /) -> None:
-        self.answer = data
+        self.response = data
 
     def half_closed(self) -> None: ...
 
@@ -269,7 +271,7 @@ class _Waiter:
             return
         if status is not Status.OK:
             self.future.set_exception(RpcError(status, details, trailers))
-        elif self.answer is None:
-            self.future.set_exception(RpcError(Status.INTERNAL, "the server ended the call without an answer"))
+        elif self.response is None:
+            self.future.set_exception(RpcError(Status.INTERNAL, "the server ended the call without a response"))
         else:
-            self.future.set_result(self.answer)
+            self.future.set_result(self.response)

@@ -1,4 +1,4 @@
-"""Frames of HTTP/2 (RFC 9113) as bytes."""
+"""HTTP/2 frame constants and encoders (RFC 9113), and gRPC's message prefix."""
 
 from __future__ import annotations
 
@@ -34,26 +34,26 @@ MAX_HEADER_LIST_SIZE: Final = 6
 
 WINDOW_INITIAL: Final = 65_535
 WINDOW_MAX: Final = (1 << 31) - 1
-FRAME_BYTES_LEAST: Final = 1 << 14
-"""What everybody takes as one frame, unless they say more."""
-FRAME_BYTES_MOST: Final = (1 << 24) - 1
-STREAM_LAST: Final = (1 << 31) - 1
+FRAME_SIZE_INITIAL: Final = 1 << 14
+"""The maximum frame size until the peer's SETTINGS raise it."""
+FRAME_SIZE_LIMIT: Final = (1 << 24) - 1
+STREAM_ID_MAX: Final = (1 << 31) - 1
 
-HEAD: Final = struct.Struct(">HBBBI")
-"""Length in two parts, kind, flags, stream."""
-HEAD_BYTES: Final = HEAD.size
+FRAME_HEADER: Final = struct.Struct(">HBBBI")
+"""Length (high 16 bits, low 8 bits), type, flags and stream identifier."""
+FRAME_HEADER_BYTES: Final = FRAME_HEADER.size
 
-MESSAGE_HEAD: Final = struct.Struct(">BI")
-"""Of a message of gRPC: compressed or not, and its length."""
-MESSAGE_HEAD_BYTES: Final = MESSAGE_HEAD.size
+MESSAGE_PREFIX: Final = struct.Struct(">BI")
+"""The compressed flag and length that precede a gRPC message."""
+MESSAGE_PREFIX_BYTES: Final = MESSAGE_PREFIX.size
 
-BOTH_HEADS: Final = struct.Struct(">HBBBIBI")
-"""Of a frame that holds a whole message."""
-BOTH_HEADS_BYTES: Final = BOTH_HEADS.size
+FRAME_AND_PREFIX: Final = struct.Struct(">HBBBIBI")
+"""Both of the above, for a DATA frame that holds exactly one message."""
+FRAME_AND_PREFIX_BYTES: Final = FRAME_AND_PREFIX.size
 
 
-class Code(IntEnum):
-    """Why a stream or a connection was ended."""
+class ErrorCode(IntEnum):
+    """The error codes of RST_STREAM and GOAWAY (RFC 9113, section 7)."""
 
     NO_ERROR = 0x0
     PROTOCOL_ERROR = 0x1
@@ -72,18 +72,18 @@ class Code(IntEnum):
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    """One frame."""
+    """Encode a frame."""
     size = len(payload)
-    return HEAD.pack(size >> 8, size & 0xFF, kind, flags, stream) + payload
+    return FRAME_HEADER.pack(size >> 8, size & 0xFF, kind, flags, stream) + payload
 
 
 def number(value: int) -> bytes:
-    """A number of four bytes."""
+    """Encode a 32-bit unsigned integer."""
     return value.to_bytes(4, "big")
 
 
 def headers(stream: int, block: bytes, *, end: bool, frame_bytes_max: int) -> bytes:
-    """The frames of a header block."""
+    """Encode a header block as a HEADERS frame and any CONTINUATION frames."""
     flags = END_STREAM if end else 0
     if len(block) <= frame_bytes_max:
         return frame(HEADERS, flags | END_HEADERS, stream, block)
@@ -98,5 +98,5 @@ def headers(stream: int, block: bytes, *, end: bool, frame_bytes_max: int) -> by
 
 
 def settings(values: dict[int, int]) -> bytes:
-    """A SETTINGS frame."""
+    """Encode a SETTINGS frame."""
     return frame(SETTINGS, 0, 0, b"".join(struct.pack(">HI", *item) for item in values.items()))

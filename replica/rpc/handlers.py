@@ -1,7 +1,7 @@
-"""Handlers and servicers as grpcio's generated code registers them, on a `Server`: one task a call.
+"""Runs ``grpc.aio``-style server handlers on a `Server`, with one task per call.
 
-A handler finds what it knows from ``grpc.aio``: a request or an asynchronous iterator of them, and a context. It is
-cancelled when the client cancels, the deadline passes or the connection ends.
+A handler gets a request (or an asynchronous iterator of requests) and a context. It is cancelled when the client
+cancels, the deadline passes or the connection ends.
 """
 
 from __future__ import annotations
@@ -22,41 +22,40 @@ _IDENTITIES: Final = ("x509_subject_alternative_name", "x509_common_name")
 
 
 class CallDetails(NamedTuple):
-    """By which a generic handler decides whether it serves a method."""
+    """The argument with which a generic handler decides whether it serves a method."""
 
     method: str
     invocation_metadata: Metadata
 
 
 class Field(NamedTuple):
-    """One pair of metadata."""
+    """One metadata entry."""
 
     key: str
     value: str | bytes
 
 
 def end_of_stream() -> Any:
-    """What ``read`` returns when nothing more will come: ``grpc.aio.EOF``, since that is what its callers know."""
+    """Return ``grpc.aio.EOF``, which callers of ``read`` expect at the end of a stream."""
     from grpc.aio import EOF
 
     return EOF
 
 
 class Inbox:
-    """Messages that have come and were not read yet; more than `READ_AHEAD_BYTES` of them hold the sender back."""
+    """A queue of unread messages. It pauses the call while it holds more than `READ_AHEAD_BYTES`."""
 
     __slots__ = ("closed", "_messages", "_size", "_call", "_waiter")
 
     def __init__(self) -> None:
         self.closed = False
-        """Nothing more will come."""
         self._messages: deque[bytes] = deque()
         self._size = 0
         self._call: Call | None = None
         self._waiter: asyncio.Future[None] | None = None
 
     def put(self, call: Call, message: bytes) -> None:
-        """One has come."""
+        """Add a received message."""
         self._messages.append(message)
         self._size += len(message)
         if self._size > READ_AHEAD_BYTES:
@@ -65,7 +64,7 @@ class Inbox:
         self._wake()
 
     def close(self) -> None:
-        """Nothing more will come."""
+        """Mark the end of the stream."""
         self.closed = True
         self._wake()
 
@@ -75,7 +74,7 @@ class Inbox:
             waiter.set_result(None)
 
     async def get(self) -> bytes | None:
-        """The next one; None when nothing more will come. For one reader at a time."""
+        """Return the next message, or None at the end of the stream. Supports one reader at a time."""
         while not self._messages:
             if self.closed:
                 return None
@@ -90,12 +89,12 @@ class Inbox:
 
 
 def pairs(metadata: Iterable[Any] | None) -> Metadata:
-    """Metadata in any form that grpcio takes."""
+    """Convert any form of metadata that grpcio accepts to `Metadata`."""
     return tuple((key, value) for key, value in metadata or ())
 
 
 class Context:
-    """Runs one handler, and is what it gets beside the request: a ``grpc.aio.ServicerContext``."""
+    """Runs one handler and serves as its ``grpc.aio.ServicerContext``."""
 
     def __init__(self, call: Call, handler: Any) -> None:
         self._call = call
@@ -111,27 +110,27 @@ class Context:
     # ----------------------------------------------------------------------------------------------------- the receiver
 
     def message(self, data: bytes) -> None:
-        """A request."""
+        """Queue a request."""
         self._inbox.put(self._call, data)
 
     def half_closed(self) -> None:
-        """The last was sent."""
+        """End the request stream."""
         self._inbox.close()
 
     def ended(self, _status: Status, _details: str, _trailers: Metadata) -> None:
-        """By the client, or by time."""
+        """Cancel the handler."""
         self._cancelled = True
         self.task.cancel()
 
     def writable(self) -> None:
-        """Who writes waits for `Call.drained`."""
+        """Do nothing: writers await `Call.drained`."""
 
     # ---------------------------------------------------------------------------------------------------------- running
 
     async def _run(self) -> None:
         try:
             try:
-                await self._answer()
+                await self._invoke_handler()
             except RpcError as error:
                 self._call.end(error.status, error.details(), error.trailers)
         except asyncio.CancelledError:
@@ -139,61 +138,61 @@ class Context:
         except Exception:  # noqa: BLE001 - a handler may raise anything
             if not self._call.done:
                 _LOG.exception("%s: the handler failed", self._call.path)
-                self._call.end(Status.UNKNOWN, "the handler failed; the server's log says how")
+                self._call.end(Status.UNKNOWN, "the handler failed; see the server's log")
         finally:
             for callback in self._callbacks:
                 callback(self)
 
-    async def _answer(self) -> None:
+    async def _invoke_handler(self) -> None:
         handler = self._handler
         kinds = (
             "stream" if streaming else "unary" for streaming in (handler.request_streaming, handler.response_streaming)
         )
         request = self._requests() if handler.request_streaming else await self._request()
-        answer = getattr(handler, "_".join(kinds))(request, self)
-        if hasattr(answer, "__aiter__"):
+        response = getattr(handler, "_".join(kinds))(request, self)
+        if hasattr(response, "__aiter__"):
             try:
-                async for message in answer:
+                async for message in response:
                     await self.write(message)
             finally:
-                if hasattr(answer, "aclose"):
-                    await answer.aclose()  # what it has to put in order, it does now
-        elif not hasattr(answer, "__await__"):
+                if hasattr(response, "aclose"):
+                    await response.aclose()  # run the generator's cleanup now
+        elif not hasattr(response, "__await__"):
             raise TypeError(f"the handler of {self._call.path} is not asynchronous")
         else:
-            answer = await answer
+            response = await response
             if not handler.response_streaming and not self._call.done and self._code is Status.OK:
-                await self.write(answer)
+                await self.write(response)
         self._call.end(self._code, self._details, self._trailers)
 
     async def _request(self) -> Any:
         message = await self._inbox.get()
         if message is None:
             raise RpcError(Status.INTERNAL, "the call ended without a request")
-        return self._read(message)
+        return self._deserialize(message)
 
     async def _requests(self) -> AsyncIterator[Any]:
         while (message := await self._inbox.get()) is not None:
-            yield self._read(message)
+            yield self._deserialize(message)
 
-    def _read(self, message: bytes) -> Any:
+    def _deserialize(self, message: bytes) -> Any:
         read = self._handler.request_deserializer
         if read is None:
             return message
         try:
             return read(message)
-        except Exception as error:  # noqa: BLE001 - so may a decoder
+        except Exception as error:  # noqa: BLE001 - a deserializer may raise anything
             raise RpcError(Status.INTERNAL, f"the request does not decode: {error}") from None
 
-    # --------------------------------------------------------------------------------------------- what a handler calls
+    # -------------------------------------------------------------------------------------------------- ServicerContext
 
     async def read(self) -> Any:
-        """The next request, or ``grpc.aio.EOF``."""
+        """Return the next request, or ``grpc.aio.EOF``."""
         message = await self._inbox.get()
-        return end_of_stream() if message is None else self._read(message)
+        return end_of_stream() if message is None else self._deserialize(message)
 
     async def write(self, message: Any) -> None:
-        """Send an answer, and wait until flow control has let it go."""
+        """Send a response and wait until flow control has released it."""
         write = self._handler.response_serializer
         call = self._call
         call.send(message if write is None else write(message))
@@ -201,78 +200,78 @@ class Context:
             await call.drained()
 
     async def send_initial_metadata(self, initial_metadata: Any) -> None:
-        """Before the first answer."""
+        """Send the response headers. Call this before the first response."""
         self._call.begin(pairs(initial_metadata))
 
     async def abort(self, code: Any, details: str = "", trailing_metadata: Any = ()) -> NoReturn:
-        """End the call with an error. Raises `RpcError`, so that the handler ends, too."""
+        """End the call with an error, and raise `RpcError` to stop the handler."""
         error = RpcError(status_of(code), details, pairs(trailing_metadata) or self._trailers)
         self._call.end(error.status, details, error.trailers)
         raise error
 
     def set_code(self, code: Any) -> None:
-        """With which status the call will end."""
+        """Set the status code that the call will end with."""
         self._code = status_of(code)
 
     def set_details(self, details: str) -> None:
-        """What will be said beside the status."""
+        """Set the status message."""
         self._details = details
 
     def set_trailing_metadata(self, trailing_metadata: Any) -> None:
-        """What will be sent with the status."""
+        """Set the metadata to send with the status."""
         self._trailers = pairs(trailing_metadata)
 
     def code(self) -> Status:
-        """As it was set."""
+        """Return the value from `set_code`."""
         return self._code
 
     def details(self) -> str:
-        """As they were set."""
+        """Return the value from `set_details`."""
         return self._details
 
     def trailing_metadata(self) -> Metadata:
-        """As it was set."""
+        """Return the value from `set_trailing_metadata`."""
         return self._trailers
 
     def set_compression(self, compression: Any) -> None:
-        """Answers are never compressed, whatever is asked for."""
+        """Do nothing: responses are never compressed."""
 
     def disable_next_message_compression(self) -> None:
-        """It is not compressed anyway."""
+        """Do nothing: responses are never compressed."""
 
     def invocation_metadata(self) -> tuple[Field, ...]:
-        """What the client sent with the call."""
+        """Return the request metadata."""
         return tuple(Field(key, value) for key, value in self._call.metadata)
 
     def peer(self) -> str:
-        """The client's address."""
+        """Return the client's address."""
         return self._call.peer
 
     def auth_context(self) -> dict[str, list[bytes]]:
-        """What the client's certificate says."""
+        """Return the fields of the client's certificate."""
         return self._call.auth
 
     def peer_identity_key(self) -> str | None:
-        """Under which name `auth_context` says who the client is."""
+        """Return the key of `auth_context` that identifies the client."""
         return next((name for name in _IDENTITIES if name in self._call.auth), None)
 
     def peer_identities(self) -> list[bytes] | None:
-        """Who the client is, by its certificate."""
+        """Return the identities in the client's certificate."""
         key = self.peer_identity_key()
         return None if key is None else self._call.auth[key]
 
     def time_remaining(self) -> float | None:
-        """Seconds until the deadline; None without one."""
+        """Return the seconds until the deadline, or None if there is none."""
         return self._call.time_remaining()
 
     def cancelled(self) -> bool:
-        """Did the client, its deadline or the connection end the call?"""
+        """Return True if the client, the deadline or a connection failure ended the call."""
         return self._cancelled
 
     def done(self) -> bool:
-        """Is the call over?"""
+        """Return True if the call has ended."""
         return self._call.done
 
     def add_done_callback(self, callback: Callable[[Any], object]) -> None:
-        """To be called with this context when the handler has ended."""
+        """Call ``callback`` with this context when the handler has finished."""
         self._callbacks.append(callback)

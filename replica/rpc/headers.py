@@ -1,12 +1,11 @@
-"""Header blocks of gRPC: what a call begins and ends with, to bytes and back.
+"""Encodes and decodes gRPC headers and trailers with HPACK (RFC 7541), and caches the results.
 
-**What we send** neither reads nor changes the table that HPACK (RFC 7541) keeps between blocks: every field stands for
-itself. So a block, once encoded by the library `hpack`, may be sent as often as one likes.
+**Sent blocks** neither read nor change HPACK's dynamic table, so a block encoded once by `hpack` can be reused.
 
-**What we are sent** may use the table, and the library keeps it. We announce a table of size 0, after which blocks
-stand for themselves as well; `BlockReader` finds out which do by looking at the first bytes of their fields, and
-remembers what those say. Only such are remembered. The size of 0 is not enforced: nginx acknowledges it and never sends
-the table size update that should follow, so a peer's table keeps its 4 KiB until the peer shrinks it.
+**Received blocks** may use the dynamic table, which `hpack` maintains. We advertise a table size of 0, after which the
+peer's blocks are self-contained too. `BlockReader` detects such blocks from the first bytes of their fields, and caches
+only those. The size of 0 is not enforced: nginx acknowledges it but never sends the table size update that should
+follow, so a peer's table keeps its 4 KiB until the peer shrinks it.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from urllib.parse import unquote_to_bytes
 
 from hpack import Decoder, Encoder, HPACKError, OversizedHeaderListError
 
-from .bounds import BLOCK_REMEMBERED_BYTES_MAX, BLOCKS_REMEMBERED_MAX, DETAILS_CHARACTERS_MAX, HEADERS_BYTES_MAX
+from .bounds import CACHED_BLOCK_BYTES_MAX, CACHED_BLOCKS_MAX, DETAILS_CHARACTERS_MAX, HEADERS_BYTES_MAX
 from .status import Metadata, Status
 
 if not (_hpack := logging.getLogger("hpack")).level:
-    # At DEBUG it logs each field that comes and goes: tokens, too.
+    # At DEBUG level hpack logs every field, including tokens.
     _hpack.setLevel(logging.INFO)
 
 Fields = list[tuple[bytes, bytes]]
@@ -40,7 +39,7 @@ _UNITS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"
 
 _NAME: Final = re.compile(r"[0-9a-z_.\-]+")
 _VALUE: Final = re.compile(r"[\x20-\x7e]*")
-_CUT_OFF: Final = re.compile(r"%.?$")
+_PARTIAL_ESCAPE: Final = re.compile(r"%.?$")
 _NAME_RECEIVED: Final = re.compile(rb":?[!#$%&'*+\-.^_`|~0-9a-z]+")
 _VALUE_RECEIVED: Final = re.compile(rb"[^\x00\r\n]*")
 
@@ -48,45 +47,45 @@ TABLE_BYTES_INITIAL: Final = 4096
 """The size of HPACK's dynamic table at the start of a connection."""
 
 EMPTY_TABLE_UPDATE: Final = b"\x20"
-"""The dynamic table size update to 0 (RFC 7541, 6.3). It stands at the start of a header block."""
+"""The dynamic table size update to 0 (RFC 7541, 6.3). It must start a header block."""
 
 FIELD_BYTES: Final = 32
-"""What a field counts beside its text (RFC 9113, 6.5.2)."""
+"""The overhead of each field in the size of a header list (RFC 9113, 6.5.2)."""
 
 _STATIC_FIELDS: Final = 61
-"""Fields of HPACK's table that are the same for everybody."""
+"""The number of entries in HPACK's static table."""
 
-_OWN: Final = frozenset({b"te", b"content-type", b"grpc-timeout", b"grpc-encoding", b"grpc-accept-encoding"})
-"""Fields that belong to the protocol, and not to the metadata of a request."""
+_RESERVED: Final = frozenset({b"te", b"content-type", b"grpc-timeout", b"grpc-encoding", b"grpc-accept-encoding"})
+"""Protocol fields that are excluded from request metadata."""
 
 ENCODINGS: Final = frozenset({b"", b"gzip", b"deflate"})
-"""How the messages that we read may be compressed; we send plain ones."""
+"""The supported compression of received messages. Sent messages are never compressed."""
 
-_OWN_OF_ANSWERS: Final = _OWN | {b"grpc-status", b"grpc-message"}
+_RESERVED_IN_RESPONSES: Final = _RESERVED | {b"grpc-status", b"grpc-message"}
 
-_OF_ONE_CONNECTION: Final = frozenset(
+_CONNECTION_SPECIFIC: Final = frozenset(
     {b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"}
 )
-"""Fields of HTTP/1.1 that HTTP/2 forbids."""
+"""HTTP/1.1 fields that HTTP/2 forbids."""
 
 
 class MalformedHeaders(Exception):
-    """A header block decodes, and what it says makes no request or answer."""
+    """A header block decodes but is not a valid request or response. A stream error."""
 
 
 class OversizedHeaders(Exception):
-    """A header block says more than `HEADERS_BYTES_MAX`. Those that follow it can be read."""
+    """A header list exceeds `HEADERS_BYTES_MAX`. Later blocks can still be decoded."""
 
 
-class EndlessHeaders(Exception):
-    """The same, and it was not read to its end: nothing that follows it could be understood."""
+class HeaderDecodingAborted(Exception):
+    """Decoding stopped at `HEADERS_BYTES_MAX`, so the HPACK state is lost. A connection error."""
 
 
 class CorruptHeaders(Exception):
-    """A header block does not decode: nothing that follows it could be understood."""
+    """A header block cannot be decoded, so the HPACK state is lost. A connection error."""
 
 
-# ------------------------------------------------------------------------------------------------------------- to bytes
+# ------------------------------------------------------------------------------------------------------------- encoding
 
 
 def _encode(fields: Iterable[tuple[str | bytes, str | bytes]]) -> bytes:
@@ -95,11 +94,11 @@ def _encode(fields: Iterable[tuple[str | bytes, str | bytes]]) -> bytes:
 
 
 def _encoded_metadata(metadata: Metadata) -> list[tuple[str | bytes, str | bytes]]:
-    """Raises `ValueError` for what gRPC cannot carry."""
+    """Validate metadata and convert it to header fields. Raises `ValueError`."""
     fields: list[tuple[str | bytes, str | bytes]] = []
     for name, value in metadata:
         if not _NAME.fullmatch(name) or name.startswith("grpc-"):
-            raise ValueError(f"{name!r} cannot name metadata: lower-case letters, digits, '-', '_' and '.' can")
+            raise ValueError(f"{name!r} is not a valid metadata name: use lower-case letters, digits, '-', '_' and '.'")
         if name.endswith("-bin"):
             if not isinstance(value, bytes):
                 raise ValueError(f"metadata {name!r}: the value must be bytes, because the name ends in -bin")
@@ -114,9 +113,9 @@ def _encoded_metadata(metadata: Metadata) -> list[tuple[str | bytes, str | bytes
     return fields
 
 
-@lru_cache(maxsize=BLOCKS_REMEMBERED_MAX)
+@lru_cache(maxsize=CACHED_BLOCKS_MAX)
 def request_block(scheme: str, authority: str, path: str, metadata: Metadata) -> bytes:
-    """What a call begins with, without its time. Raises `ValueError`."""
+    """Encode request headers, without the timeout. Raises `ValueError`."""
     return _encode(
         [
             (":method", "POST"),
@@ -131,9 +130,9 @@ def request_block(scheme: str, authority: str, path: str, metadata: Metadata) ->
     )
 
 
-@lru_cache(maxsize=BLOCKS_REMEMBERED_MAX)
+@lru_cache(maxsize=CACHED_BLOCKS_MAX)
 def timeout_field(timeout_s: float) -> bytes:
-    """The field that says how long a call may take; it may follow a `request_block`."""
+    """Encode the ``grpc-timeout`` field, to be appended to a `request_block`."""
     for unit, scale in ((b"u", 1e6), (b"m", 1e3), (b"S", 1.0)):
         amount = int(max(timeout_s, 0.0) * scale)
         if amount < 10**TIMEOUT_DIGITS_MAX:
@@ -141,15 +140,15 @@ def timeout_field(timeout_s: float) -> bytes:
     return b""  # more than three years
 
 
-@lru_cache(maxsize=BLOCKS_REMEMBERED_MAX)
-def answer_block(metadata: Metadata) -> bytes:
-    """What an answer begins with. Raises `ValueError`."""
+@lru_cache(maxsize=CACHED_BLOCKS_MAX)
+def response_block(metadata: Metadata) -> bytes:
+    """Encode response headers. Raises `ValueError`."""
     return _encode([(":status", "200"), ("content-type", CONTENT_TYPE), *_encoded_metadata(metadata)])
 
 
-@lru_cache(maxsize=BLOCKS_REMEMBERED_MAX)
+@lru_cache(maxsize=CACHED_BLOCKS_MAX)
 def trailers_block(status: int, details: str, trailers: Metadata, *, alone: bool) -> bytes:
-    """What an answer ends with. ``alone``: nothing came before it. Raises `ValueError`."""
+    """Encode trailers, or with ``alone`` a Trailers-Only response. Raises `ValueError`."""
     fields: list[tuple[str | bytes, str | bytes]] = []
     if alone:
         fields += [
@@ -164,54 +163,56 @@ def trailers_block(status: int, details: str, trailers: Metadata, *, alone: bool
 
 
 def http_response_block(status: int, headers: Iterable[tuple[str, str]]) -> bytes:
-    """The start of a plain HTTP response."""
+    """Encode the headers of a plain HTTP response."""
     return _encode([(":status", str(status)), *headers])
 
 
 def percent_encoded(text: str) -> str:
-    """A status message as it travels: UTF-8, with everything but printable ASCII as %XX. A long one is cut off."""
+    """Percent-encode a status message as UTF-8, truncated to `DETAILS_CHARACTERS_MAX`."""
     encoded = "".join(
         chr(byte) if 0x20 <= byte <= 0x7E and byte != 0x25 else f"%{byte:02X}"
         for byte in text[:DETAILS_CHARACTERS_MAX].encode("utf-8", "replace")
     )
-    return encoded if len(encoded) <= DETAILS_CHARACTERS_MAX else _CUT_OFF.sub("", encoded[:DETAILS_CHARACTERS_MAX])
+    return (
+        encoded if len(encoded) <= DETAILS_CHARACTERS_MAX else _PARTIAL_ESCAPE.sub("", encoded[:DETAILS_CHARACTERS_MAX])
+    )
 
 
-# ----------------------------------------------------------------------------------------------------------- from bytes
+# ------------------------------------------------------------------------------------------------------------- decoding
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a call begins with."""
+    """Decoded request headers."""
 
     path: str
     metadata: Metadata
     timeout_s: float | None
     refusal: tuple[int, str] | None
-    """It is no gRPC: the status of HTTP to answer with, and why."""
+    """For a request that is not gRPC: the HTTP status and text with which to reject it."""
     encoding: bytes
-    """How messages may be compressed; empty when they are not."""
+    """The message compression; empty for none."""
     method: str = "POST"
     authority: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """What an answer begins or ends with."""
+class ResponseHead:
+    """Decoded response headers or trailers."""
 
     http_status: int | None
     """None in trailers."""
     is_grpc: bool
-    """Does it say so?"""
+    """Whether the content type is gRPC's."""
     status: Status | None
-    """None in what only begins an answer."""
+    """None in initial headers."""
     details: str
     metadata: Metadata
     encoding: bytes = b""
 
 
-NO_ANSWER: Final = Answer(http_status=None, is_grpc=True, status=None, details="", metadata=())
-"""Stands where none is awaited."""
+NO_RESPONSE: Final = ResponseHead(http_status=None, is_grpc=True, status=None, details="", metadata=())
+"""The placeholder for server streams, which expect no response headers."""
 
 
 def _encoding(fields: dict[bytes, bytes]) -> bytes:
@@ -219,10 +220,10 @@ def _encoding(fields: dict[bytes, bytes]) -> bytes:
     return b"" if name == b"identity" else name
 
 
-def _metadata(fields: Fields, own: frozenset[bytes]) -> Metadata:
+def _metadata(fields: Fields, reserved: frozenset[bytes]) -> Metadata:
     found: list[tuple[str, str | bytes]] = []
     for name, value in fields:
-        if name in own or name[0] == 0x3A:
+        if name in reserved or name[0] == 0x3A:
             continue
         if name.endswith(b"-bin"):
             for part in value.split(b","):
@@ -242,8 +243,8 @@ def _timeout(value: bytes) -> float:
     return int(digits) * _UNITS[unit]
 
 
-def _check_order(fields: Fields, known: frozenset[bytes]) -> dict[bytes, bytes]:
-    """The fields that begin with a colon: once each, in front, and none but those."""
+def _pseudo_headers(fields: Fields, known: frozenset[bytes]) -> dict[bytes, bytes]:
+    """Return the pseudo-header fields. They must be known, unique, and precede all other fields."""
     found: dict[bytes, bytes] = {}
     others = False
     for name, value in fields:
@@ -256,56 +257,56 @@ def _check_order(fields: Fields, known: frozenset[bytes]) -> dict[bytes, bytes]:
     return found
 
 
-_OF_REQUESTS: Final = frozenset({b":method", b":scheme", b":path", b":authority"})
-_OF_ANSWERS: Final = frozenset({b":status"})
+_REQUEST_PSEUDO_HEADERS: Final = frozenset({b":method", b":scheme", b":path", b":authority"})
+_RESPONSE_PSEUDO_HEADERS: Final = frozenset({b":status"})
 
 
 def read_request(fields: Fields) -> Request:
-    """Raises `MalformedHeaders`."""
-    special = _check_order(fields, _OF_REQUESTS)
-    path = special.get(b":path", b"")
-    if b":method" not in special or b":scheme" not in special or not path:
+    """Parse request headers. Raises `MalformedHeaders`."""
+    pseudo = _pseudo_headers(fields, _REQUEST_PSEUDO_HEADERS)
+    path = pseudo.get(b":path", b"")
+    if b":method" not in pseudo or b":scheme" not in pseudo or not path:
         raise MalformedHeaders("a request without :method, :scheme or :path")
     others = dict(fields)
     if others.get(b"te", b"trailers") != b"trailers":
-        raise MalformedHeaders("te may only say trailers")
+        raise MalformedHeaders("te must be trailers")
     refusal = None
     content_type = others.get(b"content-type", b"")
-    if special[b":method"] != b"POST":
-        refusal = 405, "This port speaks gRPC, which knows POST alone.\n"
+    if pseudo[b":method"] != b"POST":
+        refusal = 405, "This port speaks gRPC, which allows only POST.\n"
     elif not content_type.startswith(CONTENT_TYPE) or content_type[len(CONTENT_TYPE) :][:1] not in {b"", b"+", b";"}:
         refusal = 415, "This port speaks gRPC: content-type must be application/grpc.\n"
     timeout = others.get(b"grpc-timeout")
     return Request(
         path=path.decode("latin-1"),
-        metadata=_metadata(fields, _OWN),
+        metadata=_metadata(fields, _RESERVED),
         timeout_s=None if timeout is None else _timeout(timeout),
         refusal=refusal,
         encoding=_encoding(others),
-        method=special[b":method"].decode("latin-1"),
-        authority=special.get(b":authority", b"").decode("latin-1"),
+        method=pseudo[b":method"].decode("latin-1"),
+        authority=pseudo.get(b":authority", b"").decode("latin-1"),
     )
 
 
-def read_answer(fields: Fields) -> Answer:
-    """Raises `MalformedHeaders`."""
-    special = _check_order(fields, _OF_ANSWERS)
+def read_response(fields: Fields) -> ResponseHead:
+    """Parse response headers or trailers. Raises `MalformedHeaders`."""
+    pseudo = _pseudo_headers(fields, _RESPONSE_PSEUDO_HEADERS)
     others = dict(fields)
-    http_status = special.get(b":status")
+    http_status = pseudo.get(b":status")
     if http_status is not None and not (http_status.isdigit() and len(http_status) == 3):
-        raise MalformedHeaders(":status is no number")
+        raise MalformedHeaders(":status is not a three-digit number")
     code, status = others.get(b"grpc-status"), None
     if code is not None:
         try:
             status = Status(int(code))
         except ValueError:
             status = Status.UNKNOWN
-    return Answer(
+    return ResponseHead(
         http_status=None if http_status is None else int(http_status),
         is_grpc=others.get(b"content-type", b"").startswith(CONTENT_TYPE),
         status=status,
         details=unquote_to_bytes(others.get(b"grpc-message", b"")).decode("utf-8", "replace"),
-        metadata=_metadata(fields, _OWN_OF_ANSWERS),
+        metadata=_metadata(fields, _RESERVED_IN_RESPONSES),
         encoding=_encoding(others),
     )
 
@@ -314,28 +315,28 @@ def read_answer(fields: Fields) -> Answer:
 
 
 def independent_fields(block: bytes, table_size: int) -> list[bytes] | None:
-    """The fields of a block, each as its bytes; None when one reads or changes the table, or the block is corrupt."""
+    """Split a block into encoded fields. Return None if it uses the dynamic table or is corrupt."""
     pieces = []
     at, end = 0, len(block)
     while at < end:
         start, first = at, block[at]
         at += 1
         if first >= 0x80:
-            # A field of the table: index in 7 bits.
+            # An indexed field, with a 7-bit index.
             if not 0x80 < first <= 0x80 + _STATIC_FIELDS:
                 return None
             pieces.append(block[start:at])
             continue
         if first >= 0x40:
-            # To be added to the table: one that stays of size 0 stays empty.
+            # A literal with incremental indexing, which has no effect on a table of size 0.
             if table_size:
                 return None
-            index, most = first & 0x3F, 0x3F
+            index, prefix_max = first & 0x3F, 0x3F
         elif first >= 0x20:
             return None
         else:
-            index, most = first & 0x0F, 0x0F
-        if index == most:
+            index, prefix_max = first & 0x0F, 0x0F
+        if index == prefix_max:
             if at == end or block[at] >= 0x80:
                 return None
             index += block[at]
@@ -365,21 +366,19 @@ T = TypeVar("T")
 
 
 class BlockReader(Generic[T]):
-    """Reads the header blocks of one connection, all of them and in order."""
+    """Decodes the header blocks of one connection. It must see every uncached block, in order."""
 
     def __init__(self, read: Callable[[Fields], T]) -> None:
         self._read = read
         self._decoder = Decoder(HEADERS_BYTES_MAX)
         self._plain = Decoder(HEADERS_BYTES_MAX)
-        """For single fields that leave the table alone."""
+        """Decodes single fields that do not use the dynamic table."""
         self.known: dict[bytes, T] = {}
-        """What blocks that stand for themselves say."""
+        """The cache of parsed self-contained blocks."""
         self._fields: dict[bytes, tuple[bytes, bytes]] = {}
 
     def read(self, block: bytes) -> T:
-        """Raises `CorruptHeaders` and `EndlessHeaders`, after which the connection cannot go on, and
-        `MalformedHeaders` and `OversizedHeaders`.
-        """
+        """Decode and parse a block. Raises any of this module's four exceptions."""
         try:
             decoder = self._decoder
             table_size = decoder.header_table_size
@@ -388,7 +387,7 @@ class BlockReader(Generic[T]):
                 decoded = decoder.decode(block, raw=True)
                 if decoder.header_table_size and not table_size:
                     self.known.clear()  # blocks that added to a table of size 0 have an effect again
-                return self._read(_checked(decoded))
+                return self._read(_validate_fields(decoded))
             if len(block) + FIELD_BYTES * len(pieces) > HEADERS_BYTES_MAX:
                 raise OversizedHeaders
             fields, size = [], 0
@@ -399,14 +398,14 @@ class BlockReader(Generic[T]):
                 fields.append(field)
                 size += len(field[0]) + len(field[1]) + FIELD_BYTES
         except OversizedHeaderListError:
-            raise EndlessHeaders from None
+            raise HeaderDecodingAborted from None
         except (HPACKError, UnicodeDecodeError, IndexError) as error:
             raise CorruptHeaders(str(error)) from None
         if size > HEADERS_BYTES_MAX:
             raise OversizedHeaders
-        found = self._read(_checked(fields))
-        if len(block) <= BLOCK_REMEMBERED_BYTES_MAX:
-            if len(self.known) >= BLOCKS_REMEMBERED_MAX:
+        found = self._read(_validate_fields(fields))
+        if len(block) <= CACHED_BLOCK_BYTES_MAX:
+            if len(self.known) >= CACHED_BLOCKS_MAX:
                 self.known.clear()
             self.known[block] = found
         return found
@@ -414,17 +413,17 @@ class BlockReader(Generic[T]):
     def _field(self, piece: bytes) -> tuple[bytes, bytes]:
         ((name, value),) = self._plain.decode(piece, raw=True)
         field = bytes(name), bytes(value)
-        if len(piece) <= BLOCK_REMEMBERED_BYTES_MAX:
-            if len(self._fields) >= BLOCKS_REMEMBERED_MAX:
+        if len(piece) <= CACHED_BLOCK_BYTES_MAX:
+            if len(self._fields) >= CACHED_BLOCKS_MAX:
                 self._fields.clear()
             self._fields[piece] = field
         return field
 
 
-def _checked(fields: Iterable[tuple[bytes, bytes]]) -> Fields:
+def _validate_fields(fields: Iterable[tuple[bytes, bytes]]) -> Fields:
     found = []
     for name, value in fields:
-        if not _NAME_RECEIVED.fullmatch(name) or not _VALUE_RECEIVED.fullmatch(value) or name in _OF_ONE_CONNECTION:
+        if not _NAME_RECEIVED.fullmatch(name) or not _VALUE_RECEIVED.fullmatch(value) or name in _CONNECTION_SPECIFIC:
             raise MalformedHeaders("a field that HTTP/2 does not allow")
         found.append((bytes(name), bytes(value)))
     return found

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterable
 
 from .bounds import UNSENT_BYTES_MAX
@@ -14,10 +13,10 @@ __all__ = ["HttpStream"]
 
 
 class HttpStream(Stream):
-    """The server's side of a request whose bodies have no gRPC framing.
+    """The server side of a request whose bodies have no gRPC framing.
 
-    The receiver gets the request body in arbitrary pieces as messages, then ``half_closed``. The response obeys flow
-    control as gRPC messages do: `unsent` counts what is held back, and the receiver is told when it has left.
+    The receiver gets the request body in arbitrary chunks as messages, then ``half_closed``. The response obeys flow
+    control as gRPC messages do: `unsent` counts the queued bytes, and ``writable`` is called once they are sent.
     """
 
     __slots__ = ()
@@ -25,7 +24,7 @@ class HttpStream(Stream):
     framed = False
 
     def take(self, data: bytes, start: int, stop: int) -> None:
-        """Pass on a piece of the request body."""
+        """Deliver a chunk of the request body."""
         self.tell(self.receiver.message, data[start:stop])
 
     def count_buffered(self, size: int) -> None:
@@ -38,20 +37,16 @@ class HttpStream(Stream):
             self._connection.send_headers(self.number, http_response_block(status, headers), end=False)
 
     def write(self, data: bytes, *, last: bool = False) -> None:
-        """Send a piece of the response body; ``last`` ends the response once it has left. Never waits."""
+        """Send a chunk of the response body without blocking. ``last`` ends the response after it."""
         if self.done or self._ending is not None:
             return
         if last:
             self._ending = b""
         if not data:
-            if last and not self._held:
+            if last and not self._send_queue:
                 self._connection.finish(self)
             return
         connection = self._connection
-        self._held = self._held or deque()
-        self._held.append(memoryview(data))
-        self.unsent += len(data)
-        connection.unsent += len(data)
-        connection.release(self)
+        self._enqueue(memoryview(data))
         if connection.unsent > UNSENT_BYTES_MAX:
             connection.drop(self, Status.RESOURCE_EXHAUSTED, "the client does not read its responses")

@@ -1,9 +1,9 @@
-"""A `Connection` on a transport of asyncio: what both sides of it have in common.
+"""Binds an HTTP/2 `Connection` to an asyncio transport, with write batching and keepalive.
 
-**When bytes leave.** What is sent in one turn of the loop is gathered and leaves in one system call: what answers
-arriving bytes as soon as they are dealt with, all else by a callback that is scheduled when the first of it is sent. So
-whatever is scheduled by ``call_soon`` afterwards, a sync to disk for example, finds everything in the kernel. (With TLS
-on uvloop before 0.24 it may still have to wait for the end of that turn.)
+**When bytes are written.** The output of one event loop iteration is batched into one system call. Output caused by
+received bytes is flushed as soon as they are processed; other output is flushed by a callback that its first write
+schedules. Anything scheduled later with ``call_soon``, such as an fsync, therefore runs after the output has reached
+the kernel. (With TLS on uvloop before 0.24, output may still wait for the end of the iteration.)
 """
 
 from __future__ import annotations
@@ -13,29 +13,29 @@ from typing import Any, Final, cast
 
 from .bounds import (
     CLOSE_TIMEOUT_S,
+    HANDSHAKE_TIMEOUT_S,
     JOINED_BYTES_MAX,
     KEEPALIVE_INTERVAL_S,
     KEEPALIVE_TIMEOUT_S,
-    OPENING_TIMEOUT_S,
-    SENT_AT_ONCE_BYTES_MAX,
     TICK_S,
     UNREAD_BYTES_MAX,
+    WRITE_BATCH_BYTES_MAX,
 )
 from .connection import Connection
 from .headers import Request
 from .status import Status
 from .stream import Stream
-from .tls import certified_facts, refusal
+from .tls import auth_context, describe_tls_failure
 
-_FULL_BYTES: Final = 1
-"""When the kernel takes no more, calls keep their messages themselves, and the transport has none."""
+_HIGH_WATER_BYTES: Final = 1
+"""Pause writing as soon as the socket is full, so that messages queue in their streams and not in the transport."""
 
-_AROUND_BYTES: Final = 256
-"""What the frames and headers of one call usually stay below."""
+_CALL_OVERHEAD_BYTES: Final = 256
+"""A typical upper bound on the framing and header bytes of one call."""
 
 
 class Link(asyncio.Protocol):
-    """One end of a connection between two processes."""
+    """The asyncio protocol of one HTTP/2 connection, on the client or the server."""
 
     def __init__(
         self,
@@ -49,62 +49,58 @@ class Link(asyncio.Protocol):
     ) -> None:
         self.loop = loop
         self.peer = ""
-        """The other end's address, as gRPC writes it."""
+        """The peer's address, in gRPC's notation."""
         self.auth: dict[str, list[bytes]] = {}
-        """What its certificate says."""
+        """The fields of the peer's certificate."""
         self.connection = Connection(
             self, client=client, emit=self._emit, message_bytes_max=message_bytes_max, stream_class=stream_class
         )
         self.lost: asyncio.Future[None] = loop.create_future()
-        """Done when the connection, which stood, is closed."""
+        """Resolved when an established connection has closed."""
         self._transport: asyncio.Transport | None = None
         self._out: list[bytes] = []
-        self._gathered = 0
-        self._flushes = False
-        """Whoever runs at present calls `flush` when it is done."""
-        self._dismissed = False
+        self._out_bytes = 0
+        self._caller_flushes = False
+        """Whether the running code will call `flush`, so that no callback is needed."""
+        self.closed_before_settings = False
+        """Whether the connection was established but closed before the peer's SETTINGS arrived."""
         self._keepalive_s = keepalive_s
         self._keepalive_timeout_s = keepalive_timeout_s
-        self._heard = True
+        self._received_since_check = True
         self._arrived = 0
-        """Bytes that came together last."""
-        self._opens_until = 0.0
+        """The size of the last read."""
+        self._handshake_deadline = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     @property
-    def stands(self) -> bool:
-        """Is there a socket?"""
+    def connected(self) -> bool:
+        """Whether the link has a socket."""
         return self._transport is not None
 
-    @property
-    def dismissed(self) -> bool:
-        """Did the other side take the connection, and close it before it said anything?"""
-        return self._dismissed
-
     def came_alone(self, message: bytes) -> bool:
-        """Is a message that is being told likely to have no company? A guess, for who would else wait for some."""
-        return self._arrived <= len(message) + _AROUND_BYTES and self.connection.calls == 1
+        """Guess whether no other request arrived with ``message``, so that waiting to batch it is pointless."""
+        return self._arrived <= len(message) + _CALL_OVERHEAD_BYTES and self.connection.calls == 1
 
     # ----------------------------------------------------------------------------------------------- asyncio's protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Not asserted: those of uvloop are transports without saying so.
+        # A cast, because uvloop's transports do not subclass asyncio.Transport.
         self._transport = cast("asyncio.Transport", transport)
-        self._transport.set_write_buffer_limits(high=_FULL_BYTES, low=0)
+        self._transport.set_write_buffer_limits(high=_HIGH_WATER_BYTES, low=0)
         self.peer = address_of(transport)
-        self.auth = certified_facts(transport.get_extra_info("ssl_object"))
+        self.auth = auth_context(transport.get_extra_info("ssl_object"))
         self.flush()
-        self._opens_until = self.loop.time() + OPENING_TIMEOUT_S
-        self._beat()
+        self._handshake_deadline = self.loop.time() + HANDSHAKE_TIMEOUT_S
+        self._keepalive()
 
     def data_received(self, data: bytes) -> None:
-        self._heard = True
+        self._received_since_check = True
         self._arrived = len(data)
-        self._flushes = True
+        self._caller_flushes = True
         try:
             self.connection.receive(data)
         finally:
-            self._flushes = False
+            self._caller_flushes = False
         if self._out:
             self.flush()
         if self.connection.failure is not None:
@@ -118,26 +114,26 @@ class Link(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         if self._transport is None:
-            return  # it was called off
+            return  # cancel_connect has already run
         self._stop_timer()
         self._transport = None
-        self._dismissed = not self.connection.opened
-        distrust = refusal(error) if self._dismissed else ""
-        if self.connection.met_tls:
-            distrust = "it speaks TLS, and this client does not"
-        if distrust:
-            self.connection.lose(distrust, Status.UNAUTHENTICATED)
+        self.closed_before_settings = not self.connection.opened
+        tls_failure = describe_tls_failure(error) if self.closed_before_settings else ""
+        if self.connection.received_tls_alert:
+            tls_failure = "it speaks TLS, and this client does not"
+        if tls_failure:
+            self.connection.terminate(tls_failure, Status.UNAUTHENTICATED)
         else:
-            self.connection.lose(f"the connection ended: {error}" if error else "the other side closed the connection")
-        self.connection.emit = _to_nobody
+            self.connection.terminate(f"the connection ended: {error}" if error else "the peer closed the connection")
+        self.connection.emit = _discard
         self._out.clear()
         if not self.lost.done():
             self.lost.set_result(None)
 
-    def called_off(self) -> None:
-        """The task that was making the connection has been cancelled.
+    def cancel_connect(self) -> None:
+        """Clean up after the connecting task was cancelled.
 
-        When that happens just as it stands, uvloop closes it without a word to its protocol.
+        If that happens just as the connection is established, uvloop closes it without calling ``connection_lost``.
         """
         if self._transport is not None:
             self._transport.abort()
@@ -147,76 +143,80 @@ class Link(asyncio.Protocol):
 
     def _emit(self, data: bytes) -> None:
         out = self._out
-        if not out and not self._flushes:
+        if not out and not self._caller_flushes:
             self.loop.call_soon(self.flush)
         out.append(data)
-        self._gathered += len(data)
-        if self._gathered > SENT_AT_ONCE_BYTES_MAX:
+        self._out_bytes += len(data)
+        if self._out_bytes > WRITE_BATCH_BYTES_MAX:
             self.flush()
 
     def push(self, call: Stream, message: bytes) -> None:
-        """Send a message of a call, and hand it to the kernel at once."""
-        before, self._flushes = self._flushes, True
+        """Send a message and flush it immediately."""
+        before, self._caller_flushes = self._caller_flushes, True
         try:
             call.send(message)
         finally:
-            self._flushes = before
+            self._caller_flushes = before
         self.flush()
 
     def reply(self, call: Stream, message: bytes) -> None:
-        """`Stream.reply`; it goes to the kernel at once if no other call could have anything to add."""
+        """Call `Stream.reply`, and flush immediately if there is no other call to batch with."""
         if self.connection.calls > 1:
             call.reply(message)
             return
-        before, self._flushes = self._flushes, True
+        before, self._caller_flushes = self._caller_flushes, True
         try:
             call.reply(message)
         finally:
-            self._flushes = before
+            self._caller_flushes = before
         self.flush()
 
     def flush(self) -> None:
-        """Hand what was gathered to the kernel."""
+        """Write the batched output to the transport."""
         transport, out = self._transport, self._out
         if transport is None or not out:
             return
-        size = self._gathered
-        self._out, self._gathered = [], 0
+        size = self._out_bytes
+        self._out, self._out_bytes = [], 0
         if len(out) == 1:
             transport.write(out[0])
         elif size <= JOINED_BYTES_MAX:
             transport.write(b"".join(out))
         else:
             transport.writelines(out)
-        if not self.connection.frame_room and transport.get_write_buffer_size() > UNREAD_BYTES_MAX:
-            self.abort("the other side does not read")
+        if not self.connection.sendable_frame_bytes and transport.get_write_buffer_size() > UNREAD_BYTES_MAX:
+            self.abort("the peer does not read")
 
     # ------------------------------------------------------------------------------------------------------- keep-alive
 
-    def _beat(self) -> None:
-        """Anything heard since the last time? Then all is well, else ask."""
+    def _keepalive(self) -> None:
+        """Enforce the handshake timeout, and ping the peer if nothing has arrived since the last check."""
         self.connection.tick()
         interval = self._keepalive_s or TICK_S
         if not self.connection.opened:
-            remaining = self._opens_until - self.loop.time()
+            remaining = self._handshake_deadline - self.loop.time()
             if remaining <= 0:
-                self.abort(f"the other side did not begin HTTP/2 within {OPENING_TIMEOUT_S:g} s")
+                self.abort(f"the peer did not begin HTTP/2 within {HANDSHAKE_TIMEOUT_S:g} s")
             else:
-                self._timer = self.loop.call_later(min(interval, remaining), self._beat)
-        elif self._heard or self._keepalive_s is None or (self.connection.client and not self.connection.calls):
-            # Servers take it for abuse when a client without calls asks.
-            self._heard = False
-            self._timer = self.loop.call_later(interval, self._beat)
+                self._timer = self.loop.call_later(min(interval, remaining), self._keepalive)
+        elif (
+            self._received_since_check
+            or self._keepalive_s is None
+            or (self.connection.client and not self.connection.calls)
+        ):
+            # Servers treat pings from a client without calls as abuse.
+            self._received_since_check = False
+            self._timer = self.loop.call_later(interval, self._keepalive)
         else:
             self.connection.ping()
-            self._timer = self.loop.call_later(self._keepalive_timeout_s, self._judge)
+            self._timer = self.loop.call_later(self._keepalive_timeout_s, self._check_ping_timeout)
 
-    def _judge(self) -> None:
-        if self._heard:
-            self._beat()
+    def _check_ping_timeout(self) -> None:
+        if self._received_since_check:
+            self._keepalive()
         else:
             silence = (self._keepalive_s or 0.0) + self._keepalive_timeout_s
-            self.abort(f"the other side was silent for {silence:g} s")
+            self.abort(f"the peer was silent for {silence:g} s")
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -226,7 +226,7 @@ class Link(asyncio.Protocol):
     # ----------------------------------------------------------------------------------------------------------- ending
 
     def close(self) -> None:
-        """Close the connection when what was sent has left, but soon."""
+        """Close the connection after flushing, or abort it after `CLOSE_TIMEOUT_S`."""
         transport = self._transport
         if transport is not None and not transport.is_closing():
             self._stop_timer()
@@ -235,32 +235,32 @@ class Link(asyncio.Protocol):
             self._timer = self.loop.call_later(CLOSE_TIMEOUT_S, transport.abort)
 
     def abort(self, text: str) -> None:
-        """End the connection now. Its calls are told why."""
+        """Close the connection immediately and fail its calls with ``text``."""
         self._stop_timer()
-        self.connection.lose(text)
+        self.connection.terminate(text)
         if self._transport is not None:
             self._transport.abort()
 
     # ------------------------------------------------------------------------------------------- the connection's owner
 
     def accept(self, call: Any, request: Request) -> None:
-        """Only a server is asked."""
+        """Accept a new call. Only a server's link implements this."""
         raise NotImplementedError
 
     def going_away(self) -> None:
-        """Nothing has to be done: who wants to begin a call looks."""
+        """Do nothing: the channel checks for GOAWAY before each call."""
 
-    def emptied(self) -> None:
-        """The connection is of no more use."""
+    def last_call_ended(self) -> None:
+        """Close the connection after its last call."""
         self.close()
 
 
-def _to_nobody(_data: bytes) -> None:
-    """For what is sent when the connection has ended."""
+def _discard(_data: bytes) -> None:
+    """Drop output after the connection has ended."""
 
 
 def address_of(transport: Any) -> str:
-    """The other end of a transport, as gRPC writes it."""
+    """Return the peer address of a transport, in gRPC's notation."""
     name = transport.get_extra_info("peername")
     if not isinstance(name, tuple) or len(name) < 2:
         return "unknown"

@@ -1,4 +1,4 @@
-"""The server: listens, and hands calls to receivers, or to handlers and servicers as grpcio knows them."""
+"""The gRPC server: listens, and dispatches calls to callback receivers or grpcio-style handlers."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from typing import Any, Final
 from .bounds import (
     ACCEPT_PAUSE_S,
     CLOSE_TIMEOUT_S,
+    HANDSHAKE_TIMEOUT_S,
     KEEPALIVE_INTERVAL_S,
     KEEPALIVE_TIMEOUT_S,
     MESSAGE_BYTES_MAX,
-    OPENING_TIMEOUT_S,
 )
 from .call import Call
+from .detection import Http1, ProtocolDetector
 from .handlers import CallDetails, Context
 from .headers import Request
 from .http import HttpStream
 from .link import Link
-from .opening import Http1, Opening
 from .status import Status
 from .stream import Receiver
 from .tls import HTTP1, HTTP2, Contexts
@@ -31,10 +31,10 @@ from .tls import HTTP1, HTTP2, Contexts
 _LOG = logging.getLogger(__name__)
 
 Accept = Callable[[Call], Receiver]
-"""Takes a new call. To refuse it, raise `RpcError`."""
+"""Returns the receiver for a new call, or raises `RpcError` to reject it."""
 
 AcceptHttp = Callable[[Link, HttpStream, Request], Receiver]
-"""Takes a new HTTP/2 request that is not gRPC."""
+"""Returns the receiver for a new HTTP/2 request that is not gRPC."""
 
 BACKLOG: Final = 1024
 
@@ -42,13 +42,13 @@ PORT_MAX: Final = 65535
 
 
 class ListenError(OSError):
-    """An address cannot be listened on; the text says why."""
+    """The server cannot listen on an address."""
 
 
 class Server:
-    """Serves any number of addresses. What it serves is added before `listen`.
+    """A gRPC server on any number of addresses. Add its services before calling `listen`.
 
-    Generated functions ``add_XServicer_to_server`` take it in place of a ``grpc.aio.Server``; handlers must be
+    Generated functions ``add_XServicer_to_server`` accept it in place of a ``grpc.aio.Server``; handlers must be
     asynchronous.
     """
 
@@ -62,9 +62,9 @@ class Server:
         keepalive_s: float | None = KEEPALIVE_INTERVAL_S,
         keepalive_timeout_s: float = KEEPALIVE_TIMEOUT_S,
     ) -> None:
-        """``guard`` sees each call before its handler does, and raises `RpcError` to refuse it; ``call.path`` names the
-        method, ``call.metadata`` has the token. ``http1`` and ``http2`` serve plain HTTP on the same port; the guard
-        does not see those requests."""
+        """``guard`` runs before each call's handler and may raise `RpcError` to reject it, based on ``call.path`` or
+        ``call.metadata``. ``http1`` and ``http2`` serve plain HTTP on the same port; their requests bypass the guard.
+        """
         self.http2 = http2
         self._guard = guard
         self._http1 = http1
@@ -77,12 +77,12 @@ class Server:
         self._registered: dict[str, Any] = {}
         self._generic: list[Any] = []
         self._links: set[ServerLink] = set()
-        self._openings: set[Opening] = set()
+        self._detectors: set[ProtocolDetector] = set()
         self._listeners: list[socket.socket] = []
-        self._shaking: set[asyncio.Task[None]] = set()
-        self._handling: set[asyncio.Task[None]] = set()
+        self._handshakes: set[asyncio.Task[None]] = set()
+        self._handler_tasks: set[asyncio.Task[None]] = set()
         if (aio := sys.modules.get("grpc.aio")) is not None:
-            # Some libraries ask before they add servicers that are asynchronous.
+            # Some libraries check isinstance before they add asynchronous servicers.
             aio.Server.register(type(self))
 
     # --------------------------------------------------------------------------------------------------------- services
@@ -92,15 +92,15 @@ class Server:
         self._methods[path] = accept
 
     def add_generic_rpc_handlers(self, handlers: Iterable[Any]) -> None:
-        """As ``grpc.aio.Server`` has it; generated code calls it."""
+        """Add handlers, as in ``grpc.aio.Server``. Called by generated code."""
         self._generic += handlers
 
     def add_registered_method_handlers(self, service: str, handlers: Mapping[str, Any]) -> None:
-        """As ``grpc.aio.Server`` has it; generated code calls it."""
+        """Add the handlers of a service, as in ``grpc.aio.Server``. Called by generated code."""
         self._registered.update({f"/{service}/{name}": handler for name, handler in handlers.items()})
 
     def accept(self, call: Call) -> None:
-        """Give a call its receiver."""
+        """Run the guard and dispatch a new call."""
         if self._guard is not None:
             self._guard(call)
         accept = self._methods.get(call.path)
@@ -116,20 +116,20 @@ class Server:
             call.end(Status.UNIMPLEMENTED, f"there is no method {call.path}")
         else:
             call.receiver = context = Context(call, handler)
-            self._handling.add(context.task)
-            context.task.add_done_callback(self._handling.discard)
+            self._handler_tasks.add(context.task)
+            context.task.add_done_callback(self._handler_tasks.discard)
 
     # -------------------------------------------------------------------------------------------------------- listening
 
     async def listen(self, address: str, tls: Any = None) -> int:
         """Listen on ``host:port`` (port 0 for any) and return the port. ``tls`` is a `TlsFiles` or has its fields.
 
-        Raises `ListenError` with one line that says why.
+        Raises `ListenError` with a one-line reason.
         """
         return self.bind(address, tls)
 
     def bind(self, address: str, tls: Any = None) -> int:
-        """The same, as a plain call: looking up the name of an own address takes no time."""
+        """The synchronous form of `listen`. Resolving a local address is fast enough not to need a thread."""
         host, _, port = address.rpartition(":")
         if not host or not port.isdecimal() or int(port) > PORT_MAX:
             raise ListenError(f"{address}: expected host:port with a port from 0 to {PORT_MAX}")
@@ -147,8 +147,8 @@ class Server:
             for family, kind, protocol, _, target in dict.fromkeys(found):
                 listener = socket.socket(family, kind, protocol)
                 made.append(listener)
-                # A port that only lingers from a connection of before is free. No SO_REUSEPORT: another process on the
-                # same port would share the connections.
+                # Allow ports in TIME_WAIT. No SO_REUSEPORT: another process on the same port would share the
+                # connections.
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 if family == socket.AF_INET6:
                     listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -162,59 +162,58 @@ class Server:
             raise ListenError(f"{address}: {error.strerror or error}") from None
         for listener in made:
             self._listeners.append(listener)
-            loop.add_reader(listener, self._take, listener, contexts)
+            loop.add_reader(listener, self._accept_connections, listener, contexts)
         return number
 
     async def start(self) -> None:
-        """Nothing is left to do: it serves from `listen` on. For those who are used to ``grpc.aio.Server``."""
+        """Do nothing, because `listen` starts serving. Exists for compatibility with ``grpc.aio.Server``."""
 
-    def _take(self, listener: socket.socket, contexts: Contexts | None) -> None:
-        """Take the connections that wait."""
+    def _accept_connections(self, listener: socket.socket, contexts: Contexts | None) -> None:
         loop = asyncio.get_running_loop()
         for _ in range(BACKLOG):
             try:
-                end, _address = listener.accept()
+                sock, _address = listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
-                # Too many open files, mostly: the connection waits.
-                _LOG.warning("cannot take a connection: %s", error.strerror or error)
+                # Usually too many open files. The connection stays in the backlog.
+                _LOG.warning("cannot accept a connection: %s", error.strerror or error)
                 loop.remove_reader(listener)
-                loop.call_later(ACCEPT_PAUSE_S, self._take_again, listener, contexts)
+                loop.call_later(ACCEPT_PAUSE_S, self._resume_accepting, listener, contexts)
                 return
-            end.setblocking(False)
-            task = loop.create_task(self._begin(end, contexts))
-            self._shaking.add(task)
-            task.add_done_callback(partial(self._shaken, end))
+            sock.setblocking(False)
+            task = loop.create_task(self._handshake(sock, contexts))
+            self._handshakes.add(task)
+            task.add_done_callback(partial(self._on_handshake_done, sock))
 
-    def _shaken(self, end: socket.socket, task: asyncio.Task[None]) -> None:
-        self._shaking.discard(task)
+    def _on_handshake_done(self, sock: socket.socket, task: asyncio.Task[None]) -> None:
+        self._handshakes.discard(task)
         if task.cancelled():
-            end.close()  # it may have been called off before it began
+            sock.close()  # the task may have been cancelled before it started
 
-    def _take_again(self, listener: socket.socket, contexts: Contexts | None) -> None:
+    def _resume_accepting(self, listener: socket.socket, contexts: Contexts | None) -> None:
         if listener in self._listeners:
-            asyncio.get_running_loop().add_reader(listener, self._take, listener, contexts)
+            asyncio.get_running_loop().add_reader(listener, self._accept_connections, listener, contexts)
 
-    async def _begin(self, end: socket.socket, contexts: Contexts | None) -> None:
+    async def _handshake(self, sock: socket.socket, contexts: Contexts | None) -> None:
         loop = asyncio.get_running_loop()
-        opening = Opening(loop, lambda: ServerLink(self, loop, **self._options), self._http1, self._openings)
+        detector = ProtocolDetector(loop, lambda: ServerLink(self, loop, **self._options), self._http1, self._detectors)
         options: dict[str, Any] = {}
         if contexts is not None:
-            options = {"ssl": contexts.current(), "ssl_handshake_timeout": OPENING_TIMEOUT_S}
+            options = {"ssl": contexts.current(), "ssl_handshake_timeout": HANDSHAKE_TIMEOUT_S}
         try:
-            await loop.connect_accepted_socket(lambda: opening, end, **options)
+            await loop.connect_accepted_socket(lambda: detector, sock, **options)
         except OSError as error:  # ssl.SSLError is one
-            _LOG.info("a connection did not come about: %s", error)
-            end.close()
+            _LOG.info("connection handshake failed: %s", error)
+            sock.close()
         except asyncio.CancelledError:
-            opening.called_off()
+            detector.cancel_connect()
             raise
 
     # --------------------------------------------------------------------------------------------------------- stopping
 
     async def stop(self, grace: float | None = None) -> None:
-        """Take no more calls, let those that run go on for so long, and close everything.
+        """Stop accepting calls, give running ones ``grace`` seconds to finish, and close all connections.
 
         When this returns, no socket is left.
         """
@@ -223,8 +222,8 @@ class Server:
             loop.remove_reader(listener)
             listener.close()
         self._listeners.clear()
-        shaking = list(self._shaking)
-        for task in shaking:
+        handshakes = list(self._handshakes)
+        for task in handshakes:
             task.cancel()
         for link in list(self._links):
             link.connection.shut_down()
@@ -232,28 +231,28 @@ class Server:
             await asyncio.wait([link.lost for link in self._links], timeout=grace)
         for link in list(self._links):
             link.abort("the server stopped")
-        openings = list(self._openings)
-        for opening in openings:
-            opening.abort()
-        # Until all of them are closed, and not only told to.
-        ending = [*shaking, *(link.lost for link in self._links), *(opening.lost for opening in openings)]
+        detectors = list(self._detectors)
+        for detector in detectors:
+            detector.abort()
+        # Wait until the sockets are actually closed.
+        ending = [*handshakes, *(link.lost for link in self._links), *(detector.lost for detector in detectors)]
         if ending:
             await asyncio.wait(ending, timeout=CLOSE_TIMEOUT_S)
-        if self._handling:
-            # They are cancelled, and may have something to put in order.
-            await asyncio.wait(self._handling, timeout=CLOSE_TIMEOUT_S)
+        if self._handler_tasks:
+            # The handlers are cancelled, but may need time to clean up.
+            await asyncio.wait(self._handler_tasks, timeout=CLOSE_TIMEOUT_S)
 
     def connected(self, link: ServerLink) -> None:
-        """A client has begun to speak."""
+        """Register a new connection."""
         self._links.add(link)
 
     def disconnected(self, link: ServerLink) -> None:
-        """Its connection is closed."""
+        """Unregister a closed connection."""
         self._links.discard(link)
 
 
 class ServerLink(Link):
-    """A connection of a client."""
+    """The server side of a connection."""
 
     def __init__(self, server: Server, loop: asyncio.AbstractEventLoop, **options: Any) -> None:
         super().__init__(loop, client=False, stream_class=Call, **options)

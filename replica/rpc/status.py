@@ -1,4 +1,4 @@
-"""How a call ends: gRPC's codes, and the exception that carries one."""
+"""gRPC status codes, metadata, and the exception for a failed call."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from enum import IntEnum
 from typing import Any
 
 Metadata = tuple[tuple[str, str | bytes], ...]
-"""Pairs of a name in lower case and a value; bytes for names that end in ``-bin``, text in ASCII for all others."""
+"""Pairs of a lower-case name and a value: bytes if the name ends in ``-bin``, otherwise ASCII text."""
 
 
 class Status(IntEnum):
-    """The codes of gRPC."""
+    """The gRPC status codes."""
 
     OK = 0
     CANCELLED = 1
@@ -32,16 +32,13 @@ class Status(IntEnum):
 
 
 def status_of(code: Any) -> Status:
-    """A `Status`, its number, or grpcio's ``StatusCode``, which holds a number and a word. Raises `ValueError`."""
+    """Convert a `Status`, an integer or grpcio's ``StatusCode`` to a `Status`. Raises `ValueError`."""
     value = getattr(code, "value", code)
     return Status(value[0] if isinstance(value, tuple) else value)
 
 
 class RpcError(Exception):
-    """A call ended with another status than OK.
-
-    A handler or receiver on the server raises it to end the call so.
-    """
+    """A call ended with a status other than OK. Server handlers and receivers raise it to fail a call."""
 
     def __init__(self, status: Status, details: str = "", trailers: Metadata = ()) -> None:
         super().__init__(status, details, trailers)
@@ -50,15 +47,15 @@ class RpcError(Exception):
         self._details = details
 
     def code(self) -> Status:
-        """Which status."""
+        """Return the status code."""
         return self.status
 
     def details(self) -> str:
-        """What happened, in words."""
+        """Return the status message."""
         return self._details
 
     def trailing_metadata(self) -> Metadata:
-        """What came with the status."""
+        """Return the metadata that was sent with the status."""
         return self.trailers
 
     def __str__(self) -> str:

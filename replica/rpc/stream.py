@@ -1,4 +1,4 @@
-"""One call on a `Connection`: what it sends and holds back, how frames become messages, and whom it tells."""
+"""An HTTP/2 stream that carries one gRPC call: its send queue, message reassembly and receiver callbacks."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import Any, ClassVar, Final, Protocol
 
 from . import frames
-from .bounds import COPIED_BYTES_MAX, PIECE_BYTES, UNSENT_BYTES_MAX
-from .frames import DATA, MESSAGE_HEAD_BYTES
-from .headers import NO_ANSWER, Answer, answer_block, trailers_block
+from .bounds import CHUNK_OVERHEAD_BYTES, COPIED_BYTES_MAX, UNSENT_BYTES_MAX
+from .frames import DATA, MESSAGE_PREFIX_BYTES
+from .headers import NO_RESPONSE, ResponseHead, response_block, trailers_block
 from .status import Metadata, RpcError, Status
 
 _LOG = logging.getLogger(__name__)
@@ -21,40 +21,41 @@ _GZIP_OR_ZLIB: Final = 47
 
 
 class Receiver(Protocol):
-    """Is told what happens to one call. An exception that leaves one of these ends the call with `Status.INTERNAL`, an
-    `RpcError` with its own status."""
+    """Callbacks for the events of one call.
+
+    An `RpcError` raised by a callback ends the call with its status, and any other exception with `Status.INTERNAL`.
+    """
 
     def message(self, data: bytes, /) -> None:
-        """The other side sent a message."""
+        """The peer sent a message."""
 
     def half_closed(self) -> None:
-        """The client will send no more. Only a server is told: a client is told that the call `ended`."""
+        """Server only: the client has finished sending. A client gets `ended` instead."""
 
     def ended(self, status: Status, details: str, trailers: Metadata, /) -> None:
-        """The call is over, and nothing follows. Told at most once, and never to the side that ended it by itself:
-        not after a server's `Call.end`, nor after `Call.cancel`.
+        """The call has ended. This is the last callback; it is not invoked after a local `Call.end` or `Call.cancel`.
 
-        A client learns how the server ended it, or that the connection broke or the time ran out. A server learns
-        that the client cancelled (`Status.CANCELLED`), and likewise the rest.
+        A client gets the server's status, and a server gets `Status.CANCELLED` if the client cancelled. Either side may
+        also get a connection failure or an expired deadline.
         """
 
     def writable(self) -> None:
-        """`Call.unsent` was above 0 and is 0 again."""
+        """`Call.unsent` has dropped back to 0."""
 
 
-class Carrier(Protocol):
-    """What a stream needs of its connection: room for what it sends, and hands that send it."""
+class StreamConnection(Protocol):
+    """The part of a connection that a stream uses."""
 
     client: bool
     emit: Callable[[bytes], object]
     window: int
-    frame_room: int
+    sendable_frame_bytes: int
     unsent: int
-    kept: int
+    buffered: int
     message_bytes_max: int
 
     def send_headers(self, number: int, block: bytes, *, end: bool) -> None: ...
-    def answer_unary(self, stream: Stream, message: bytes, /) -> bool: ...
+    def respond_unary(self, stream: Stream, message: bytes, /) -> bool: ...
     def release(self, stream: Stream, /) -> None: ...
     def finish(self, stream: Stream, /) -> None: ...
     def abandon(self, stream: Stream, status: Status, details: str, trailers: Metadata = (), /) -> None: ...
@@ -63,8 +64,8 @@ class Carrier(Protocol):
     def keep(self, stream: Stream, size: int, /) -> None: ...
 
 
-class _Silent:
-    """The receiver of a call that has none yet, or none any more."""
+class _NullReceiver:
+    """Ignores all events. Used before a receiver is set and after it is detached."""
 
     def message(self, data: bytes, /) -> None: ...
     def half_closed(self) -> None: ...
@@ -72,7 +73,7 @@ class _Silent:
     def writable(self) -> None: ...
 
 
-SILENT: Final = _Silent()
+NULL_RECEIVER: Final = _NullReceiver()
 
 
 class Stream:
@@ -88,164 +89,171 @@ class Stream:
         "unsent",
         "done",
         "_connection",
-        "_begun",
+        "_headers_sent",
         "_window",
-        "_held",
+        "_send_queue",
         "_ending",
-        "_closed_here",
-        "_closed_there",
-        "_taken",
+        "_local_closed",
+        "_remote_closed",
+        "_unacknowledged",
         "_parts",
         "_missing",
         "_compressed",
-        "_kept",
+        "_buffered",
         "_paused",
-        "_waiting",
+        "_paused_events",
         "_block",
     )
 
     framed: ClassVar[bool] = True
     """Whether the data of the stream are gRPC messages."""
 
-    def __init__(self, connection: Carrier, receiver: Receiver, path: str, metadata: Metadata) -> None:
+    def __init__(self, connection: StreamConnection, receiver: Receiver, path: str, metadata: Metadata) -> None:
         self.number = 0
         self.receiver = receiver
         self.path = path
         """The method, as ``/package.Service/Method``."""
         self.metadata = metadata
-        """What the client sent with the call."""
-        self.answer: Answer | None = None if connection.client else NO_ANSWER
-        """What the server's answer began with, as the client sees it."""
+        """The request metadata."""
+        self.answer: ResponseHead | None = None if connection.client else NO_RESPONSE
+        """Client: the response headers, once they have arrived."""
         self.encoding = b""
-        """How the other side compresses its messages, if it does."""
+        """The peer's message compression; empty for none."""
         self.unsent = 0
-        """Bytes that are held back by flow control or by a socket that takes no more."""
+        """Bytes queued because of flow control or a full socket."""
         self.done = False
-        """Is the call over?"""
+        """Whether the call has ended."""
         self._connection = connection
-        self._begun = connection.client
+        self._headers_sent = connection.client
         self._window = 0
-        self._held: deque[Any] | tuple[()] = ()
-        """Messages with their heads, or what is left of them."""
+        self._send_queue: deque[Any] | tuple[()] = ()
+        """The unsent parts of length-prefixed messages."""
         self._ending: bytes | None = None
-        """What follows the held messages: trailers, or nothing but the end."""
-        self._closed_here = False
-        self._closed_there = False
-        self._taken = 0
-        """Bytes received since the window was last granted."""
+        """What follows the queued messages: encoded trailers, or empty for a bare END_STREAM."""
+        self._local_closed = False
+        self._remote_closed = False
+        self._unacknowledged = 0
+        """Bytes received since the last WINDOW_UPDATE."""
         self._parts: list[bytes] | None = None
-        """The beginning of a message."""
+        """The chunks of an incomplete message."""
         self._missing = 0
-        """Bytes until it is complete; 0 when not even its head is."""
+        """Bytes that the message still lacks; 0 if even its prefix is incomplete."""
         self._compressed = False
-        self._kept = 0
-        """What `_parts` and `_waiting` cost in memory, about."""
+        self._buffered = 0
+        """The approximate memory used by `_parts` and `_paused_events`."""
         self._paused = False
-        self._waiting: deque[Any] | tuple[()] = ()
-        """Messages, and then perhaps how it goes on, that come while the reader pauses."""
+        self._paused_events: deque[Any] | tuple[()] = ()
+        """Messages and other callbacks that are deferred while the stream is paused."""
         self._block = b""
 
-    # ---------------------------------------------------------------------------------------------------------- to send
+    # ---------------------------------------------------------------------------------------------------------- sending
 
     def send(self, message: bytes) -> None:
-        """Send a message. Never waits. Without effect when the call is over, or was ended.
+        """Send a message without blocking. Does nothing once the call has ended or this side has closed it.
 
-        What is not `unsent` when this returns is in the kernel before anything begins that is scheduled by
-        ``loop.call_soon`` from now on.
+        Unless it is counted in `unsent`, the message reaches the kernel before any callback that is scheduled later
+        with ``loop.call_soon``.
         """
         connection = self._connection
-        size = len(message) + MESSAGE_HEAD_BYTES
-        if not self._begun:
+        size = len(message) + MESSAGE_PREFIX_BYTES
+        if not self._headers_sent:
             self.begin()
-        if size <= self._window and size <= connection.window and size <= connection.frame_room and not self._held:
+        if (
+            size <= self._window
+            and size <= connection.window
+            and size <= connection.sendable_frame_bytes
+            and not self._send_queue
+        ):
             self._window -= size
             connection.window -= size
-            heads = frames.BOTH_HEADS.pack(size >> 8, size & 0xFF, DATA, 0, self.number, 0, size - MESSAGE_HEAD_BYTES)
+            heads = frames.FRAME_AND_PREFIX.pack(
+                size >> 8, size & 0xFF, DATA, 0, self.number, 0, size - MESSAGE_PREFIX_BYTES
+            )
             if size <= COPIED_BYTES_MAX:
                 connection.emit(heads + message)
             else:
                 connection.emit(heads)
                 connection.emit(message)
         elif self._ending is None and not self.done:
-            self._held = self._held or deque()
-            self._held.append(frames.MESSAGE_HEAD.pack(0, len(message)))
-            self._held.append(memoryview(message))
+            self._send_queue = self._send_queue or deque()
+            self._send_queue.append(frames.MESSAGE_PREFIX.pack(0, len(message)))
+            self._send_queue.append(memoryview(message))
             self.unsent += size
             connection.unsent += size
             if self.number:
                 connection.release(self)
             if connection.unsent > UNSENT_BYTES_MAX:
-                connection.drop(self, Status.RESOURCE_EXHAUSTED, "the other side does not take what is sent to it")
+                connection.drop(self, Status.RESOURCE_EXHAUSTED, "the peer is not reading its messages")
 
     def send_head(self, size: int) -> None:
-        """Begin a message of ``size`` bytes that is too large to hold at once. `send_part` sends its content."""
+        """Start a message of ``size`` bytes that is too large to buffer. Send its content with `send_part`."""
         self.begin()
-        self.send_part(frames.MESSAGE_HEAD.pack(0, size))
+        self.send_part(frames.MESSAGE_PREFIX.pack(0, size))
 
     def send_part(self, part: bytes | memoryview) -> None:
         """Send the next part of a message. The caller waits for `Receiver.writable` while anything is `unsent`."""
         if self._ending is None and not self.done:
-            self._held = self._held or deque()
-            self._held.append(part)
-            self.unsent += len(part)
-            self._connection.unsent += len(part)
-            self._connection.release(self)
+            self._enqueue(part)
+
+    def _enqueue(self, data: bytes | memoryview) -> None:
+        self._send_queue = self._send_queue or deque()
+        self._send_queue.append(data)
+        self.unsent += len(data)
+        self._connection.unsent += len(data)
+        self._connection.release(self)
 
     def reply(self, message: bytes) -> None:
-        """A server sends a last message and ends the call well: `send` and `end`, in one piece where that can be."""
-        if self._begun or not self._connection.answer_unary(self, message):
+        """Server: send the last message and end the call with OK, in a single write if possible."""
+        if self._headers_sent or not self._connection.respond_unary(self, message):
             self.send(message)
             self.end()
 
     def begin(self, metadata: Metadata = ()) -> None:
-        """A server begins its answer, with metadata. The first message does it without."""
-        if not self._begun and not self.done:
-            self._begun = True
-            self._connection.send_headers(self.number, answer_block(metadata), end=False)
+        """Server: send the response headers. Otherwise the first message sends them without metadata."""
+        if not self._headers_sent and not self.done:
+            self._headers_sent = True
+            self._connection.send_headers(self.number, response_block(metadata), end=False)
 
     def half_close(self) -> None:
-        """A client says that it will send no more. What was sent before still arrives."""
+        """Client: finish sending. Queued messages are still delivered."""
         assert self._connection.client, "a server ends a call with a status"
         if not self.done and self._ending is None:
             self._ending = b""
-            if not self._held and self.number:
+            if not self._send_queue and self.number:
                 self._connection.finish(self)
 
     def end(self, status: Status = Status.OK, details: str = "", trailers: Metadata = ()) -> None:
-        """A server ends the call with a status. What was sent before still arrives.
-
-        Raises `ValueError` for trailers that gRPC cannot carry.
-        """
+        """Server: end the call with a status, after any queued messages. Raises `ValueError` for invalid trailers."""
         assert not self._connection.client, "a client half-closes or cancels a call"
         if not self.done and self._ending is None:
-            self._ending = trailers_block(status, details, trailers, alone=not self._begun)
-            self._begun = True
-            if not self._held:
+            self._ending = trailers_block(status, details, trailers, alone=not self._headers_sent)
+            self._headers_sent = True
+            if not self._send_queue:
                 self._connection.finish(self)
 
     def cancel(self, status: Status = Status.CANCELLED, details: str = "") -> None:
-        """End the call now, whatever was still under way. A server may say why."""
-        self.receiver = SILENT
+        """End the call immediately and discard queued messages. Only a server sends the status."""
+        self.receiver = NULL_RECEIVER
         if self.done:
             self.forget_waiting()
         else:
             self._connection.abandon(self, status, details)
 
-    # ------------------------------------------------------------------------------------------------------- to receive
+    # -------------------------------------------------------------------------------------------------------- receiving
 
     def pause(self) -> None:
-        """No further message is handed to the receiver until `resume`; flow control then holds the sender back."""
+        """Stop delivering messages until `resume`. Flow control then applies backpressure to the sender."""
         self._paused = True
 
     def resume(self) -> None:
-        """The opposite of `pause`. What came in between is handed over at once."""
+        """Undo `pause`, and synchronously deliver what has arrived since."""
         if not self._paused:
             return
         self._paused = False
-        while self._waiting and not self._paused:
-            event = self._waiting.popleft()
+        while self._paused_events and not self._paused:
+            event = self._paused_events.popleft()
             if type(event) is bytes:
-                self._keep(-len(event) - PIECE_BYTES)
+                self._keep(-len(event) - CHUNK_OVERHEAD_BYTES)
                 self.tell(self.receiver.message, event)
             else:
                 self.tell(*event)
@@ -253,7 +261,7 @@ class Stream:
             self._connection.grant(self)
 
     def tell(self, method: Callable[..., None], *arguments: Any) -> None:
-        """Tell the receiver, now or when it reads again."""
+        """Invoke a receiver callback, or defer it while the stream is paused."""
         if self._paused:
             self._wait((method, *arguments))
             return
@@ -263,14 +271,14 @@ class Stream:
             self.failed(error)
 
     def tell_writable(self) -> None:
-        """Tell the receiver that nothing is `unsent` any more."""
+        """Invoke `Receiver.writable`, even while the stream is paused."""
         try:
             self.receiver.writable()
         except Exception as error:  # noqa: BLE001
             self.failed(error)
 
     def failed(self, error: Exception) -> None:
-        """A receiver raised."""
+        """End the call because its receiver raised ``error``."""
         known = error if isinstance(error, RpcError) else None
         if known is not None:
             try:
@@ -279,7 +287,7 @@ class Stream:
                 error, known = problem, None
         if known is None:
             _LOG.error("%s: the receiver of the call failed", self.path, exc_info=error)
-            known = RpcError(Status.INTERNAL, "the receiver of the call failed; its log says how")
+            known = RpcError(Status.INTERNAL, "the receiver of the call failed; see its log")
         if not self.done:
             receiver = self.receiver
             self._connection.abandon(self, known.status, known.details(), known.trailers)
@@ -289,17 +297,17 @@ class Stream:
                 _LOG.exception("%s: the receiver of the call failed again", self.path)
 
     def take(self, data: bytes, start: int, stop: int) -> None:
-        """Bytes of messages, which frames may split and share."""
+        """Reassemble messages from DATA bytes. Message and frame boundaries are independent."""
         parts = self._parts
         if parts is not None:
             size = stop - start
             if self._missing > size:
                 parts.append(data[start:stop])
                 self._missing -= size
-                self._keep(size + PIECE_BYTES)
+                self._keep(size + CHUNK_OVERHEAD_BYTES)
                 return
             self._parts = None
-            self._keep(-sum(map(len, parts)) - PIECE_BYTES * len(parts))
+            self._keep(-sum(map(len, parts)) - CHUNK_OVERHEAD_BYTES * len(parts))
             if self._missing:
                 parts.append(data[start : start + self._missing])
                 start += self._missing
@@ -308,76 +316,76 @@ class Stream:
                 data = parts[0] + data[start:stop]
                 start, stop = 0, len(data)
         connection = self._connection
-        while stop - start >= MESSAGE_HEAD_BYTES and not self.done:
-            flag, size = frames.MESSAGE_HEAD.unpack_from(data, start)
+        while stop - start >= MESSAGE_PREFIX_BYTES and not self.done:
+            flag, size = frames.MESSAGE_PREFIX.unpack_from(data, start)
             if flag and (flag > 1 or not self.encoding):
-                connection.drop(self, Status.INTERNAL, "a message that is neither plain nor compressed as announced")
+                connection.drop(self, Status.INTERNAL, "a message has an invalid compressed flag")
                 return
             if size > connection.message_bytes_max:
-                text = f"a message of {size} bytes, more than the {connection.message_bytes_max} that are taken"
+                text = f"a message of {size} bytes exceeds the limit of {connection.message_bytes_max}"
                 connection.drop(self, Status.RESOURCE_EXHAUSTED, text)
                 return
             self._compressed = flag == 1
-            start += MESSAGE_HEAD_BYTES
+            start += MESSAGE_PREFIX_BYTES
             if start + size > stop:
                 self._missing = start + size - stop
                 self._parts = [data[start:stop]]
-                self._keep(stop - start + PIECE_BYTES)
+                self._keep(stop - start + CHUNK_OVERHEAD_BYTES)
                 return
             self._complete(data[start : start + size])
             start += size
         if start < stop and not self.done:
             self._missing = 0
             self._parts = [data[start:stop]]
-            self._keep(stop - start + PIECE_BYTES)
+            self._keep(stop - start + CHUNK_OVERHEAD_BYTES)
 
     def _complete(self, message: bytes) -> None:
-        """A message is there."""
+        """Decompress and deliver a complete message."""
         if self._compressed:
-            most = self._connection.message_bytes_max
+            size_max = self._connection.message_bytes_max
             reader = zlib.decompressobj(_GZIP_OR_ZLIB)
             try:
-                message = reader.decompress(message, most + 1)
+                message = reader.decompress(message, size_max + 1)
             except zlib.error as error:
                 self._connection.drop(self, Status.INTERNAL, f"a message does not decompress: {error}")
                 return
-            if len(message) > most:
-                text = f"a message that decompresses to more than the {most} bytes that are taken"
+            if len(message) > size_max:
+                text = f"a decompressed message exceeds the limit of {size_max} bytes"
                 self._connection.drop(self, Status.RESOURCE_EXHAUSTED, text)
                 return
             if not reader.eof:
-                self._connection.drop(self, Status.INTERNAL, "a compressed message is cut off")
+                self._connection.drop(self, Status.INTERNAL, "a compressed message is truncated")
                 return
         if self._paused:
             self._wait(message)
-            self._keep(len(message) + PIECE_BYTES)
+            self._keep(len(message) + CHUNK_OVERHEAD_BYTES)
         else:
             self.tell(self.receiver.message, message)
 
     def _wait(self, event: Any) -> None:
-        self._waiting = self._waiting or deque()
-        self._waiting.append(event)
+        self._paused_events = self._paused_events or deque()
+        self._paused_events.append(event)
 
     def _keep(self, size: int) -> None:
-        """So much more, or less, is kept for the receiver."""
-        self._kept += size
+        """Adjust the count of buffered bytes by ``size``."""
+        self._buffered += size
         self._connection.keep(self, size)
 
     def forget_waiting(self) -> None:
-        """What the receiver has not taken, it will not get."""
+        """Discard incomplete and undelivered messages."""
         self._parts = None
-        self._waiting = ()
+        self._paused_events = ()
         self._paused = False
-        self._connection.kept -= self._kept
-        self._kept = 0
+        self._connection.buffered -= self._buffered
+        self._buffered = 0
 
-    # For those who build on this class:
+    # Hooks for subclasses.
 
     def _on_answered(self) -> None:
-        """Client: the server has begun its `answer`."""
+        """Client: the response headers have arrived."""
 
     def _on_drained(self) -> None:
-        """Nothing is `unsent` any more."""
+        """`unsent` has dropped to 0."""
 
     def _on_closed(self) -> None:
-        """The call is over: nothing more will be sent or received."""
+        """The call has ended."""

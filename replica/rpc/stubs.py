@@ -1,4 +1,4 @@
-"""Calls as grpcio's generated stubs make them: a `Channel` gives them these in place of ``grpc.aio``'s."""
+"""``grpc.aio``-compatible client call objects, which let grpcio's generated stubs use a `Channel`."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from .status import Metadata, RpcError, Status
 from .stream import Receiver
 
 
-class Opener(Protocol):
-    """Begins calls, as a `Channel` does."""
+class CallOpener(Protocol):
+    """The part of `Channel` that starts calls."""
 
     def open(
         self, path: str, receiver: Receiver, /, *, metadata: Metadata = (), timeout_s: float | None = None
@@ -22,22 +22,20 @@ class Opener(Protocol):
 
 
 class Multicallable:
-    """One method of a service. Called, it begins a call."""
+    """A callable that starts calls to one method."""
 
     def __init__(
         self,
-        channel: Opener,
+        channel: CallOpener,
         path: str,
         serializer: Callable[[Any], bytes] | None,
         deserializer: Callable[[bytes], Any] | None,
         *,
         request_streaming: bool = False,
-        response_streaming: bool = False,
     ) -> None:
         self._channel = channel
         self._path = path
         self._request_streaming = request_streaming
-        self._response_streaming = response_streaming
         self._serializer = serializer
         self._deserializer = deserializer
 
@@ -52,29 +50,29 @@ class Multicallable:
         compression: Any = None,
         request_iterator: Any = None,
     ) -> ClientCall:
-        """Begin a call with a request, or with an iterator of them, which may be asynchronous.
+        """Start a call with a request, or with a synchronous or asynchronous iterator of requests.
 
-        A call always waits for the connection, for as long as the channel tries to make one, and nothing is compressed.
-        Raises `ValueError` for metadata that gRPC cannot carry, and for credentials, which belong to the channel.
+        ``wait_for_ready`` and ``compression`` are ignored: a call waits while the channel is connecting, and nothing is
+        compressed. Raises `ValueError` for invalid metadata and for per-call credentials.
         """
         if credentials is not None:
             raise ValueError("a call has no credentials of its own: send a token as metadata")
-        state = _State()
+        state = _CallState()
         call = self._channel.open(self._path, state, metadata=pairs(metadata), timeout_s=timeout)
         state.call = call
-        made = ClientCall(call, state, self._serializer, self._deserializer, single=not self._response_streaming)
+        client_call = ClientCall(call, state, self._serializer, self._deserializer)
         if self._request_streaming:
             requests = request if request is not None else request_iterator
             if requests is not None:
-                made.write_all(requests)
+                client_call.write_all(requests)
         else:
-            call.send(made.encode(request))
+            call.send(client_call.encode(request))
             call.half_close()
-        return made
+        return client_call
 
 
-class _State:
-    """The receiver of a call: what has come of it. It knows nothing of the `ClientCall`, which may be forgotten."""
+class _CallState:
+    """The receiver of a `ClientCall`. It has no reference back, so an abandoned call can be finalized."""
 
     def __init__(self) -> None:
         self.call: Call | None = None
@@ -82,47 +80,44 @@ class _State:
         self.status: Status | None = None
         self.details = ""
         self.trailers: Metadata = ()
-        self.over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def message(self, data: bytes) -> None:
         assert self.call is not None
         self.inbox.put(self.call, data)
 
     def half_closed(self) -> None:
-        """Only a server is told."""
+        """Never called on a client."""
 
     def ended(self, status: Status, details: str, trailers: Metadata) -> None:
         if self.status is None:
             self.status, self.details, self.trailers = status, details, trailers
             self.inbox.close()
-            if not self.over.done():
-                self.over.set_result(None)
+            if not self.finished.done():
+                self.finished.set_result(None)
 
     def writable(self) -> None:
-        """Who writes waits for `Call.drained`."""
+        """Do nothing: writers await `Call.drained`."""
 
 
 class ClientCall:
-    """A call under way, as ``grpc.aio`` has it: await it for the one answer, or iterate over many."""
+    """A call in progress, as in ``grpc.aio``. Await it for a single response, or iterate over a stream."""
 
     def __init__(
         self,
         call: Call,
-        state: _State,
+        state: _CallState,
         serializer: Callable[[Any], bytes] | None,
         deserializer: Callable[[bytes], Any] | None,
-        *,
-        single: bool,
     ) -> None:
         self._call = call
         self._state = state
         self._serializer = serializer
         self._deserializer = deserializer
-        self._single = single
         self._writer: asyncio.Task[None] | None = None
 
     def __del__(self) -> None:
-        # Nobody will read on: the server need not either. A collector of garbage may run on any thread.
+        # Cancel an abandoned call. The garbage collector may run on any thread.
         if self._state.status is None and not self._call.done:
             with suppress(RuntimeError):  # the loop is closed
                 self._call.link.loop.call_soon_threadsafe(self._call.cancel)
@@ -130,13 +125,13 @@ class ClientCall:
     # --------------------------------------------------------------------------------------------------------- requests
 
     def encode(self, request: Any) -> bytes:
-        """As it travels."""
+        """Serialize a request."""
         return request if self._serializer is None else self._serializer(request)
 
     async def write(self, request: Any) -> None:
-        """Send a request, and wait until flow control has let it go. Raises `RpcError` when the call is over."""
+        """Send a request and wait until flow control has released it. Raises `RpcError` if the call has failed."""
         if self._state.status is not None:
-            self._check()
+            self._raise_for_status()
             raise asyncio.InvalidStateError("the call is over")
         self._call.send(self.encode(request))
         if self._call.unsent:
@@ -147,7 +142,7 @@ class ClientCall:
         self._call.half_close()
 
     def write_all(self, requests: Any) -> None:
-        """Send what an iterator yields."""
+        """Send an iterator's requests in a background task, then half-close."""
         self._writer = asyncio.get_running_loop().create_task(self._write_all(requests))
 
     async def _write_all(self, requests: Any) -> None:
@@ -159,31 +154,31 @@ class ClientCall:
                 for request in requests:
                     await self.write(request)
         except (RpcError, asyncio.InvalidStateError):
-            return  # who reads is told
+            return  # the reader gets the error
         except Exception:
             self.cancel()
             raise
         self._call.half_close()
 
-    # ---------------------------------------------------------------------------------------------------------- answers
+    # -------------------------------------------------------------------------------------------------------- responses
 
     def __await__(self) -> Generator[Any, None, Any]:
-        return self._answer().__await__()
+        return self._response().__await__()
 
-    async def _answer(self) -> Any:
+    async def _response(self) -> Any:
         try:
             message = await self._state.inbox.get()
-            await asyncio.shield(self._state.over)
+            await asyncio.shield(self._state.finished)
         except asyncio.CancelledError:
             self.cancel()
             raise
-        self._check()
+        self._raise_for_status()
         if message is None:
-            raise RpcError(Status.INTERNAL, "the server ended the call without an answer")
+            raise RpcError(Status.INTERNAL, "the server ended the call without a response")
         return self._decode(message)
 
     async def read(self) -> Any:
-        """The next answer; ``grpc.aio.EOF`` after the last. Raises `RpcError` when the call failed."""
+        """Return the next response, or ``grpc.aio.EOF`` after the last. Raises `RpcError` if the call failed."""
         message = await self._next()
         return end_of_stream() if message is None else self._decode(message)
 
@@ -198,44 +193,44 @@ class ClientCall:
             self.cancel()
             raise
         if message is None:
-            self._check()
+            self._raise_for_status()
         return message
 
     def _decode(self, message: bytes) -> Any:
         return message if self._deserializer is None else self._deserializer(message)
 
-    def _check(self) -> None:
+    def _raise_for_status(self) -> None:
         state = self._state
         if state.status is Status.CANCELLED and state.details == _CANCELLED_HERE:
             raise asyncio.CancelledError
         if state.status is not None and state.status is not Status.OK:
             raise RpcError(state.status, state.details, state.trailers)
 
-    # --------------------------------------------------------------------------------------------------------- the rest
+    # ----------------------------------------------------------------------------------------------------------- status
 
     async def initial_metadata(self) -> Metadata:
-        """What the answer began with."""
+        """Wait for the metadata of the response headers."""
         await self._call.answered()
         return self._call.answer.metadata if self._call.answer is not None else ()
 
     async def trailing_metadata(self) -> Metadata:
-        """What came with the status."""
-        await asyncio.shield(self._state.over)
+        """Wait for the metadata of the trailers."""
+        await asyncio.shield(self._state.finished)
         return self._state.trailers
 
     async def code(self) -> Status:
-        """How the call ended."""
-        await asyncio.shield(self._state.over)
+        """Wait for the status code."""
+        await asyncio.shield(self._state.finished)
         assert self._state.status is not None
         return self._state.status
 
     async def details(self) -> str:
-        """What was said of it."""
-        await asyncio.shield(self._state.over)
+        """Wait for the status message."""
+        await asyncio.shield(self._state.finished)
         return self._state.details
 
     def cancel(self) -> bool:
-        """End the call now. Returns whether it was under way."""
+        """Cancel the call. Return False if it had already ended."""
         if self._state.status is not None:
             return False
         self._call.cancel()
@@ -243,20 +238,20 @@ class ClientCall:
         return True
 
     def cancelled(self) -> bool:
-        """Did it end so?"""
+        """Return True if the call was cancelled."""
         return self._state.status is Status.CANCELLED
 
     def done(self) -> bool:
-        """Is it over?"""
+        """Return True if the call has ended."""
         return self._state.status is not None
 
     def time_remaining(self) -> float | None:
-        """Seconds until the deadline; None without one."""
+        """Return the seconds until the deadline, or None if there is none."""
         return self._call.time_remaining()
 
     def add_done_callback(self, callback: Callable[[Any], object]) -> None:
-        """To be called with this call when it is over."""
-        self._state.over.add_done_callback(lambda _future: callback(self))
+        """Call ``callback`` with this call when it has ended."""
+        self._state.finished.add_done_callback(lambda _future: callback(self))
 
 
 _CANCELLED_HERE = "cancelled by the caller"

@@ -1,4 +1,4 @@
-"""Transports on loopback with a host that writes down what it is told."""
+"""Test helpers: peer transports on loopback, with a host that records every callback."""
 
 import asyncio
 import random
@@ -24,32 +24,32 @@ from replica.transport import (
 )
 from replica.transport.host import LogPositions
 
-PATIENCE_S = 20.0
-"""How long a condition may take on a busy machine before the test is lost; nothing is measured against it."""
+TIMEOUT_S = 20.0
+"""How long to wait for a condition on a busy machine. No test measures anything against it."""
 
 
 class RecordingHost:
-    """A host that accepts everybody, takes every message as bytes, and wakes whoever waits for something to happen."""
+    """A transport host that accepts every peer, records messages as bytes, and wakes waiting tests."""
 
     def __init__(self) -> None:
-        self.present_epoch = 1
+        self.current_epoch = 1
         self.is_admitted = True
         self.durable_commits = 0
-        self.commits_heard: dict[int, int] = {}
+        self.peer_commits: dict[int, int] = {}
         self.verdict: Callable[[PeerHandshake], Verdict] = lambda _: Accept()
-        self.greetings: list[PeerHandshake] = []
+        self.handshakes: list[PeerHandshake] = []
         self.frames: list[tuple[int, list[Any]]] = []
         self.events: list[LinkEvent] = []
         self.queries: list[SnapshotQuery] = []
-        self.lesson: Callable[[SnapshotQuery], CatchUpSource] | None = None
+        self.catch_up: Callable[[SnapshotQuery], CatchUpSource] | None = None
         self.source: Callable[[SnapshotQuery], SnapshotSource] | None = None
         self.gate: asyncio.Event | None = None
         self._changed = asyncio.Event()
 
-    # What the transport asks.
+    # Called by the transport.
 
     def epoch(self) -> int:
-        return self.present_epoch
+        return self.current_epoch
 
     def protocol(self) -> str:
         return "none"
@@ -63,7 +63,7 @@ class RecordingHost:
 
     def decode(self, data: bytes, /) -> Any:
         if data.startswith(b"malformed"):
-            raise ValueError("it says so itself")
+            raise ValueError("malformed test message")
         return data
 
     def received(self, sender: int, messages: list[Any], /) -> Any:
@@ -75,10 +75,10 @@ class RecordingHost:
         self.events.append(event)
         self._changed.set()
 
-    async def greeted(self, greeting: PeerHandshake, /) -> Verdict:
-        self.greetings.append(greeting)
+    async def greeted(self, handshake: PeerHandshake, /) -> Verdict:
+        self.handshakes.append(handshake)
         self._changed.set()
-        return self.verdict(greeting)
+        return self.verdict(handshake)
 
     async def open_snapshot(self, query: SnapshotQuery, /) -> SnapshotSource:
         self.queries.append(query)
@@ -87,46 +87,46 @@ class RecordingHost:
         return self.source(query)
 
     async def open_lesson(self, query: SnapshotQuery, /) -> CatchUpSource:
-        if self.lesson is None:
-            raise SnapshotUnserved("nothing is taught here")
-        return self.lesson(query)
+        if self.catch_up is None:
+            raise SnapshotUnserved("catch-up is not served")
+        return self.catch_up(query)
 
     async def asked(self, peer: int, disk: str, question: bytes, /) -> bytes:
         if not question:
-            raise Unanswered("nothing was asked")
+            raise Unanswered("empty request")
         return b"%d: " % peer + question
 
-    # What a test asks.
+    # Called by tests.
 
     @property
     def messages(self) -> list[bytes]:
-        """Everything received, frame boundaries forgotten."""
+        """All received messages, without frame boundaries."""
         return [message for _, frame in self.frames for message in frame]
 
     def events_of(self, kind: type[Any]) -> list[Any]:
         return [event for event in self.events if isinstance(event, kind)]
 
     def received_frames(self, count: int) -> bool:
-        """At least so many frames have come."""
+        """Return True if at least ``count`` frames have arrived."""
         return len(self.frames) >= count
 
     async def until(self, condition: Callable[[], Any]) -> None:
-        """Wait until something that happened to this host has made the condition true."""
-        async with asyncio.timeout(PATIENCE_S):
+        """Wait until the condition holds, checking it after each callback."""
+        async with asyncio.timeout(TIMEOUT_S):
             while not condition():
                 self._changed.clear()
                 await self._changed.wait()
 
 
 async def eventually(condition: Callable[[], Any]) -> None:
-    """Wait for a condition that nobody announces."""
-    deadline = time.monotonic() + PATIENCE_S
+    """Poll until the condition holds."""
+    deadline = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < deadline, "the condition never came true"
         await asyncio.sleep(0.005)
 
 
-class Party:
+class Peer:
     """One replica's transport with its host."""
 
     def __init__(self, replica: int, *, cluster: str = "test", disk: str | None = None, incarnation: int = 1) -> None:
@@ -142,7 +142,7 @@ class Party:
             self.host,
             listen=listen,
             randomness=random.Random(self.identity.replica),
-            news=LogPositions(self.host, self.host.commits_heard),
+            news=LogPositions(self.host, self.host.peer_commits),
         )
 
     @property
@@ -158,39 +158,39 @@ class Party:
         return state is not None and state.connected
 
 
-def introduce(*parties: Party) -> None:
-    """Make everybody everybody's peer."""
-    addresses = {party.replica: party.address for party in parties}
-    for party in parties:
-        party.transport.set_peers(addresses)
+def connect_all(*nodes: Peer) -> None:
+    """Make all nodes peers of each other."""
+    addresses = {node.replica: node.address for node in nodes}
+    for node in nodes:
+        node.transport.set_peers(addresses)
 
 
-async def all_links_up(*parties: Party) -> None:
-    for party in parties:
-        for other in parties:
-            if other is not party:
-                await party.host.until(partial(party.link_up, other.replica))
+async def all_links_up(*nodes: Peer) -> None:
+    for node in nodes:
+        for other in nodes:
+            if other is not node:
+                await node.host.until(partial(node.link_up, other.replica))
 
 
 @asynccontextmanager
-async def running(*parties: Party, connected: bool = True) -> AsyncIterator[None]:
-    """Start the parties, introduce them to each other, and stop them at the end."""
+async def running(*nodes: Peer, connected: bool = True) -> AsyncIterator[None]:
+    """Start the nodes, connect them, and stop them on exit."""
     try:
-        for party in parties:
-            await party.transport.start()
+        for node in nodes:
+            await node.transport.start()
         if connected:
-            introduce(*parties)
-            await all_links_up(*parties)
+            connect_all(*nodes)
+            await all_links_up(*nodes)
         yield
     finally:
-        for party in parties:
-            await party.transport.stop()
+        for node in nodes:
+            await node.transport.stop()
 
 
-def was_up(party: Party, peer: int, times: int) -> bool:
-    """The link to the peer has come up at least so often."""
-    return len(ups(party, peer)) >= times
+def was_up(node: Peer, peer: int, times: int) -> bool:
+    """Return True if the link to the peer has come up at least ``times`` times."""
+    return len(link_up_events(node, peer)) >= times
 
 
-def ups(party: Party, peer: int) -> list[LinkUp]:
-    return [event for event in party.host.events_of(LinkUp) if event.peer == peer]
+def link_up_events(node: Peer, peer: int) -> list[LinkUp]:
+    return [event for event in node.host.events_of(LinkUp) if event.peer == peer]

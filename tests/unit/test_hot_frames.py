@@ -1,4 +1,4 @@
-"""Frames that are written and read without protobuf's objects are protobuf's frames."""
+"""The hand-written codecs in `replica.wire.hot` agree with protobuf."""
 
 import random
 
@@ -14,7 +14,7 @@ NUMBERS = (1, 127, 128, 300, 1 << 31, 1 << 40, (1 << 56) - 1)
 
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("number", [0, *NUMBERS])
-def test_messages_between_replicas_are_the_bytes_that_protobuf_writes_and_read_the_same(size, number):
+def test_peer_messages_encode_and_decode_as_in_protobuf(size, number):
     for messages in ([], [bytes(size)], [b"a", bytes(size), b""]):
         theirs = PeerFrame(
             messages=Messages(epoch=number, messages=messages, sent_us=number, commits=number)
@@ -25,7 +25,7 @@ def test_messages_between_replicas_are_the_bytes_that_protobuf_writes_and_read_t
 
 @pytest.mark.parametrize("size", SIZES[1:])
 @pytest.mark.parametrize("number", NUMBERS)
-def test_answers_to_clients_are_the_bytes_that_protobuf_writes(size, number):
+def test_client_responses_encode_as_in_protobuf(size, number):
     count = number % (1 << 31) + 1
     theirs = ServerFrame(
         results=[RunResult(first_sequence=number, count=count, results=bytes(size))] * 2,
@@ -35,29 +35,29 @@ def test_answers_to_clients_are_the_bytes_that_protobuf_writes(size, number):
     assert ours == theirs.SerializeToString()
 
 
-def test_what_is_not_written_so_is_left_to_protobuf():
-    greeting = PeerFrame(greeting=Greeting(replica=1)).SerializeToString()
+def test_other_encodings_fall_back_to_protobuf():
+    handshake = PeerFrame(greeting=Greeting(replica=1)).SerializeToString()
     twice = hot.encode_messages(1, [b"a"], 0, 0) + hot.encode_messages(2, [b"b"], 0, 0)
     long_number = b"\x12\x0b\x08" + b"\xff" * 9 + b"\x01"
-    for data in (b"", greeting, twice, long_number, b"\x12", b"\x12\x05\x12\x09abc"):
+    for data in (b"", handshake, twice, long_number, b"\x12", b"\x12\x05\x12\x09abc"):
         assert hot.read_messages(data) is None
 
 
-def test_whatever_arrives_reads_as_protobuf_reads_it_or_not_at_all():
-    dice = random.Random(7)
+def test_mutated_frames_decode_as_in_protobuf_or_fall_back():
+    rng = random.Random(7)
     read = 0
     for _ in range(4000):
         data = bytearray(
             hot.encode_messages(
-                dice.choice((0, 3, 900)), [b"ab", dice.randbytes(3)], dice.choice((0, 500)), dice.choice((0, 7))
+                rng.choice((0, 3, 900)), [b"ab", rng.randbytes(3)], rng.choice((0, 500)), rng.choice((0, 7))
             )
         )
-        for _ in range(dice.randrange(3)):
-            at = dice.randrange(len(data))
-            if dice.random() < 0.5:
-                data[at] = dice.randrange(256)
+        for _ in range(rng.randrange(3)):
+            at = rng.randrange(len(data))
+            if rng.random() < 0.5:
+                data[at] = rng.randrange(256)
             else:
-                data[at : at + dice.randrange(3)] = dice.randbytes(dice.randrange(3))
+                data[at : at + rng.randrange(3)] = rng.randbytes(rng.randrange(3))
         ours = hot.read_messages(bytes(data))
         if ours is None:
             continue

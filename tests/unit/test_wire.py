@@ -1,4 +1,4 @@
-"""The typed face of the generated code."""
+"""The typed facade over the generated protobuf and gRPC code."""
 
 import grpc.aio
 import pytest
@@ -9,7 +9,7 @@ from replica.wire.v1 import admin_pb2, client_pb2, peer_pb2
 CONTRACTS = [peer_pb2.DESCRIPTOR, client_pb2.DESCRIPTOR, admin_pb2.DESCRIPTOR]
 
 
-def test_every_message_and_enum_of_the_contracts_is_offered():
+def test_every_message_and_enum_of_the_contracts_is_exported():
     declared = {
         name for contract in CONTRACTS for name in (*contract.message_types_by_name, *contract.enum_types_by_name)
     }

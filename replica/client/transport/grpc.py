@@ -132,7 +132,7 @@ class GrpcStream:
     def ended(self, status: Status, details: str, _trailers: Metadata, /) -> None:
         if self._lost is not None:
             return
-        if status is Status.UNAVAILABLE and self._call.link.dismissed:
+        if status is Status.UNAVAILABLE and self._call.link.closed_before_settings:
             self._explaining = asyncio.get_running_loop().create_task(self._explain(details))
         else:
             self._end(stream_error(self._endpoint, status, details))

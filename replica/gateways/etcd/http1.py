@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 import h11
 
 from replica.rpc.link import address_of
-from replica.rpc.tls import certified_facts
+from replica.rpc.tls import auth_context
 
 from .http_messages import BODY_BYTES_MAX, IDLE_S, Handler, Request, Response
 
@@ -152,7 +152,7 @@ class Http1Connection(asyncio.Protocol):
         self._body.clear()
         verb, transport = request.method.decode("latin-1"), self._transport
         headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in request.headers}
-        auth = certified_facts(transport.get_extra_info("ssl_object"))
+        auth = auth_context(transport.get_extra_info("ssl_object"))
         await self._handler(
             Request(verb, request.target.decode("latin-1"), headers, body, auth, address_of(transport)),
             _Response(verb, self._send, self._room),

@@ -13,7 +13,7 @@ import pytest
 from deploy.certificates import CertificateAuthority
 from replica.client import connect_async
 from replica.rpc import Channel
-from replica.rpc.frames import MESSAGE_HEAD
+from replica.rpc.frames import MESSAGE_PREFIX
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import StreamClient, call, until
 from tests.support.nodes import eventually, nodes
@@ -116,9 +116,9 @@ async def test_nghttp_gets_grpc_json_and_probes_with_any_table_and_window(addres
     request = pb.RangeRequest(key=b"k").SerializeToString()
     reply = await nghttp(
         *(*options, "-H", "content-type: application/grpc", f"http://{address}/etcdserverpb.KV/Range"),
-        body=MESSAGE_HEAD.pack(0, len(request)) + request,
+        body=MESSAGE_PREFIX.pack(0, len(request)) + request,
     )
-    assert pb.RangeResponse.FromString(reply[MESSAGE_HEAD.size :]).kvs[0].value == base64.b64decode(value)
+    assert pb.RangeResponse.FromString(reply[MESSAGE_PREFIX.size :]).kvs[0].value == base64.b64decode(value)
 
 
 @needs_nghttp

@@ -157,7 +157,7 @@ async def test_an_oversized_frame_ends_the_stream_but_not_the_session(cluster):
         name = session.session
         run = wire.Run(first_sequence=1, count=1, operations=bytes(leader.config.limits.frame_bytes_max + (2 << 20)))
         await session.send(wire.ClientFrame(runs=[run]))
-        with pytest.raises(grpc.RpcError, match=r"more than the .* that are taken"):
+        with pytest.raises(grpc.RpcError, match=r"exceeds the limit"):
             await session.ended()
     async with await attach(leader, session=name) as session:
         assert await session.put(b"key", b"value")

@@ -1,4 +1,4 @@
-"""A service with every kind of call, written for grpcio: its servers and ours run the same."""
+"""A test service with every call type, which runs unchanged on grpcio's server and ours."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ SERVICE = "tests.Kinds"
 
 
 def path(name: str) -> str:
-    """Of a method, on the wire."""
+    """Return the request path of a method."""
     return f"/{SERVICE}/{name}"
 
 
-class Kinds:
+class EchoService:
     """Handlers on plain bytes."""
 
     def __init__(self) -> None:
@@ -50,9 +50,9 @@ class Kinds:
         raise AssertionError("abort returned")
 
     async def describe(self, _request: bytes, context: Any) -> bytes:
-        """What came with the call goes back in all ways."""
+        """Echo the request metadata in the headers and trailers, and describe the peer and deadline."""
         found = tuple((key, value) for key, value in context.invocation_metadata() if key.startswith("x-"))
-        await context.send_initial_metadata((*found, ("greeting", "hello")))
+        await context.send_initial_metadata((*found, ("first", "hello")))
         context.set_trailing_metadata((*found, ("farewell", "bye")))
         remaining = context.time_remaining()
         return f"{context.peer().partition(':')[0]} {'no end' if remaining is None else 'ends'}".encode()

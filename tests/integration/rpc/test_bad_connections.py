@@ -1,4 +1,4 @@
-"""Connections that are slow, silent, half open or something else: each ends after its time, and nobody else notices."""
+"""Slow, silent, half-open and non-HTTP/2 connections are closed without affecting other clients."""
 
 import asyncio
 import socket
@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from replica.rpc import Channel, RpcError, Server, connection, frames, link, opening
+from replica.rpc import Channel, RpcError, Server, connection, detection, frames, link
 from replica.rpc import server as serving
 from replica.rpc.frames import PREFACE
 
@@ -18,7 +18,7 @@ SOON_S = 0.05
 
 
 @asynccontextmanager
-async def bare(address):
+async def raw_connection(address):
     """A connection to the server, as a reader and a writer."""
     host, _, port = address.partition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
@@ -28,22 +28,22 @@ async def bare(address):
         writer.transport.abort()
 
 
-async def still_served(address):
+async def assert_still_serving(address):
     channel = Channel(address)
     assert await channel.unary(path("Echo"), b"still there?") == b"still there?"
     await channel.close()
 
 
 @on_both_loops
-async def test_http1_is_answered_in_its_own_words():
+async def test_http1_gets_a_505_response():
     async with our_server() as served:
-        async with bare(served.address) as (reader, writer):
+        async with raw_connection(served.address) as (reader, writer):
             writer.write(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
             answer = await reader.read()
         assert answer.startswith(b"HTTP/1.1 505 ")
         head, _, body = answer.partition(b"\r\n\r\n")
         assert f"content-length: {len(body)}".encode() in head
-        await still_served(served.address)
+        await assert_still_serving(served.address)
 
 
 @on_both_loops
@@ -57,38 +57,38 @@ async def test_http1_goes_to_its_handler_where_there_is_one():
             self.transport.close()
 
     async with our_server(http1=Handler) as served:
-        async with bare(served.address) as (reader, writer):
-            writer.write(b"P")  # as HTTP/2 begins, too
+        async with raw_connection(served.address) as (reader, writer):
+            writer.write(b"P")  # also the first byte of the HTTP/2 preface
             await asyncio.sleep(SOON_S)
             writer.write(b"ost /x")
             assert await reader.read() == b"POST /X"
-        await still_served(served.address)
+        await assert_still_serving(served.address)
 
 
 @on_both_loops
-@pytest.mark.parametrize("said", [b"", PREFACE[:5], PREFACE])
-async def test_who_connects_and_does_not_begin_is_cut_off(monkeypatch, said):
-    monkeypatch.setattr(opening, "OPENING_TIMEOUT_S", SOON_S)
-    monkeypatch.setattr(link, "OPENING_TIMEOUT_S", SOON_S)
-    async with our_server() as served, bare(served.address) as (reader, writer):
-        writer.write(said)
+@pytest.mark.parametrize("sent", [b"", PREFACE[:5], PREFACE])
+async def test_a_client_that_does_not_complete_the_preface_is_disconnected(monkeypatch, sent):
+    monkeypatch.setattr(detection, "HANDSHAKE_TIMEOUT_S", SOON_S)
+    monkeypatch.setattr(link, "HANDSHAKE_TIMEOUT_S", SOON_S)
+    async with our_server() as served, raw_connection(served.address) as (reader, writer):
+        writer.write(sent)
         with suppress(ConnectionResetError):
             await reader.read()
 
 
 @on_both_loops
 async def test_a_client_that_vanishes_is_noticed():
-    """It answers no ping: its machine is gone, or the network between."""
+    """It stops acknowledging pings, as after a host or network failure."""
     ended = asyncio.get_running_loop().create_future()
 
-    class Waiting(Recorder):
+    class EndWaiter(Recorder):
         def ended(self, *event):
             ended.set_result(event)
 
     server = Server(keepalive_s=SOON_S, keepalive_timeout_s=SOON_S)
-    server.add_stream(PATH, Waiting)
+    server.add_stream(PATH, EndWaiter)
     port = await server.listen("127.0.0.1:0")
-    async with bare(f"127.0.0.1:{port}") as (_, writer):
+    async with raw_connection(f"127.0.0.1:{port}") as (_, writer):
         from replica.rpc.headers import request_block
 
         block = request_block("http", "x", PATH, ())
@@ -134,7 +134,7 @@ async def test_a_channel_without_calls_does_not_ping():
 async def test_a_client_that_sends_and_does_not_read_is_cut_off(monkeypatch):
     monkeypatch.setattr(connection, "CONTROL_FRAMES_MAX", 1 << 40)
     monkeypatch.setattr(link, "UNREAD_BYTES_MAX", 1 << 16)
-    async with our_server() as served, bare(served.address) as (_, writer):
+    async with our_server() as served, raw_connection(served.address) as (_, writer):
         transport = writer.transport
         end = transport.get_extra_info("socket")
         end.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -149,26 +149,26 @@ async def test_a_client_that_sends_and_does_not_read_is_cut_off(monkeypatch):
 
         with pytest.raises(ConnectionError):
             await flood()
-        await still_served(served.address)
+        await assert_still_serving(served.address)
 
 
 @on_both_loops
-async def test_tls_that_does_not_get_on_is_cut_off(monkeypatch, tmp_path):
+async def test_a_stalled_tls_handshake_is_disconnected(monkeypatch, tmp_path):
     from deploy.certificates import CertificateAuthority
     from replica.rpc import TlsFiles
 
-    monkeypatch.setattr(serving, "OPENING_TIMEOUT_S", SOON_S)
+    monkeypatch.setattr(serving, "HANDSHAKE_TIMEOUT_S", SOON_S)
     made = CertificateAuthority(tmp_path).replica(0, ["localhost"])
     server = Server()
     port = await server.listen("127.0.0.1:0", TlsFiles(certificate=str(made.certificate), key=str(made.key)))
-    async with bare(f"127.0.0.1:{port}") as (reader, writer):
+    async with raw_connection(f"127.0.0.1:{port}") as (reader, writer):
         writer.write(b"\x16\x03\x01\x02")
         assert await reader.read() == b""
     await server.stop()
 
 
 @on_both_loops
-async def test_a_port_that_is_taken_is_named():
+async def test_listen_errors_name_the_address_and_reason():
     async with our_server() as served:
         with pytest.raises(OSError, match=f"{served.address}: .*in use"):
             await Server().listen(served.address)

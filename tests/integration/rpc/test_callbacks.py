@@ -1,4 +1,4 @@
-"""Calls by callbacks, as the store makes and serves them."""
+"""The callback API (`Call` and `Receiver`) over real sockets."""
 
 import asyncio
 import socket
@@ -20,7 +20,7 @@ PATH = "/tests.Callbacks/Call"
 
 
 class Recorder:
-    """A receiver that remembers, and can be waited for."""
+    """A receiver that records its events and can be awaited."""
 
     def __init__(self, call=None):
         self.call = call
@@ -53,7 +53,7 @@ class Recorder:
 
 @asynccontextmanager
 async def calling(accept=Recorder, **options):
-    """A call to a server whose receivers are ``accept(call)``: the call, our receiver, theirs."""
+    """Open a call to a server that uses ``accept``. Yield the call and the client's and server's receivers."""
     accepted = asyncio.get_running_loop().create_future()
 
     def take(call):
@@ -64,10 +64,10 @@ async def calling(accept=Recorder, **options):
     server = Server(**options)
     server.add_stream(PATH, take)
     channel = Channel(f"127.0.0.1:{await server.listen('127.0.0.1:0')}")
-    here = Recorder()
-    call = channel.open(PATH, here, metadata=(("x-one", "1"),))
+    client_side = Recorder()
+    call = channel.open(PATH, client_side, metadata=(("x-one", "1"),))
     try:
-        yield call, here, await asyncio.wait_for(accepted, 10)
+        yield call, client_side, await asyncio.wait_for(accepted, 10)
     finally:
         await channel.close()
         await server.stop()
@@ -75,76 +75,76 @@ async def calling(accept=Recorder, **options):
 
 @on_both_loops
 async def test_messages_arrive_in_order_and_the_end_after_them():
-    async with calling() as (call, here, there):
+    async with calling() as (call, client_side, server_side):
         for number in range(1000):
             call.send(b"%d" % number)
         call.half_close()
-        await there.until(lambda its: its.events)
-        assert there.messages == [b"%d" % number for number in range(1000)]
-        assert there.events == [("half-closed",)]
-        assert ("x-one", "1") in there.call.metadata
-        there.call.send(b"all")
-        there.call.end(Status.ABORTED, "enough", (("left", "0"),))
-        await here.until(lambda its: its.events)
-        assert here.messages == [b"all"]
-        assert here.events == [("ended", Status.ABORTED, "enough", (("left", "0"),))]
+        await server_side.until(lambda receiver: receiver.events)
+        assert server_side.messages == [b"%d" % number for number in range(1000)]
+        assert server_side.events == [("half-closed",)]
+        assert ("x-one", "1") in server_side.call.metadata
+        server_side.call.send(b"all")
+        server_side.call.end(Status.ABORTED, "enough", (("left", "0"),))
+        await client_side.until(lambda receiver: receiver.events)
+        assert client_side.messages == [b"all"]
+        assert client_side.events == [("ended", Status.ABORTED, "enough", (("left", "0"),))]
         assert call.done
-        assert there.events == [("half-closed",)], "who ends a call is not told that it ended"
+        assert server_side.events == [("half-closed",)], "the side that ends a call gets no callback"
 
 
 @on_both_loops
 async def test_nothing_is_sent_after_the_end():
-    async with calling() as (call, here, there):
+    async with calling() as (call, client_side, server_side):
         call.send(b"first")
         call.half_close()
         call.send(b"late")
-        await there.until(lambda its: its.events)
-        there.call.end()
-        there.call.send(b"late")
-        await here.until(lambda its: its.events)
-        assert (there.messages, here.messages) == ([b"first"], [])
+        await server_side.until(lambda receiver: receiver.events)
+        server_side.call.end()
+        server_side.call.send(b"late")
+        await client_side.until(lambda receiver: receiver.events)
+        assert (server_side.messages, client_side.messages) == ([b"first"], [])
 
 
 @on_both_loops
-async def test_a_paused_reader_holds_the_sender_back_and_gets_everything_later():
-    async with calling() as (call, here, there):
-        there.call.pause()
+async def test_pausing_applies_backpressure_and_loses_nothing():
+    async with calling() as (call, client_side, server_side):
+        server_side.call.pause()
         message = bytes(1 << 20)
         sent = 0
         while not call.unsent:
             call.send(message)
             sent += 1
             await asyncio.sleep(0)
-        assert not there.messages
-        there.call.resume()
+        assert not server_side.messages
+        server_side.call.resume()
         await call.drained()
         assert call.unsent == 0
-        await there.until(lambda its: len(its.messages) == sent)
-        assert ("writable",) in here.events
+        await server_side.until(lambda receiver: len(receiver.messages) == sent)
+        assert ("writable",) in client_side.events
 
 
 @on_both_loops
 async def test_a_cancelled_call_ends_on_the_other_side():
-    async with calling() as (call, here, there):
+    async with calling() as (call, client_side, server_side):
         call.cancel()
-        await there.until(lambda its: its.events)
-        assert there.events == [("ended", Status.CANCELLED, "the client cancelled the call", ())]
-        assert here.events == []
+        await server_side.until(lambda receiver: receiver.events)
+        assert server_side.events == [("ended", Status.CANCELLED, "the client cancelled the call", ())]
+        assert client_side.events == []
 
 
 @on_both_loops
 async def test_a_receiver_that_fails_ends_its_call_alone():
-    class Failing(Recorder):
+    class FailingReceiver(Recorder):
         def message(self, data):
             if data == b"refuse":
                 raise RpcError(Status.NOT_FOUND, "no such thing", (("a", "b"),))
             super().message(data)
 
-    async with calling(Failing) as (call, here, there):
+    async with calling(FailingReceiver) as (call, client_side, server_side):
         call.send(b"refuse")
-        await here.until(lambda its: its.events)
-        assert here.events == [("ended", Status.NOT_FOUND, "no such thing", (("a", "b"),))]
-        assert there.events == here.events
+        await client_side.until(lambda receiver: receiver.events)
+        assert client_side.events == [("ended", Status.NOT_FOUND, "no such thing", (("a", "b"),))]
+        assert server_side.events == client_side.events
 
 
 @on_both_loops
@@ -163,15 +163,15 @@ async def test_a_guard_refuses_by_path_and_metadata():
 
 
 @on_both_loops
-async def test_calls_learn_that_the_connection_is_gone():
-    async with calling() as (_call, here, there):
-        there.call.link.abort("for the test")
-        await here.until(lambda its: its.events)
-        assert here.events[0][1] is Status.UNAVAILABLE
+async def test_calls_fail_when_the_connection_is_lost():
+    async with calling() as (_call, client_side, server_side):
+        server_side.call.link.abort("for the test")
+        await client_side.until(lambda receiver: receiver.events)
+        assert client_side.events[0][1] is Status.UNAVAILABLE
 
 
 @on_both_loops
-async def test_a_channel_without_a_server_says_so():
+async def test_a_refused_connection_is_reported():
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{unused.getsockname()[1]}"
@@ -182,7 +182,7 @@ async def test_a_channel_without_a_server_says_so():
 
 
 @on_both_loops
-async def test_a_name_that_is_none_fails_the_calls():
+async def test_an_invalid_host_name_fails_the_call():
     channel = Channel(f"{'a' * 300}:1")
     with pytest.raises(RpcError, match="unavailable"):
         await channel.unary(PATH, b"")
@@ -190,7 +190,7 @@ async def test_a_name_that_is_none_fails_the_calls():
 
 
 @on_both_loops
-async def test_a_channel_moves_on_when_a_server_leaves_and_in_the_end_closes_all():
+async def test_a_channel_reconnects_after_goaway_and_closes_both_connections():
     accepted = asyncio.Queue()
 
     def accept(call):
@@ -200,18 +200,18 @@ async def test_a_channel_moves_on_when_a_server_leaves_and_in_the_end_closes_all
     server = Server()
     server.add_stream(PATH, accept)
     channel = Channel(f"127.0.0.1:{await server.listen('127.0.0.1:0')}")
-    here = [Recorder(), Recorder()]
-    first = channel.open(PATH, here[0])
-    there = await accepted.get()
-    there.call.link.connection.shut_down()
-    there.call.send(b"after the farewell")
-    await here[0].until(lambda its: its.messages)
-    second = channel.open(PATH, here[1])
+    client_side = [Recorder(), Recorder()]
+    first = channel.open(PATH, client_side[0])
+    server_side = await accepted.get()
+    server_side.call.link.connection.shut_down()
+    server_side.call.send(b"after GOAWAY")
+    await client_side[0].until(lambda receiver: receiver.messages)
+    second = channel.open(PATH, client_side[1])
     await accepted.get()
     assert first.link is not second.link
     assert not first.done
     await channel.close()
-    assert [each.events[0][2] for each in here] == ["the channel was closed"] * 2
+    assert [each.events[0][2] for each in client_side] == ["the channel was closed"] * 2
     await server.stop()
 
 
@@ -224,15 +224,15 @@ def connect(port, authority):
 
 @on_both_loops
 @pytest.mark.parametrize("secured", [False, True])
-async def test_what_is_sent_is_in_the_kernel_before_callbacks_that_are_scheduled_afterwards(secured, tmp_path):
+async def test_output_reaches_the_kernel_before_callbacks_scheduled_later(secured, tmp_path):
     """So a replica may sync its log in a callback, without awaiting anything first."""
     loop = asyncio.get_running_loop()
     if secured and type(loop).__module__ == "uvloop" and uvloop.__version__ < "0.24":
-        pytest.skip("this uvloop hands over at the end of a turn what TLS has encrypted")
+        pytest.skip("this uvloop flushes TLS output at the end of the iteration")
     found: asyncio.Queue[bool] = asyncio.Queue()
     accepted = loop.create_future()
 
-    class Sending(Recorder):
+    class Responder(Recorder):
         def __init__(self, call):
             super().__init__(call)
             accepted.set_result(call)
@@ -245,23 +245,23 @@ async def test_what_is_sent_is_in_the_kernel_before_callbacks_that_are_scheduled
         loop.call_soon(look, data)
 
     def look(data):
-        there = b""
+        received = b""
         end.setblocking(False)
         with suppress(BlockingIOError, ssl.SSLWantReadError):
             while True:
-                there += end.recv(65536)
+                received += end.recv(65536)
         end.setblocking(True)
-        found.put_nowait(data in there)
+        found.put_nowait(data in received)
 
     tls = None
     if secured:
         made = CertificateAuthority(tmp_path).replica(0, ["localhost"])
         tls = TlsFiles(certificate=str(made.certificate), key=str(made.key))
     server = Server()
-    server.add_stream(PATH, Sending)
+    server.add_stream(PATH, Responder)
     port = await server.listen("127.0.0.1:0", tls)
     with await asyncio.to_thread(connect, port, tmp_path / "authority.pem" if secured else None) as end:
-        # The client is a machine without a loop, so that its socket is read when the test wants.
+        # The client does not use the event loop, so the test controls when its socket is read.
         client = Connection(None, client=True, emit=end.sendall)
         client.open()
         stream = Stream(client, Recorder(), PATH, ())

@@ -1,4 +1,4 @@
-"""Clients that others wrote, against our server: grpcio's synchronous one, one in Go, nghttp2's, generated ones."""
+"""Our server against third-party clients: synchronous grpcio, grpc-go, nghttp2 and generated stubs."""
 
 import asyncio
 import os
@@ -13,13 +13,13 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2, reflection_pb2_grpc
 
 from replica.rpc import Channel, RpcError, Server, Status
-from replica.rpc.frames import MESSAGE_HEAD
+from replica.rpc.frames import MESSAGE_PREFIX
 
 from .pairs import OPTIONS, on_both_loops, our_server
 from .services import path
 
 GO_PATH = Path("/usr/share/gocode")
-"""Where Debian's golang-google-grpc-dev lies."""
+"""Where Debian installs golang-google-grpc-dev."""
 
 
 @on_both_loops
@@ -86,7 +86,7 @@ async def test_health_and_reflection_answer_generated_stubs():
 
 
 @on_both_loops
-async def test_a_handler_that_fails_ends_its_call_and_says_no_more_than_that(caplog):
+async def test_a_failing_handler_ends_its_call_without_leaking_the_exception(caplog):
     async def fail(request, context):
         if request == b"trailers":
             await context.abort(grpc.StatusCode.NOT_FOUND, "x", (("Not a name", "1"),))
@@ -111,13 +111,13 @@ async def test_handlers_have_ended_when_the_server_has_stopped():
     began, ended = asyncio.Event(), []
 
     async def work(_request, context):
-        context.add_done_callback(lambda _context: ended.append("told"))
+        context.add_done_callback(lambda _context: ended.append("callback"))
         began.set()
         try:
             await asyncio.Event().wait()
         finally:
             await asyncio.sleep(0.01)
-            ended.append("in order")
+            ended.append("cleanup")
 
     handler = grpc.method_handlers_generic_handler("tests.X", {"Work": grpc.unary_unary_rpc_method_handler(work)})
     server = Server()
@@ -126,14 +126,14 @@ async def test_handlers_have_ended_when_the_server_has_stopped():
     call = asyncio.create_task(channel.unary("/tests.X/Work", b""))
     await began.wait()
     await server.stop()
-    assert ended == ["in order", "told"]
+    assert ended == ["cleanup", "callback"]
     with pytest.raises(RpcError, match="unavailable"):
         await call
     await channel.close()
 
 
 @on_both_loops
-async def test_who_forgets_a_stream_ends_it():
+async def test_an_abandoned_stream_is_cancelled():
     stopped = asyncio.Event()
 
     async def count(_request, _context):
@@ -178,7 +178,7 @@ async def test_a_client_in_go_makes_every_kind_of_call(go_client):
 @on_both_loops
 async def test_h2load_gets_an_answer_to_every_call(tmp_path):
     body = tmp_path / "request"
-    body.write_bytes(MESSAGE_HEAD.pack(0, 100) + bytes(100))
+    body.write_bytes(MESSAGE_PREFIX.pack(0, 100) + bytes(100))
     async with our_server() as served:
         output = await _output(
             *("h2load", "-n", 5000, "-c", 5, "-m", 50, "-d", body, "-H", "content-type: application/grpc"),
@@ -191,7 +191,7 @@ async def test_h2load_gets_an_answer_to_every_call(tmp_path):
 @on_both_loops
 async def test_nghttp_sees_headers_a_message_and_trailers(tmp_path):
     body = tmp_path / "request"
-    body.write_bytes(MESSAGE_HEAD.pack(0, 5) + b"hello")
+    body.write_bytes(MESSAGE_PREFIX.pack(0, 5) + b"hello")
     async with our_server() as served:
         output = await _output(
             *("nghttp", "-v", "-n", "-d", body, "-H", "content-type: application/grpc"),

@@ -13,7 +13,7 @@ from deploy.certificates import CertificateAuthority
 from replica.rpc import Channel, ListenError, RpcError, Server, TlsFiles
 
 from .pairs import on_both_loops
-from .services import Kinds, path
+from .services import EchoService, path
 
 
 @pytest.fixture(scope="module")
@@ -21,18 +21,18 @@ def authority(tmp_path_factory):
     return CertificateAuthority(tmp_path_factory.mktemp("authority"))
 
 
-def files(made, *, mutual=True):
+def files(issued, *, mutual=True):
     return TlsFiles(
-        certificate=str(made.certificate), key=str(made.key), authority=str(made.authority) if mutual else ""
+        certificate=str(issued.certificate), key=str(issued.key), authority=str(issued.authority) if mutual else ""
     )
 
 
-class Who:
-    """Tells the client how its certificate names it."""
+class IdentityService:
+    """Responds with the names in the client's certificate."""
 
     def __init__(self):
         self.handler = grpc.method_handlers_generic_handler(
-            "tests.Who", {"Am": grpc.unary_unary_rpc_method_handler(self.am)}
+            "tests.IdentityService", {"Am": grpc.unary_unary_rpc_method_handler(self.am)}
         )
 
     async def am(self, _request, context):
@@ -43,7 +43,7 @@ class Who:
 @contextlib.asynccontextmanager
 async def serving(tls):
     server = Server()
-    server.add_generic_rpc_handlers((Kinds().handler(), Who().handler))
+    server.add_generic_rpc_handlers((EchoService().handler(), IdentityService().handler))
     try:
         yield f"localhost:{await server.listen('127.0.0.1:0', tls)}"
     finally:
@@ -53,11 +53,11 @@ async def serving(tls):
 @on_both_loops
 @pytest.mark.parametrize("mutual", [False, True])
 async def test_our_channel_talks_to_our_server(authority, mutual):
-    shown = authority.client("ann")
-    client = files(shown) if mutual else TlsFiles(authority=str(shown.authority))
+    client_files = authority.client("ann")
+    client = files(client_files) if mutual else TlsFiles(authority=str(client_files.authority))
     async with serving(files(authority.replica(0, ["localhost"]), mutual=mutual)) as address:
         channel = Channel(address, client)
-        assert await channel.unary("/tests.Who/Am", b"") == (b"ann" if mutual else b"")
+        assert await channel.unary("/tests.IdentityService/Am", b"") == (b"ann" if mutual else b"")
         message = bytes(3 << 20)
         assert await channel.unary(path("Echo"), message) == message
         await channel.close()
@@ -66,14 +66,14 @@ async def test_our_channel_talks_to_our_server(authority, mutual):
 @on_both_loops
 @pytest.mark.parametrize("secured", [False, True])
 async def test_a_closed_channel_has_no_socket_left_whatever_the_server_does(authority, secured):
-    made = authority.replica(0, ["localhost"])
-    async with serving(files(made, mutual=False) if secured else None) as address:
-        channel = Channel(address, TlsFiles(authority=str(made.authority)) if secured else None)
+    issued = authority.replica(0, ["localhost"])
+    async with serving(files(issued, mutual=False) if secured else None) as address:
+        channel = Channel(address, TlsFiles(authority=str(issued.authority)) if secured else None)
         await channel.unary(path("Echo"), b"")
         call = channel.open(path("Join"), Mock())
         call.send(bytes(32 << 20))
         await channel.close()
-        assert not call.link.stands
+        assert not call.link.connected
 
 
 @on_both_loops
@@ -81,77 +81,79 @@ async def test_a_replica_is_known_by_its_name_wherever_it_runs(authority):
     async with serving(files(authority.replica(3, []))) as address:
         peer = files(authority.replica(4, []))
         right = Channel(address, peer, name="replica-3.synod")
-        assert await right.unary("/tests.Who/Am", b"") == b"replica-4,replica-4.synod"
+        assert await right.unary("/tests.IdentityService/Am", b"") == b"replica-4,replica-4.synod"
         await right.close()
         wrong = Channel(address, peer, name="replica-5.synod")
         with pytest.raises(RpcError, match=r"its certificate is not accepted here: .*replica-5\.synod"):
-            await wrong.unary("/tests.Who/Am", b"")
+            await wrong.unary("/tests.IdentityService/Am", b"")
         await wrong.close()
 
 
 @on_both_loops
 @pytest.mark.parametrize("mutual", [False, True])
 async def test_grpcio_talks_to_our_server(authority, mutual):
-    shown = authority.client("ann")
+    client_files = authority.client("ann")
     credentials = grpc.ssl_channel_credentials(
-        shown.authority.read_bytes(),
-        shown.key.read_bytes() if mutual else None,
-        shown.certificate.read_bytes() if mutual else None,
+        client_files.authority.read_bytes(),
+        client_files.key.read_bytes() if mutual else None,
+        client_files.certificate.read_bytes() if mutual else None,
     )
     async with (
         serving(files(authority.replica(0, ["localhost"]), mutual=mutual)) as address,
         grpc.aio.secure_channel(address, credentials) as channel,
     ):
-        assert await channel.unary_unary("/tests.Who/Am")(b"") == (b"ann" if mutual else b"")
+        assert await channel.unary_unary("/tests.IdentityService/Am")(b"") == (b"ann" if mutual else b"")
 
 
 @on_both_loops
 @pytest.mark.parametrize("mutual", [False, True])
 async def test_our_channel_talks_to_grpcio(authority, mutual):
-    made, shown = authority.replica(0, ["localhost"]), authority.client("ann")
+    issued, client_files = authority.replica(0, ["localhost"]), authority.client("ann")
     server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-    server.add_generic_rpc_handlers((Who().handler,))
-    pairs = [(made.key.read_bytes(), made.certificate.read_bytes())]
-    credentials = grpc.ssl_server_credentials(pairs, made.authority.read_bytes(), mutual)
+    server.add_generic_rpc_handlers((IdentityService().handler,))
+    pairs = [(issued.key.read_bytes(), issued.certificate.read_bytes())]
+    credentials = grpc.ssl_server_credentials(pairs, issued.authority.read_bytes(), mutual)
     port = server.add_secure_port("localhost:0", credentials)
     await server.start()
-    channel = Channel(f"localhost:{port}", files(shown) if mutual else TlsFiles(authority=str(shown.authority)))
-    assert await channel.unary("/tests.Who/Am", b"") == (b"ann" if mutual else b"")
+    channel = Channel(
+        f"localhost:{port}", files(client_files) if mutual else TlsFiles(authority=str(client_files.authority))
+    )
+    assert await channel.unary("/tests.IdentityService/Am", b"") == (b"ann" if mutual else b"")
     await channel.close()
     await server.stop(None)
 
 
 @on_both_loops
-async def test_who_shows_no_certificate_or_a_strangers_is_refused(authority, tmp_path):
+async def test_a_missing_or_untrusted_client_certificate_is_rejected(authority, tmp_path):
     stranger = CertificateAuthority(tmp_path).client("eve")
     known = str(authority.client("ann").authority)
-    shown = TlsFiles(certificate=str(stranger.certificate), key=str(stranger.key), authority=known)
+    client_files = TlsFiles(certificate=str(stranger.certificate), key=str(stranger.key), authority=known)
     async with serving(files(authority.replica(0, ["localhost"]))) as address:
-        for tls in (TlsFiles(authority=known), shown):
+        for tls in (TlsFiles(authority=known), client_files):
             channel = Channel(address, tls)
             with pytest.raises(RpcError, match=r"unavailable|unauthenticated"):
-                await channel.unary("/tests.Who/Am", b"")
+                await channel.unary("/tests.IdentityService/Am", b"")
             await channel.close()
 
 
 @on_both_loops
 async def test_a_clients_certificate_cannot_serve(authority):
-    poser = authority.client("ann")
-    async with serving(files(poser)) as address:
+    impostor = authority.client("ann")
+    async with serving(files(impostor)) as address:
         channel = Channel(address, files(authority.client("bob")), name="ann")
         with pytest.raises(RpcError, match="purpose"):
-            await channel.unary("/tests.Who/Am", b"")
+            await channel.unary("/tests.IdentityService/Am", b"")
         await channel.close()
 
 
 @on_both_loops
-async def test_both_sides_say_so_when_only_one_speaks_tls(authority):
+async def test_calls_fail_when_only_one_side_uses_tls(authority):
     tls = files(authority.replica(0, ["localhost"]))
     async with serving(tls) as secured, serving(None) as plain:
         for address, client in ((secured, None), (plain, files(authority.client("ann")))):
             channel = Channel(address, client)
             with pytest.raises(RpcError, match=r"unavailable|unauthenticated"):
-                await channel.unary("/tests.Who/Am", b"")
+                await channel.unary("/tests.IdentityService/Am", b"")
             await channel.close()
 
 
@@ -160,7 +162,7 @@ async def test_renewed_files_are_used_for_the_next_connection(tmp_path):
     mine = CertificateAuthority(tmp_path)
     tls = files(mine.replica(0, ["localhost"]), mutual=False)
 
-    async def shown(address):
+    async def presented_serial(address):
         context = ssl.create_default_context(cafile=tmp_path / "authority.pem")
         host, _, port = address.partition(":")
 
@@ -174,13 +176,13 @@ async def test_renewed_files_are_used_for_the_next_connection(tmp_path):
         return await asyncio.to_thread(connect)
 
     async with serving(tls) as address:
-        first = await shown(address)
-        assert await shown(address) == first
+        first = await presented_serial(address)
+        assert await presented_serial(address) == first
         mine.replica(0, ["localhost"], renew=True)
-        second = await shown(address)
+        second = await presented_serial(address)
         assert second != first
         (tmp_path / "replica-0.pem").write_text("half a certifi")
-        assert await shown(address) == second, "files that cannot be used change nothing"
+        assert await presented_serial(address) == second, "files that cannot be used change nothing"
 
 
 @on_both_loops

@@ -1,4 +1,4 @@
-"""What is too much, too large or already taken is refused in words, and nobody else is held up."""
+"""Transport limits: oversized messages, full queues and unavailable addresses."""
 
 import asyncio
 import subprocess
@@ -8,11 +8,11 @@ import pytest
 
 from replica.transport import AddressUnavailable, MessageTooLarge, bind, create_server
 from replica.transport.bounds import MESSAGE_BYTES_MAX
-from tests.support.transports import Party, eventually, running
+from tests.support.transports import Peer, eventually, running
 
 
-async def test_the_largest_message_passes_and_one_byte_more_is_refused_to_everybody():
-    one, two = Party(1), Party(2)
+async def test_the_largest_message_is_delivered_and_one_byte_more_is_rejected():
+    one, two = Peer(1), Peer(2)
     async with running(one, two):
         with pytest.raises(MessageTooLarge, match=f"{MESSAGE_BYTES_MAX + 1} bytes .* {MESSAGE_BYTES_MAX}"):
             one.transport.send((2,), bytes(MESSAGE_BYTES_MAX + 1))
@@ -23,7 +23,7 @@ async def test_the_largest_message_passes_and_one_byte_more_is_refused_to_everyb
 
 
 async def test_frames_of_many_large_messages_stay_below_the_limit():
-    one, two = Party(1), Party(2)
+    one, two = Peer(1), Peer(2)
     async with running(one, two):
         for number in range(10):
             one.transport.send((2,), bytes([number]) * 1_500_000)
@@ -31,9 +31,9 @@ async def test_frames_of_many_large_messages_stay_below_the_limit():
         assert [message[0] for message in two.host.messages] == list(range(10))
 
 
-async def test_a_peer_that_does_not_keep_up_loses_messages_and_holds_up_nobody():
-    one, two, three = parties = [Party(replica) for replica in (1, 2, 3)]
-    async with running(*parties):
+async def test_a_slow_peer_loses_messages_without_delaying_others():
+    one, two, three = nodes = [Peer(replica) for replica in (1, 2, 3)]
+    async with running(*nodes):
         two.host.gate = asyncio.Event()
         counters = one.transport.peers()[2].counters
         sent = 0
@@ -44,7 +44,7 @@ async def test_a_peer_that_does_not_keep_up_loses_messages_and_holds_up_nobody()
         assert one.transport.peers()[2].queued_messages <= 16
         assert not one.transport.peers()[3].counters.dropped_full
         await eventually(lambda: not one.transport.unsent)
-        assert one.transport.peers()[2].queued_messages, "nobody waits for a link that is stuck"
+        assert one.transport.peers()[2].queued_messages, "a stuck link does not count as unsent"
         two.host.gate.set()
         lost = counters.dropped_full
         await two.host.until(lambda: len(two.host.messages) == sent - lost)
@@ -52,7 +52,7 @@ async def test_a_peer_that_does_not_keep_up_loses_messages_and_holds_up_nobody()
 
 async def test_a_queue_is_bounded_in_messages_too(monkeypatch):
     monkeypatch.setattr("replica.transport.links.QUEUE_MESSAGES_MAX", 10)
-    one, two = Party(1), Party(2)
+    one, two = Peer(1), Peer(2)
     async with running(one, two):
         for number in range(15):
             one.transport.send((2,), b"%d" % number)
@@ -62,7 +62,7 @@ async def test_a_queue_is_bounded_in_messages_too(monkeypatch):
 
 
 async def test_a_port_in_use_is_refused_in_one_line():
-    one, two = Party(1), Party(2)
+    one, two = Peer(1), Peer(2)
     async with running(one, connected=False):
         two.transport = two.make(one.address)
         with pytest.raises(AddressUnavailable) as refused:
@@ -85,8 +85,8 @@ async def test_a_port_that_is_taken_at_the_last_moment_is_not_shared(monkeypatch
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "127.0.0.1:", "127.0.0.1:99999", ":80", "nowhere.invalid:1"])
-async def test_an_address_that_cannot_be_is_refused_in_words(address):
-    one = Party(1)
+async def test_an_invalid_address_is_rejected(address):
+    one = Peer(1)
     one.transport = one.make(address)
     with pytest.raises(AddressUnavailable, match="cannot listen on"):
         await one.transport.start()
@@ -115,8 +115,8 @@ asyncio.run(main())
     assert done.stderr == ""
 
 
-async def test_messages_to_a_peer_that_is_unknown_or_away_are_dropped_in_silence():
-    one = Party(1)
+async def test_messages_to_an_unknown_or_unreachable_peer_are_dropped():
+    one = Peer(1)
     async with running(one, connected=False):
         one.transport.set_peers({2: "127.0.0.1:1"})
         one.transport.send((2, 99), b"was not sent")

@@ -1,4 +1,4 @@
-"""Snapshots from one transport to another."""
+"""Snapshot transfer and learner catch-up between two transports."""
 
 import asyncio
 import threading
@@ -17,7 +17,7 @@ from replica.transport import (
     create_server,
 )
 from replica.wire.typed import LearnChunk, PeerServicer, SnapshotChunk, add_peer_servicer
-from tests.support.transports import PATIENCE_S, Party, eventually, running
+from tests.support.transports import TIMEOUT_S, Peer, eventually, running
 
 CONTENT = bytes(range(256)) * 10_000
 """2.5 MB: several chunks."""
@@ -28,8 +28,8 @@ class Source:
 
     def __init__(self, content: bytes, *, total_bytes: int | None = None, error_at: int | None = None) -> None:
         self.total_bytes = len(content) if total_bytes is None else total_bytes
-        self.go_on = threading.Event()
-        self.go_on.set()
+        self.proceed = threading.Event()
+        self.proceed.set()
         self.closed = 0
         self.reads = 0
         self._content = content
@@ -38,7 +38,7 @@ class Source:
 
     def read(self, size: int, /) -> bytes:
         assert not self.closed
-        self.go_on.wait(PATIENCE_S)
+        self.proceed.wait(TIMEOUT_S)
         self.reads += 1
         if self._error_at is not None and self._at >= self._error_at:
             raise OSError(5, "Input/output error")
@@ -59,32 +59,32 @@ class Sink:
         return len(data)
 
 
-class Told:
-    """A lesson of a snapshot and some news."""
+class FakeCatchUpSource:
+    """Serves a snapshot, followed by a list of events."""
 
-    def __init__(self, source: Source, news: list[bytes | Exception]) -> None:
+    def __init__(self, source: Source, events: list[bytes | Exception]) -> None:
         self.snapshot = source
-        self.heard: list[int] = []
+        self.positions: list[int] = []
         self.closed = 0
-        self._news = news
+        self._events = events
 
     async def news(self) -> bytes | None:
-        if not self._news:
+        if not self._events:
             return None
-        told = self._news.pop(0)
-        if isinstance(told, Exception):
-            raise told
-        return told
+        event = self._events.pop(0)
+        if isinstance(event, Exception):
+            raise event
+        return event
 
     def applied(self, position: int, /) -> None:
-        self.heard.append(position)
+        self.positions.append(position)
 
     def close(self) -> None:
         self.closed += 1
 
 
-class Pupil:
-    """Counts what it is told, until it is told of the end."""
+class FakeLearner:
+    """Records events until it receives ``b"the end"``."""
 
     def __init__(self) -> None:
         self.taken: list[bytes] = []
@@ -92,14 +92,14 @@ class Pupil:
     async def begin(self, total_bytes: int, /) -> int:
         return total_bytes
 
-    async def take(self, news: bytes, /) -> int | None:
-        self.taken.append(news)
-        return None if news == b"the end" else len(self.taken)
+    async def take(self, event: bytes, /) -> int | None:
+        self.taken.append(event)
+        return None if event == b"the end" else len(self.taken)
 
 
 @pytest.fixture
 async def pair():
-    one, two = Party(1), Party(2)
+    one, two = Peer(1), Peer(2)
     async with running(one, two):
         yield one, two
 
@@ -122,7 +122,7 @@ async def test_an_empty_snapshot_is_a_snapshot(pair):
     assert two.host.queries[0].frontier == {"a": 1}
 
 
-async def test_a_refusal_says_why_and_whether_to_come_again(pair):
+async def test_a_refusal_has_a_reason_and_says_whether_to_retry(pair):
     one, two = pair
     with pytest.raises(SnapshotRefused, match="there is none") as refused:
         await one.transport.fetch_snapshot(2, frontier=7, epoch=1, sink=Sink())
@@ -140,7 +140,7 @@ async def test_a_refusal_says_why_and_whether_to_come_again(pair):
 async def test_another_cluster_gets_no_snapshot(pair):
     _, two = pair
     two.host.source = lambda _: Source(CONTENT)
-    stranger = Party(1, cluster="another")
+    stranger = Peer(1, cluster="another")
     async with running(stranger, connected=False):
         stranger.transport.set_peers({2: two.address})
         with pytest.raises(SnapshotRefused, match="cluster 'test'"):
@@ -157,7 +157,7 @@ async def test_a_source_that_fails_is_an_interruption_and_is_closed(pair):
     await eventually(lambda: source.closed == 1)
 
 
-async def test_a_snapshot_that_ends_early_is_never_taken_for_whole(pair):
+async def test_a_truncated_snapshot_is_an_interruption(pair):
     one, two = pair
     two.host.source = lambda _: Source(CONTENT, total_bytes=len(CONTENT) + 1)
     with pytest.raises(SnapshotInterrupted, match=f"{len(CONTENT)} of {len(CONTENT) + 1}"):
@@ -173,8 +173,8 @@ async def test_a_snapshot_that_ends_early_is_never_taken_for_whole(pair):
         ([], "ended after 0 bytes"),
     ],
 )
-async def test_a_peer_that_breaks_the_rules_has_sent_no_snapshot(chunks, complaint):
-    class Careless(PeerServicer):
+async def test_an_invalid_chunk_sequence_is_an_interruption(chunks, complaint):
+    class FaultyPeer(PeerServicer):
         async def Connect(self, request_iterator, context):  # noqa: N802 - the name is the contract's
             await context.abort(grpc.StatusCode.UNIMPLEMENTED)
             yield
@@ -189,29 +189,29 @@ async def test_a_peer_that_breaks_the_rules_has_sent_no_snapshot(chunks, complai
                 yield LearnChunk(snapshot=chunk)
 
     server = create_server()
-    add_peer_servicer(Careless(), server)
+    add_peer_servicer(FaultyPeer(), server)
     port = bind(server, "127.0.0.1:0")
     await server.start()
-    one = Party(1)
+    one = Peer(1)
     try:
         async with running(one, connected=False):
             one.transport.set_peers({2: f"127.0.0.1:{port}"})
             with pytest.raises(SnapshotInterrupted, match=complaint):
                 await one.transport.fetch_snapshot(2, frontier=0, epoch=1, sink=Sink())
             with pytest.raises(SnapshotInterrupted, match=complaint):
-                await one.transport.learn(2, sink=Sink(), learning=Pupil())
+                await one.transport.learn(2, sink=Sink(), learning=FakeLearner())
     finally:
         await server.stop(None)
 
 
-async def test_a_peer_that_falls_silent_is_given_up(pair):
+async def test_a_stalled_transfer_times_out(pair):
     one, two = pair
     source = Source(CONTENT)
-    source.go_on.clear()
+    source.proceed.clear()
     two.host.source = lambda _: source
     with pytest.raises(SnapshotInterrupted, match=r"nothing came for 0\.05 s"):
         await one.transport.fetch_snapshot(2, frontier=0, epoch=1, sink=Sink(), stall_s=0.05)
-    source.go_on.set()
+    source.proceed.set()
     await eventually(lambda: source.closed == 1)
 
 
@@ -243,7 +243,7 @@ async def test_a_cancelled_fetch_writes_nothing_afterwards(pair):
             self.calls += 1
             self.running = True
             written.set()
-            proceed.wait(PATIENCE_S)
+            proceed.wait(TIMEOUT_S)
             self.running = False
 
     sink = SlowSink()
@@ -260,11 +260,11 @@ async def test_a_cancelled_fetch_writes_nothing_afterwards(pair):
     await eventually(lambda: source.closed == 1)
 
 
-async def test_no_more_snapshots_are_served_at_once_than_declared(pair):
+async def test_concurrent_snapshot_transfers_are_limited(pair):
     one, two = pair
     sources = [Source(CONTENT), Source(CONTENT)]
     for source in sources:
-        source.go_on.clear()
+        source.proceed.clear()
     waiting = iter(sources)
     two.host.source = lambda _: next(waiting)
     sinks = [Sink(), Sink()]
@@ -274,7 +274,7 @@ async def test_no_more_snapshots_are_served_at_once_than_declared(pair):
         await one.transport.fetch_snapshot(2, frontier=0, epoch=1, sink=Sink())
     assert refused.value.busy
     for source in sources:
-        source.go_on.set()
+        source.proceed.set()
     assert await asyncio.gather(*fetches) == [len(CONTENT)] * 2
     assert [sink.content for sink in sinks] == [CONTENT] * 2
 
@@ -282,18 +282,18 @@ async def test_no_more_snapshots_are_served_at_once_than_declared(pair):
 async def test_messages_are_not_held_up_by_a_snapshot(pair):
     one, two = pair
     source = Source(CONTENT)
-    source.go_on.clear()
+    source.proceed.clear()
     two.host.source = lambda _: source
     fetch = asyncio.create_task(one.transport.fetch_snapshot(2, frontier=0, epoch=1, sink=Sink()))
     await eventually(lambda: two.host.queries)
     two.transport.send((1,), b"meanwhile")
     await one.host.until(lambda: one.host.messages == [b"meanwhile"])
     assert not fetch.done()
-    source.go_on.set()
+    source.proceed.set()
     await fetch
 
 
-async def test_a_slow_sink_holds_its_source_back(pair):
+async def test_a_slow_sink_applies_backpressure_to_its_source(pair):
     """Neither side holds a snapshot in memory: flow control reaches from the sink to the file."""
     one, two = pair
     chunk, chunks = 512 * 1024, 200
@@ -306,7 +306,7 @@ async def test_a_slow_sink_holds_its_source_back(pair):
 
         def write(self, data: bytes, /) -> None:
             first.set()
-            proceed.wait(PATIENCE_S)
+            proceed.wait(TIMEOUT_S)
             self.size += len(data)
 
     sink = SlowSink()
@@ -340,55 +340,55 @@ async def test_a_blocked_link_carries_no_snapshot(pair):
     assert await fetch == len(CONTENT)
 
 
-async def test_whoever_is_no_peer_is_not_asked(pair):
+async def test_fetching_from_an_unknown_peer_fails(pair):
     one, _ = pair
     with pytest.raises(SnapshotInterrupted, match="not one of the peers"):
         await one.transport.fetch_snapshot(9, frontier=0, epoch=1, sink=Sink())
 
 
-async def test_a_lesson_is_a_snapshot_and_what_follows_it_and_the_learner_says_how_far_it_is(pair):
+async def test_catch_up_streams_a_snapshot_then_events_and_the_learner_reports_progress(pair):
     one, two = pair
-    told = Told(Source(CONTENT), [b"first", b"", b"second", b"the end"])
-    two.host.lesson = lambda _: told
-    pupil, sink = Pupil(), Sink()
-    await one.transport.learn(2, sink=sink, learning=pupil)
+    sender = FakeCatchUpSource(Source(CONTENT), [b"first", b"", b"second", b"the end"])
+    two.host.catch_up = lambda _: sender
+    learner, sink = FakeLearner(), Sink()
+    await one.transport.learn(2, sink=sink, learning=learner)
     assert sink.content == CONTENT
-    assert pupil.taken == [b"first", b"second", b"the end"]
-    await eventually(lambda: told.closed == 1)
-    assert told.snapshot.closed == 1
-    assert set(told.heard) <= {len(CONTENT), 1, 2}
+    assert learner.taken == [b"first", b"second", b"the end"]
+    await eventually(lambda: sender.closed == 1)
+    assert sender.snapshot.closed == 1
+    assert set(sender.positions) <= {len(CONTENT), 1, 2}
 
 
-@pytest.mark.parametrize("news", [[b"first"], [SnapshotUnserved("it was given up", busy=True)]])
-async def test_a_lesson_that_ends_early_is_an_error(pair, news, monkeypatch):
+@pytest.mark.parametrize("events", [[b"first"], [SnapshotUnserved("it was given up", busy=True)]])
+async def test_a_catch_up_that_ends_early_is_an_error(pair, events, monkeypatch):
     monkeypatch.setattr("replica.transport.snapshots.LEARNER_CLOSE_TIMEOUT_S", 0.1)
     one, two = pair
-    told = Told(Source(CONTENT), news)
-    two.host.lesson = lambda _: told
-    # Why it ended is lost where the learner was about to say something.
+    sender = FakeCatchUpSource(Source(CONTENT), events)
+    two.host.catch_up = lambda _: sender
+    # The reason is lost if the learner was about to send.
     with pytest.raises(SnapshotError):
-        await one.transport.learn(2, sink=Sink(), learning=Pupil())
-    await eventually(lambda: told.closed == 1)
+        await one.transport.learn(2, sink=Sink(), learning=FakeLearner())
+    await eventually(lambda: sender.closed == 1)
 
 
-async def test_a_lesson_that_is_over_before_a_slow_learner_has_taken_it_is_an_error(pair, monkeypatch):
+async def test_a_catch_up_that_closes_before_a_slow_learner_finishes_is_an_error(pair, monkeypatch):
     monkeypatch.setattr("replica.transport.snapshots.LEARNER_CLOSE_TIMEOUT_S", 0)
     one, two = pair
-    told = Told(Source(CONTENT), [b"first"])
-    two.host.lesson = lambda _: told
+    sender = FakeCatchUpSource(Source(CONTENT), [b"first"])
+    two.host.catch_up = lambda _: sender
 
-    class Slow(Pupil):
-        async def take(self, news: bytes, /) -> int | None:
-            await eventually(lambda: told.closed == 1)
+    class Slow(FakeLearner):
+        async def take(self, event: bytes, /) -> int | None:
+            await eventually(lambda: sender.closed == 1)
             for _ in range(100):
                 await asyncio.sleep(0)  # the end arrives
-            return await super().take(news)
+            return await super().take(event)
 
     with pytest.raises(SnapshotInterrupted, match="the catch-up stream has ended"):
         await one.transport.learn(2, sink=Sink(), learning=Slow())
 
 
-async def test_who_is_not_to_be_taught_is_refused(pair):
+async def test_a_host_can_refuse_a_catch_up(pair):
     one, _ = pair
-    with pytest.raises(SnapshotRefused, match="nothing is taught here"):
-        await one.transport.learn(2, sink=Sink(), learning=Pupil())
+    with pytest.raises(SnapshotRefused, match="catch-up is not served"):
+        await one.transport.learn(2, sink=Sink(), learning=FakeLearner())

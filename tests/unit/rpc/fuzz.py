@@ -1,8 +1,8 @@
-"""Random and mutated bytes for the gRPC engine, from a seed: ``python -m tests.unit.rpc.fuzz --inputs 100000``.
+"""Seeded fuzzer for the gRPC engine: ``python -m tests.unit.rpc.fuzz --inputs 100000``.
 
-An input is what a client or a server might say on one connection, with frames changed, cut off, repeated or made up,
-in pieces of any size. Whatever it is, no exception leaves the connection, only whole frames are sent, every call that
-began is told its end once, and nothing is kept when the connection is lost.
+An input is the byte stream of one connection, with mutated, truncated, repeated or random frames, delivered in chunks
+of any size. For every input: no exception escapes, only whole frames are sent, each call ends at most once, and nothing
+stays buffered after the connection is lost.
 """
 
 from __future__ import annotations
@@ -15,111 +15,111 @@ import zlib
 from replica.rpc import frames
 from replica.rpc.frames import END_HEADERS, END_STREAM, PADDED, PREFACE, frame
 
-from .machines import Echo, End, Recorder, data, headers, message, request
+from .endpoints import Echo, Endpoint, Recorder, data, headers, message, request
 
 FRAMES_MAX = 40
 CALLS = 3
-"""That a client has begun."""
+"""The number of calls that a client under test starts."""
 
 KINDS = 12
-"""Two more than there are."""
+"""The ten frame types, plus two unknown ones."""
 
-ANSWER = ((":status", "200"), ("content-type", "application/grpc"))
+RESPONSE_HEADERS = ((":status", "200"), ("content-type", "application/grpc"))
 
 
-class Drawn:
-    """Draws what is said: sense, with more or less nonsense in it."""
+class InputGenerator:
+    """Generates valid traffic with a random rate of corruption."""
 
     def __init__(self, seed: int, *, client: bool) -> None:
         self.random = random.Random(seed)
         self.client = client
-        """Is it said to a client?"""
-        self.nonsense = self.random.choice([0.0, 0.02, 0.2])
+        """Whether the input is for a client."""
+        self.corruption = self.random.choice([0.0, 0.02, 0.2])
         self.begun = 0
         """Calls so far."""
 
     def stream(self) -> int:
-        """One that may be open, mostly."""
-        if self.random.random() < self.nonsense:
+        """Return a stream identifier, usually of an open stream."""
+        if self.random.random() < self.corruption:
             return self.random.choice([0, 2, 99, (1 << 31) - 1])
         return 2 * self.random.randrange(CALLS if self.client else max(1, self.begun)) + 1
 
     def payload(self) -> bytes:
-        """Of a DATA frame."""
-        drawn = self.random
-        body = drawn.randbytes(int(drawn.expovariate(1 / 50)))
-        if drawn.random() >= self.nonsense:
-            return message(body) * drawn.randrange(1, 4)
-        match drawn.randrange(4):
+        """Return the payload of a DATA frame."""
+        rng = self.random
+        body = rng.randbytes(int(rng.expovariate(1 / 50)))
+        if rng.random() >= self.corruption:
+            return message(body) * rng.randrange(1, 4)
+        match rng.randrange(4):
             case 0:
                 return body
             case 1:
                 return message(zlib.compress(body), 1)
             case 2:
-                return frames.MESSAGE_HEAD.pack(drawn.choice([0, 0, 1, 7]), drawn.choice([0, 9, 1 << 22, 1 << 31]))
+                return frames.MESSAGE_PREFIX.pack(rng.choice([0, 0, 1, 7]), rng.choice([0, 9, 1 << 22, 1 << 31]))
             case _:
-                return message(body)[: drawn.randrange(9)]
+                return message(body)[: rng.randrange(9)]
 
     def begin(self) -> bytes:
-        """A call, or the answer to one."""
-        drawn = self.random
+        """Return request or response headers."""
+        rng = self.random
         if self.client:
-            flags = drawn.choice([0, 0, END_STREAM])
+            flags = rng.choice([0, 0, END_STREAM])
             return headers(
-                self.stream(), *ANSWER, *([("grpc-status", "0")] if flags else ()), flags=flags | END_HEADERS
+                self.stream(), *RESPONSE_HEADERS, *([("grpc-status", "0")] if flags else ()), flags=flags | END_HEADERS
             )
         self.begun += 1
-        return request(2 * self.begun - 1, drawn.choice([0, 0, 0, END_STREAM]) | END_HEADERS)
+        return request(2 * self.begun - 1, rng.choice([0, 0, 0, END_STREAM]) | END_HEADERS)
 
     def frame(self) -> bytes:
-        """One that the other side might send, or none."""
-        drawn = self.random
-        if drawn.random() < self.nonsense:
-            flags = drawn.choice([0, END_STREAM, PADDED, 0xFF, END_STREAM | END_HEADERS])
-            return frame(drawn.randrange(KINDS), flags, self.stream(), drawn.randbytes(drawn.choice([0, 4, 5, 8, 40])))
-        match drawn.randrange(12) if self.client or self.begun else 0:
+        """Return a frame, usually a valid one."""
+        rng = self.random
+        if rng.random() < self.corruption:
+            flags = rng.choice([0, END_STREAM, PADDED, 0xFF, END_STREAM | END_HEADERS])
+            return frame(rng.randrange(KINDS), flags, self.stream(), rng.randbytes(rng.choice([0, 4, 5, 8, 40])))
+        match rng.randrange(12) if self.client or self.begun else 0:
             case 0 | 1 | 2:
                 return self.begin()
             case 3 | 4 | 5 | 6:
-                return data(self.stream(), self.payload(), drawn.choice([0, 0, 0, END_STREAM]))
+                return data(self.stream(), self.payload(), rng.choice([0, 0, 0, END_STREAM]))
             case 7:
-                size = drawn.choice([0, 1, 100, 1 << 14, 1 << 20])
+                size = rng.choice([0, 1, 100, 1 << 14, 1 << 20])
                 return frames.settings({frames.INITIAL_WINDOW_SIZE: size})
             case 8 | 9:
-                amount = frames.number(drawn.choice([1, 10, 1000]))
-                return frame(frames.WINDOW_UPDATE, 0, drawn.choice([0, self.stream()]), amount)
+                amount = frames.number(rng.choice([1, 10, 1000]))
+                return frame(frames.WINDOW_UPDATE, 0, rng.choice([0, self.stream()]), amount)
             case 10:
-                return frame(frames.RST_STREAM, 0, self.stream(), frames.number(drawn.choice([0, 8, 77])))
+                return frame(frames.RST_STREAM, 0, self.stream(), frames.number(rng.choice([0, 8, 77])))
             case _:
-                return frame(frames.PING, drawn.randrange(2), 0, drawn.randbytes(8))
+                return frame(frames.PING, rng.randrange(2), 0, rng.randbytes(8))
 
-    def said(self) -> bytes:
-        """All of a connection."""
-        drawn = self.random
+    def wire(self) -> bytes:
+        """Return the whole input."""
+        rng = self.random
         made = bytearray(b"" if self.client else PREFACE)
-        made += frames.settings(drawn.choice([{}, {frames.INITIAL_WINDOW_SIZE: 7}]))
-        for _ in range(drawn.randrange(FRAMES_MAX)):
+        made += frames.settings(rng.choice([{}, {frames.INITIAL_WINDOW_SIZE: 7}]))
+        for _ in range(rng.randrange(FRAMES_MAX)):
             made += self.frame()
-        if drawn.random() < 0.1:
-            made += frame(frames.GOAWAY, 0, 0, frames.number(drawn.randrange(9)) + frames.number(0) + b"bye")
-        while drawn.random() < 5 * self.nonsense:
-            self.nonsense /= 2
-            at = drawn.randrange(len(made))
-            match drawn.randrange(3):
+        if rng.random() < 0.1:
+            made += frame(frames.GOAWAY, 0, 0, frames.number(rng.randrange(9)) + frames.number(0) + b"bye")
+        while rng.random() < 5 * self.corruption:
+            self.corruption /= 2
+            at = rng.randrange(len(made))
+            match rng.randrange(3):
                 case 0:
-                    made[at] = drawn.randrange(256)
+                    made[at] = rng.randrange(256)
                 case 1:
-                    del made[at : at + drawn.randrange(1, 9)]
+                    del made[at : at + rng.randrange(1, 9)]
                 case _:
-                    made[at:at] = drawn.randbytes(drawn.randrange(1, 9))
+                    made[at:at] = rng.randbytes(rng.randrange(1, 9))
         return bytes(made)
 
 
-def stands(seed: int) -> None:
-    """One input. Raises `AssertionError`, or whatever leaves the connection."""
+def check_input(seed: int) -> None:
+    """Feed one input to a connection and assert the invariants."""
     client = seed % 3 == 0
-    drawn = Drawn(seed, client=client)
-    end = End(client=client, receiver=drawn.random.choice([Echo, Recorder]))
+    generator = InputGenerator(seed, client=client)
+    end = Endpoint(client=client, receiver=generator.random.choice([Echo, Recorder]))
     end.connection.open()
     receivers = end.receivers
     if client:
@@ -127,41 +127,38 @@ def stands(seed: int) -> None:
             stream, receiver = end.call()
             receivers.append(receiver)
             stream.send(b"request")
-            if drawn.random.random() < 0.5:
+            if generator.random.random() < 0.5:
                 stream.half_close()
-            if drawn.random.random() < 0.2:
+            if generator.random.random() < 0.2:
                 stream.pause()
-    said, at = drawn.said(), 0
-    while at < len(said):
-        size = drawn.random.choice([1, 9, 100, 1 << 16])
-        end.connection.receive(said[at : at + size])
+    wire, at = generator.wire(), 0
+    while at < len(wire):
+        size = generator.random.choice([1, 9, 100, 1 << 16])
+        end.connection.receive(wire[at : at + size])
         at += size
     end.take()
     connection = end.connection
-    connection.lose("the input is over")
+    connection.terminate("the input is over")
     for receiver in receivers:
         assert receiver.stream.done
         receiver.stream.cancel()
         endings = [event for event in receiver.events if event[0] == "ended"]
         assert len(endings) <= 1, receiver.events
         assert not endings or receiver.events[-1] is endings[0], receiver.events
-    assert (connection.calls, connection.unsent, connection.kept) == (0, 0, 0)
+    assert (connection.calls, connection.unsent, connection.buffered) == (0, 0, 0)
 
 
 def main() -> int:
-    """Run the program."""
     parser = argparse.ArgumentParser(prog="python -m tests.unit.rpc.fuzz", description=__doc__.partition("\n")[0])
     parser.add_argument("--inputs", type=int, default=100_000)
     parser.add_argument("--seed", type=int, default=1)
     arguments = parser.parse_args()
     for seed in range(arguments.seed, arguments.seed + arguments.inputs):
         try:
-            stands(seed)
+            check_input(seed)
         except Exception as error:
-            raise AssertionError(f"the engine did not stand the input of seed {seed}") from error
-    sys.stdout.write(
-        f"{arguments.inputs:8d}  connections of the gRPC engine, from seed {arguments.seed}: it stood them\n"
-    )
+            raise AssertionError(f"the engine failed on the input of seed {seed}") from error
+    sys.stdout.write(f"{arguments.inputs:8d}  connections of the gRPC engine, from seed {arguments.seed}: passed\n")
     return 0
 
 

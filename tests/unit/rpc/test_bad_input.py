@@ -1,4 +1,4 @@
-"""What a peer must not send: an error of a call ends the call alone, an error of the connection the connection."""
+"""Invalid HTTP/2 and gRPC input: stream errors end one call, connection errors end the connection."""
 
 import zlib
 
@@ -6,14 +6,14 @@ import pytest
 from hpack import Encoder
 
 from replica.rpc import Status, bounds, frames
-from replica.rpc.frames import ACK, END_HEADERS, END_STREAM, PADDED, PREFACE, Code, frame, number
+from replica.rpc.frames import ACK, END_HEADERS, END_STREAM, PADDED, PREFACE, ErrorCode, frame, number
 
-from .machines import (
+from .endpoints import (
     BLOCK,
     Echo,
-    End,
+    Endpoint,
     data,
-    farewell,
+    goaway_code,
     headers,
     message,
     opened,
@@ -30,152 +30,155 @@ FIELDS = (
     ("content-type", "application/grpc"),
 )
 
-OF_THE_CONNECTION = {
+CONNECTION_ERRORS = {
     "a frame that is too large": (
-        frames.HEAD.pack(0x1000, 1, frames.DATA, 0, 1) + bytes(100),
-        Code.FRAME_SIZE_ERROR,
+        frames.FRAME_HEADER.pack(0x1000, 1, frames.DATA, 0, 1) + bytes(100),
+        ErrorCode.FRAME_SIZE_ERROR,
     ),
-    "a ping that is too large": (frames.HEAD.pack(0x40, 1, frames.PING, 0, 0) + bytes(100), Code.ENHANCE_YOUR_CALM),
+    "a ping that is too large": (
+        frames.FRAME_HEADER.pack(0x40, 1, frames.PING, 0, 0) + bytes(100),
+        ErrorCode.ENHANCE_YOUR_CALM,
+    ),
     "a header block that is too large": (
-        frames.HEAD.pack(0x100, 1, frames.HEADERS, 0, 1) + bytes(100),
-        Code.ENHANCE_YOUR_CALM,
+        frames.FRAME_HEADER.pack(0x100, 1, frames.HEADERS, 0, 1) + bytes(100),
+        ErrorCode.ENHANCE_YOUR_CALM,
     ),
-    "a header block without end": (
+    "too many CONTINUATION frames": (
         frame(frames.HEADERS, 0, 3, BLOCK) + frame(frames.CONTINUATION, 0, 3, bytes(100)) * bounds.CONTINUATIONS_MAX,
-        Code.ENHANCE_YOUR_CALM,
+        ErrorCode.ENHANCE_YOUR_CALM,
     ),
-    "headers that say too much of what depends on each other": (
+    "an oversized header list that uses the dynamic table": (
         frame(frames.HEADERS, END_HEADERS, 3, Encoder().encode([("x", "y" * 4000)] * 9)),
-        Code.ENHANCE_YOUR_CALM,
+        ErrorCode.ENHANCE_YOUR_CALM,
     ),
-    "headers that do not decode": (frame(frames.HEADERS, END_HEADERS, 3, b"\xff" * 9), Code.COMPRESSION_ERROR),
-    "another frame within a header block": (frame(frames.HEADERS, 0, 3, BLOCK) + data(1), Code.PROTOCOL_ERROR),
+    "headers that do not decode": (frame(frames.HEADERS, END_HEADERS, 3, b"\xff" * 9), ErrorCode.COMPRESSION_ERROR),
+    "another frame within a header block": (frame(frames.HEADERS, 0, 3, BLOCK) + data(1), ErrorCode.PROTOCOL_ERROR),
     "another call's continuation": (
         frame(frames.HEADERS, 0, 3, BLOCK) + frame(frames.CONTINUATION, END_HEADERS, 5),
-        Code.PROTOCOL_ERROR,
+        ErrorCode.PROTOCOL_ERROR,
     ),
-    "a continuation of nothing": (frame(frames.CONTINUATION, END_HEADERS, 3, BLOCK), Code.PROTOCOL_ERROR),
-    "headers on stream 0": (request(0), Code.PROTOCOL_ERROR),
-    "a call with the number of a server": (request(4), Code.PROTOCOL_ERROR),
-    "data on stream 0": (data(0), Code.PROTOCOL_ERROR),
-    "data of a call that was never begun": (data(9, b"x"), Code.PROTOCOL_ERROR),
-    "padding as long as the frame": (data(1, b"\x05abcd", PADDED), Code.PROTOCOL_ERROR),
+    "CONTINUATION without HEADERS": (frame(frames.CONTINUATION, END_HEADERS, 3, BLOCK), ErrorCode.PROTOCOL_ERROR),
+    "headers on stream 0": (request(0), ErrorCode.PROTOCOL_ERROR),
+    "an even stream identifier": (request(4), ErrorCode.PROTOCOL_ERROR),
+    "data on stream 0": (data(0), ErrorCode.PROTOCOL_ERROR),
+    "data on an idle stream": (data(9, b"x"), ErrorCode.PROTOCOL_ERROR),
+    "padding as long as the frame": (data(1, b"\x05abcd", PADDED), ErrorCode.PROTOCOL_ERROR),
     "headers with too much padding": (
         frame(frames.HEADERS, END_HEADERS | PADDED, 3, b"\xff" + BLOCK),
-        Code.PROTOCOL_ERROR,
+        ErrorCode.PROTOCOL_ERROR,
     ),
     "headers that depend on themselves": (
         frame(frames.HEADERS, END_HEADERS | frames.WITH_PRIORITY, 3, number(3) + b"\x00" + BLOCK),
-        Code.PROTOCOL_ERROR,
+        ErrorCode.PROTOCOL_ERROR,
     ),
-    "a reset of a call that was never begun": (frame(frames.RST_STREAM, 0, 9, number(8)), Code.PROTOCOL_ERROR),
-    "a reset of the connection": (frame(frames.RST_STREAM, 0, 0, number(8)), Code.PROTOCOL_ERROR),
-    "a short reset": (frame(frames.RST_STREAM, 0, 1, b"123"), Code.FRAME_SIZE_ERROR),
-    "a promise": (frame(frames.PUSH_PROMISE, END_HEADERS, 1, number(2) + BLOCK), Code.PROTOCOL_ERROR),
-    "a short ping": (frame(frames.PING, 0, 0, b"1234567"), Code.FRAME_SIZE_ERROR),
-    "a ping of a call": (frame(frames.PING, 0, 1, b"12345678"), Code.PROTOCOL_ERROR),
-    "settings of a call": (frame(frames.SETTINGS, 0, 1), Code.PROTOCOL_ERROR),
-    "settings cut off": (frame(frames.SETTINGS, 0, 0, b"12345"), Code.FRAME_SIZE_ERROR),
-    "settings acknowledged with more": (frame(frames.SETTINGS, ACK, 0, b"123456"), Code.FRAME_SIZE_ERROR),
+    "a reset on an idle stream": (frame(frames.RST_STREAM, 0, 9, number(8)), ErrorCode.PROTOCOL_ERROR),
+    "a reset of the connection": (frame(frames.RST_STREAM, 0, 0, number(8)), ErrorCode.PROTOCOL_ERROR),
+    "a short reset": (frame(frames.RST_STREAM, 0, 1, b"123"), ErrorCode.FRAME_SIZE_ERROR),
+    "PUSH_PROMISE": (frame(frames.PUSH_PROMISE, END_HEADERS, 1, number(2) + BLOCK), ErrorCode.PROTOCOL_ERROR),
+    "a short ping": (frame(frames.PING, 0, 0, b"1234567"), ErrorCode.FRAME_SIZE_ERROR),
+    "PING on a stream": (frame(frames.PING, 0, 1, b"12345678"), ErrorCode.PROTOCOL_ERROR),
+    "SETTINGS on a stream": (frame(frames.SETTINGS, 0, 1), ErrorCode.PROTOCOL_ERROR),
+    "truncated SETTINGS": (frame(frames.SETTINGS, 0, 0, b"12345"), ErrorCode.FRAME_SIZE_ERROR),
+    "SETTINGS ACK with a payload": (frame(frames.SETTINGS, ACK, 0, b"123456"), ErrorCode.FRAME_SIZE_ERROR),
     "a window that is too large": (
         frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 31}),
-        Code.FLOW_CONTROL_ERROR,
+        ErrorCode.FLOW_CONTROL_ERROR,
     ),
-    "a frame size that is too small": (frames.settings({frames.MAX_FRAME_SIZE: 100}), Code.PROTOCOL_ERROR),
-    "promises allowed twice": (frames.settings({frames.ENABLE_PUSH: 2}), Code.PROTOCOL_ERROR),
-    "a window that grows by nothing": (frame(frames.WINDOW_UPDATE, 0, 0, number(0)), Code.PROTOCOL_ERROR),
-    "a window that grows too far": (
+    "a frame size that is too small": (frames.settings({frames.MAX_FRAME_SIZE: 100}), ErrorCode.PROTOCOL_ERROR),
+    "invalid ENABLE_PUSH": (frames.settings({frames.ENABLE_PUSH: 2}), ErrorCode.PROTOCOL_ERROR),
+    "a zero window increment": (frame(frames.WINDOW_UPDATE, 0, 0, number(0)), ErrorCode.PROTOCOL_ERROR),
+    "window overflow": (
         frame(frames.WINDOW_UPDATE, 0, 0, number(frames.WINDOW_MAX)),
-        Code.FLOW_CONTROL_ERROR,
+        ErrorCode.FLOW_CONTROL_ERROR,
     ),
-    "a short window": (frame(frames.WINDOW_UPDATE, 0, 0, b"123"), Code.FRAME_SIZE_ERROR),
-    "a window of a call that was never begun": (frame(frames.WINDOW_UPDATE, 0, 9, number(1)), Code.PROTOCOL_ERROR),
-    "a priority of nothing": (frame(frames.PRIORITY, 0, 0, bytes(5)), Code.PROTOCOL_ERROR),
-    "a long priority": (frame(frames.PRIORITY, 0, 1, bytes(6)), Code.FRAME_SIZE_ERROR),
-    "a farewell of a call": (frame(frames.GOAWAY, 0, 1, bytes(8)), Code.PROTOCOL_ERROR),
-    "a farewell cut off": (frame(frames.GOAWAY, 0, 0, bytes(7)), Code.FRAME_SIZE_ERROR),
+    "a short window": (frame(frames.WINDOW_UPDATE, 0, 0, b"123"), ErrorCode.FRAME_SIZE_ERROR),
+    "a window on an idle stream": (frame(frames.WINDOW_UPDATE, 0, 9, number(1)), ErrorCode.PROTOCOL_ERROR),
+    "PRIORITY on stream 0": (frame(frames.PRIORITY, 0, 0, bytes(5)), ErrorCode.PROTOCOL_ERROR),
+    "a long priority": (frame(frames.PRIORITY, 0, 1, bytes(6)), ErrorCode.FRAME_SIZE_ERROR),
+    "GOAWAY on a stream": (frame(frames.GOAWAY, 0, 1, bytes(8)), ErrorCode.PROTOCOL_ERROR),
+    "truncated GOAWAY": (frame(frames.GOAWAY, 0, 0, bytes(7)), ErrorCode.FRAME_SIZE_ERROR),
 }
 
 
-@pytest.mark.parametrize("case", OF_THE_CONNECTION)
-def test_an_error_of_the_connection_ends_it_with_its_code(case):
-    said, code = OF_THE_CONNECTION[case]
+@pytest.mark.parametrize("case", CONNECTION_ERRORS)
+def test_a_connection_error_sends_goaway_with_its_code(case):
+    wire, code = CONNECTION_ERRORS[case]
     server = opened()
-    server.hear(request(1))
-    assert farewell(server.hear(said)) is code
+    server.feed(request(1))
+    assert goaway_code(server.feed(wire)) is code
     assert server.connection.failure is not None
     assert server.receivers[0].events[0][:2] == ("ended", Status.CANCELLED)
     assert server.connection.calls == 0
-    assert not server.hear(request(11), frame(frames.PING, 0, 0, bytes(8))), "nothing is done after the end"
+    assert not server.feed(request(11), frame(frames.PING, 0, 0, bytes(8))), "nothing is done after the end"
 
 
-OF_A_CALL = {
+STREAM_ERRORS = {
     "a method of HTTP/1": headers(3, (":method", "PO ST\n"), *FIELDS[1:]),
     "no path": headers(3, *FIELDS[:2], *FIELDS[3:]),
     "a path twice": headers(3, *FIELDS[:3], *FIELDS[2:]),
     "a field of HTTP/1": headers(3, *FIELDS, ("connection", "close")),
     "a name in capitals": headers(3, *FIELDS, ("X-Name", "1")),
-    "a special field at the end": headers(3, *FIELDS[1:], FIELDS[0]),
-    "an unknown special field": headers(3, (":status", "200"), *FIELDS),
+    "a pseudo-header at the end": headers(3, *FIELDS[1:], FIELDS[0]),
+    "an unknown pseudo-header": headers(3, (":status", "200"), *FIELDS),
     "another te": headers(3, *FIELDS[:3], ("te", "gzip"), FIELDS[4]),
-    "a time without unit": headers(3, *FIELDS, ("grpc-timeout", "100")),
-    "a time with too many digits": headers(3, *FIELDS, ("grpc-timeout", "123456789S")),
+    "a timeout without unit": headers(3, *FIELDS, ("grpc-timeout", "100")),
+    "a timeout with too many digits": headers(3, *FIELDS, ("grpc-timeout", "123456789S")),
     "bytes that are not base64": headers(3, *FIELDS, ("x-bin", "?")),
-    "headers amid a request": request(3) + request(3),
-    "a window that grows by nothing": request(3) + frame(frames.WINDOW_UPDATE, 0, 3, number(0)),
+    "request trailers without END_STREAM": request(3) + request(3),
+    "a zero window increment": request(3) + frame(frames.WINDOW_UPDATE, 0, 3, number(0)),
 }
 
 
-@pytest.mark.parametrize("case", OF_A_CALL)
-def test_an_error_of_a_call_resets_it_and_no_other(case):
+@pytest.mark.parametrize("case", STREAM_ERRORS)
+def test_a_stream_error_resets_only_its_stream(case):
     server = opened(Echo)
-    server.hear(request(1))
-    assert resets(server.hear(OF_A_CALL[case])) == {3: Code.PROTOCOL_ERROR}
-    (answer,) = [each for each in server.hear(data(1, message(b"hi"))) if each.kind == frames.DATA]
+    server.feed(request(1))
+    assert resets(server.feed(STREAM_ERRORS[case])) == {3: ErrorCode.PROTOCOL_ERROR}
+    (answer,) = [each for each in server.feed(data(1, message(b"hi"))) if each.kind == frames.DATA]
     assert answer.payload == message(b"hi")
     assert server.connection.calls == 1
 
 
-def test_a_window_of_a_call_that_grows_too_far_resets_it():
+def test_a_stream_window_overflow_resets_the_stream():
     server = opened()
-    said = server.hear(request(1), request(3), frame(frames.WINDOW_UPDATE, 0, 3, number(frames.WINDOW_MAX)))
-    assert resets(said) == {3: Code.FLOW_CONTROL_ERROR}
+    wire = server.feed(request(1), request(3), frame(frames.WINDOW_UPDATE, 0, 3, number(frames.WINDOW_MAX)))
+    assert resets(wire) == {3: ErrorCode.FLOW_CONTROL_ERROR}
 
 
-def test_who_goes_on_after_its_end_is_told_that_the_call_is_closed():
+def test_data_after_end_stream_gets_stream_closed():
     server = opened()
-    assert resets(server.hear(request(1, END_HEADERS | END_STREAM), data(1, b"more"))) == {1: Code.STREAM_CLOSED}
+    assert resets(server.feed(request(1, END_HEADERS | END_STREAM), data(1, b"more"))) == {1: ErrorCode.STREAM_CLOSED}
     server = opened(Echo)
-    server.hear(request(1, END_HEADERS | END_STREAM))
-    assert resets(server.hear(data(1, b"more"))) == {1: Code.STREAM_CLOSED}
+    server.feed(request(1, END_HEADERS | END_STREAM))
+    assert resets(server.feed(data(1, b"more"))) == {1: ErrorCode.STREAM_CLOSED}
 
 
-def test_what_was_under_way_when_a_call_was_ended_is_no_offence():
+def test_frames_in_flight_after_a_reset_are_ignored():
     server = opened()
-    server.hear(request(1))
+    server.feed(request(1))
     server.receivers[0].stream.end(Status.ABORTED)
-    assert resets(server.take()) == {1: Code.NO_ERROR}
-    assert not server.hear(
+    assert resets(server.take()) == {1: ErrorCode.NO_ERROR}
+    assert not server.feed(
         data(1, message(b"late")), frame(frames.WINDOW_UPDATE, 0, 1, number(9)), data(1, b"", END_STREAM)
     )
 
 
 MESSAGES = {
-    "too large": (frames.MESSAGE_HEAD.pack(0, bounds.MESSAGE_BYTES_MAX + 1), Status.RESOURCE_EXHAUSTED),
+    "too large": (frames.MESSAGE_PREFIX.pack(0, bounds.MESSAGE_BYTES_MAX + 1), Status.RESOURCE_EXHAUSTED),
     "neither plain nor compressed": (message(b"x", 2), Status.INTERNAL),
-    "compressed without a word": (message(b"x", 1), Status.INTERNAL),
+    "compressed without grpc-encoding": (message(b"x", 1), Status.INTERNAL),
 }
 
 
 @pytest.mark.parametrize("case", MESSAGES)
-def test_a_message_that_is_not_taken_ends_its_call_with_a_status(case):
-    said, status = MESSAGES[case]
+def test_a_rejected_message_ends_its_call_with_a_status(case):
+    wire, status = MESSAGES[case]
     client, server = pair()
     client.call()
-    server.hear(bytes(client.sent))
+    server.feed(bytes(client.sent))
     client.sent.clear()
     receiver = server.receivers[0]
-    client.hear(*(frame(*each) for each in server.hear(data(1, said))))
+    client.feed(*(frame(*each) for each in server.feed(data(1, wire))))
     assert receiver.events[0][1] is status
     assert client.connection.calls == server.connection.calls == 0
 
@@ -188,41 +191,41 @@ def test_a_message_that_is_not_taken_ends_its_call_with_a_status(case):
         (zlib.compress(bytes(bounds.MESSAGE_BYTES_MAX + 1)), Status.RESOURCE_EXHAUSTED),
     ],
 )
-def test_a_compressed_message_is_unpacked_only_as_far_as_messages_may_be(packed, status):
+def test_an_invalid_or_oversized_compressed_message_ends_its_call(packed, status):
     server = opened()
-    server.hear(headers(1, *FIELDS, ("grpc-encoding", "gzip")), data(1, message(packed, 1)))
+    server.feed(headers(1, *FIELDS, ("grpc-encoding", "gzip")), data(1, message(packed, 1)))
     assert server.receivers[0].events[0][1] is status
     assert server.receivers[0].messages == []
 
 
 def test_a_request_that_ends_within_a_message_ends_with_a_status():
     server = opened()
-    server.hear(request(1), data(1, message(b"hello")[:-1], END_STREAM))
+    server.feed(request(1), data(1, message(b"hello")[:-1], END_STREAM))
     assert server.receivers[0].events == [("ended", Status.INTERNAL, "the request ended within a message", ())]
 
 
-@pytest.mark.parametrize("said", [b"GET / HTTP/1.1\r\n\r\n", PREFACE[:-1] + b"?", PREFACE + request(1)])
-def test_who_does_not_begin_as_http2_does_is_sent_away(said):
-    server = End()
-    assert farewell(server.hear(said)) is Code.PROTOCOL_ERROR
+@pytest.mark.parametrize("wire", [b"GET / HTTP/1.1\r\n\r\n", PREFACE[:-1] + b"?", PREFACE + request(1)])
+def test_an_invalid_preface_is_a_protocol_error(wire):
+    server = Endpoint()
+    assert goaway_code(server.feed(wire)) is ErrorCode.PROTOCOL_ERROR
 
 
-def test_headers_that_say_too_much_fail_their_call_alone():
+def test_oversized_headers_fail_only_their_call():
     server = opened(Echo)
-    found = server.hear(request(1), headers(3, *FIELDS, ("x", "y" * 20_000), flags=END_HEADERS | END_STREAM))
+    found = server.feed(request(1), headers(3, *FIELDS, ("x", "y" * 20_000), flags=END_HEADERS | END_STREAM))
     assert [(each.kind, each.stream) for each in found] == [(frames.HEADERS, 3), (frames.DATA, 3)]
     assert b"more than 16384 bytes" in found[1].payload
     assert server.connection.calls == 1
     client, _ = pair()
     (_, receiver), (_, other) = client.call(), client.call()
-    client.hear(headers(1, (":status", "200"), ("x", "y" * 20_000)))
+    client.feed(headers(1, (":status", "200"), ("x", "y" * 20_000)))
     assert receiver.events[0][1] is Status.RESOURCE_EXHAUSTED
     assert other.events == []
 
 
-def test_other_requests_get_an_answer_in_http():
+def test_non_grpc_requests_get_an_http_response():
     server = opened()
-    found = server.hear(headers(1, (":method", "GET"), *FIELDS[1:], flags=END_HEADERS | END_STREAM))
+    found = server.feed(headers(1, (":method", "GET"), *FIELDS[1:], flags=END_HEADERS | END_STREAM))
     assert [each.kind for each in found] == [frames.HEADERS, frames.DATA]
     assert b"gRPC" in found[1].payload
     assert server.connection.calls == 0
@@ -233,14 +236,14 @@ def test_other_requests_get_an_answer_in_http():
 
 
 def resetting(stream):
-    return request(stream) + frame(frames.RST_STREAM, 0, stream, number(Code.CANCEL))
+    return request(stream) + frame(frames.RST_STREAM, 0, stream, number(ErrorCode.CANCEL))
 
 
 FLOODS = {
     "calls that are reset at once": resetting,
     "pings": lambda _stream: frame(frames.PING, 0, 0, bytes(8)),
     "settings": lambda _stream: frames.settings({frames.INITIAL_WINDOW_SIZE: 9}),
-    "data that say nothing": lambda _stream: data(1),
+    "empty DATA frames": lambda _stream: data(1),
     "malformed calls": lambda stream: headers(stream, (":method", "POST")),
 }
 
@@ -248,57 +251,59 @@ FLOODS = {
 @pytest.mark.parametrize("flood", FLOODS)
 def test_a_flood_ends_the_connection(flood):
     server = opened()
-    server.hear(request(1))
-    said = []
+    server.feed(request(1))
+    wire = []
     for count in range(2 * bounds.CONTROL_FRAMES_MAX):
-        said += server.hear(FLOODS[flood](2 * count + 3))
+        wire += server.feed(FLOODS[flood](2 * count + 3))
         if server.connection.failure is not None:
             break
-    assert farewell(said) is Code.ENHANCE_YOUR_CALM
+    assert goaway_code(wire) is ErrorCode.ENHANCE_YOUR_CALM
     assert server.connection.calls == 0
 
 
-def test_who_pings_beside_every_message_is_no_flood():
-    """As some clients do, to measure the way."""
+def test_a_ping_with_every_message_is_not_a_flood():
+    """Some clients do this to estimate the bandwidth-delay product."""
     server = opened(Echo)
-    server.hear(request(1))
+    server.feed(request(1))
     for _ in range(2 * bounds.CONTROL_FRAMES_MAX):
-        server.hear(data(1, message(b"some message")) + frame(frames.PING, 0, 0, bytes(8)))
+        server.feed(data(1, message(b"some message")) + frame(frames.PING, 0, 0, bytes(8)))
     assert server.connection.failure is None
 
 
-def test_more_calls_than_allowed_are_refused_and_may_be_tried_again():
+def test_streams_beyond_the_limit_are_refused():
     server = opened()
-    server.hear(*(request(2 * count + 1) for count in range(bounds.STREAMS_MAX)))
-    assert resets(server.hear(request(2 * bounds.STREAMS_MAX + 1))) == {2 * bounds.STREAMS_MAX + 1: Code.REFUSED_STREAM}
+    server.feed(*(request(2 * count + 1) for count in range(bounds.STREAMS_MAX)))
+    assert resets(server.feed(request(2 * bounds.STREAMS_MAX + 1))) == {
+        2 * bounds.STREAMS_MAX + 1: ErrorCode.REFUSED_STREAM
+    }
 
 
-def test_messages_that_never_end_are_kept_up_to_a_bound():
+def test_incomplete_messages_are_buffered_up_to_a_limit():
     server = opened(message_bytes_max=1 << 30)
     piece = bytes(1 << 20)
     for stream in range(1, 1000, 2):
-        server.hear(request(stream), data(stream, frames.MESSAGE_HEAD.pack(0, 1 << 30)), *[data(stream, piece)] * 7)
+        server.feed(request(stream), data(stream, frames.MESSAGE_PREFIX.pack(0, 1 << 30)), *[data(stream, piece)] * 7)
         if server.receivers[-1].events:
             break
-    assert server.connection.kept <= bounds.KEPT_BYTES_MAX
+    assert server.connection.buffered <= bounds.BUFFERED_BYTES_MAX
     assert server.receivers[-1].events[0][1] is Status.RESOURCE_EXHAUSTED
 
 
-def test_pieces_of_a_byte_count_for_what_they_cost():
+def test_tiny_chunks_are_charged_their_overhead():
     server = opened()
-    server.hear(request(1), data(1, frames.MESSAGE_HEAD.pack(0, 1000)))
-    server.hear(*(data(1, b"xy") for _ in range(100)))
-    assert server.connection.kept >= 100 * bounds.PIECE_BYTES
-    server.hear(data(1, bytes(800)))
-    assert server.connection.kept == 0
+    server.feed(request(1), data(1, frames.MESSAGE_PREFIX.pack(0, 1000)))
+    server.feed(*(data(1, b"xy") for _ in range(100)))
+    assert server.connection.buffered >= 100 * bounds.CHUNK_OVERHEAD_BYTES
+    server.feed(data(1, bytes(800)))
+    assert server.connection.buffered == 0
     assert len(server.receivers[0].messages) == 1
 
 
-def test_a_peer_that_does_not_open_its_window_is_sent_no_more_than_it_takes():
-    server = End()
+def test_the_send_queue_is_bounded_if_the_peer_never_opens_its_window():
+    server = Endpoint()
     server.connection.open()
-    server.hear(PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 0}))
-    server.hear(request(1))
+    server.feed(PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 0}))
+    server.feed(request(1))
     stream = server.receivers[0].stream
     sent = 0
     while not stream.done:
@@ -306,20 +311,20 @@ def test_a_peer_that_does_not_open_its_window_is_sent_no_more_than_it_takes():
         sent += 1 << 20
         assert sent <= bounds.UNSENT_BYTES_MAX + (1 << 20)
     assert server.receivers[0].events == [
-        ("ended", Status.RESOURCE_EXHAUSTED, "the other side does not take what is sent to it", ())
+        ("ended", Status.RESOURCE_EXHAUSTED, "the peer is not reading its messages", ())
     ]
     assert server.connection.unsent == 0
 
 
 def test_a_sender_that_ignores_the_window_of_a_paused_call_is_reset():
     server = opened()
-    server.hear(request(1))
+    server.feed(request(1))
     server.receivers[0].stream.pause()
-    said = []
+    wire = []
     for _ in range(bounds.STREAM_WINDOW_BYTES // (1 << 20) + 1):
-        said += server.hear(data(1, message(bytes((1 << 20) - 5))))
-    assert resets(said) == {1: Code.FLOW_CONTROL_ERROR}
-    assert server.connection.kept == 0
+        wire += server.feed(data(1, message(bytes((1 << 20) - 5))))
+    assert resets(wire) == {1: ErrorCode.FLOW_CONTROL_ERROR}
+    assert server.connection.buffered == 0
 
 
 # --------------------------------------------------------------------------------------------------------- the client
@@ -328,19 +333,19 @@ def test_a_sender_that_ignores_the_window_of_a_paused_call_is_reset():
 def test_a_server_that_breaks_the_protocol_fails_the_calls_with_a_reason():
     client, _ = pair()
     _stream, receiver = client.call()
-    assert farewell(client.hear(frame(frames.PING, 0, 0, b"short"))) is Code.FRAME_SIZE_ERROR
+    assert goaway_code(client.feed(frame(frames.PING, 0, 0, b"short"))) is ErrorCode.FRAME_SIZE_ERROR
     assert receiver.events[0][1] is Status.UNAVAILABLE
-    assert "broke the protocol" in receiver.events[0][2]
+    assert "violated the protocol" in receiver.events[0][2]
 
 
 @pytest.mark.parametrize(
-    ("said", "status"),
+    ("wire", "status"),
     [
         (data(1, message(b"early")), Status.INTERNAL),
         (headers(1, (":status", "200"), ("content-type", "text/html")), Status.UNKNOWN),
         (headers(1, (":status", "503")), Status.UNAVAILABLE),
         (headers(1, (":status", "abc")), Status.INTERNAL),
-        (frame(frames.RST_STREAM, 0, 1, number(Code.REFUSED_STREAM)), Status.UNAVAILABLE),
+        (frame(frames.RST_STREAM, 0, 1, number(ErrorCode.REFUSED_STREAM)), Status.UNAVAILABLE),
         (frame(frames.RST_STREAM, 0, 1, number(99)), Status.INTERNAL),
         (
             headers(1, (":status", "200"), ("content-type", "application/grpc")) + data(1, b"", END_STREAM),
@@ -358,10 +363,10 @@ def test_a_server_that_breaks_the_protocol_fails_the_calls_with_a_reason():
         ),
     ],
 )
-def test_an_answer_that_makes_no_sense_ends_the_call_alone(said, status):
+def test_an_invalid_response_ends_only_its_call(wire, status):
     client, _ = pair()
     (_, receiver), (_, other) = client.call(), client.call()
-    client.hear(said)
+    client.feed(wire)
     assert receiver.messages == []
     assert [event[1] for event in receiver.events] == [status]
     assert client.connection.failure is None

@@ -1,18 +1,31 @@
-"""The protocol as it should go: flow control, limits, farewells, and bytes that come in any pieces."""
+"""Valid HTTP/2 traffic: flow control, limits, graceful shutdown, and arbitrarily fragmented input."""
 
 import random
 
 import pytest
 
 from replica.rpc import RpcError, Status, bounds, connection, frames
-from replica.rpc.frames import ACK, END_HEADERS, END_STREAM, PREFACE, Code, frame, number
+from replica.rpc.frames import ACK, END_HEADERS, END_STREAM, PREFACE, ErrorCode, frame, number
 from replica.rpc.headers import request_block, timeout_field
 from replica.rpc.stream import Stream
 
-from .machines import Echo, End, Recorder, data, exchange, farewell, headers, message, opened, pair, request, resets
+from .endpoints import (
+    Echo,
+    Endpoint,
+    Recorder,
+    data,
+    exchange,
+    goaway_code,
+    headers,
+    message,
+    opened,
+    pair,
+    request,
+    resets,
+)
 
 
-def test_calls_go_there_and_back_with_any_sizes_and_windows():
+def test_messages_of_any_size_are_echoed():
     """Messages that need many frames, beside some that share one."""
     client, server = pair()
     calls = [client.call() for _ in range(5)]
@@ -27,44 +40,44 @@ def test_calls_go_there_and_back_with_any_sizes_and_windows():
         assert [len(each) for each in receiver.messages] == sizes
         assert receiver.events[-1] == ("ended", Status.OK, "", ())
     for end in (client.connection, server.connection):
-        assert (end.calls, end.kept, end.unsent) == (0, 0, 0)
+        assert (end.calls, end.buffered, end.unsent) == (0, 0, 0)
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_bytes_may_come_in_any_pieces(seed):
-    drawn = random.Random(seed)
-    sizes = [drawn.choice([0, 1, 5, 300, 20_000]) for _ in range(20)]
-    body = b"".join(message(drawn.randbytes(size)) for size in sizes)
-    said = bytearray(PREFACE + frames.settings({}))
+def test_input_may_be_fragmented_arbitrarily(seed):
+    rng = random.Random(seed)
+    sizes = [rng.choice([0, 1, 5, 300, 20_000]) for _ in range(20)]
+    body = b"".join(message(rng.randbytes(size)) for size in sizes)
+    wire = bytearray(PREFACE + frames.settings({}))
     block = request_block("http", "test", "/tests.Echo/Echo", (("x-long", "y" * 300),))
-    said += frames.headers(1, block, end=False, frame_bytes_max=drawn.choice([7, 16_384]))
+    wire += frames.headers(1, block, end=False, frame_bytes_max=rng.choice([7, 16_384]))
     at = 0
     while at < len(body):
-        size = drawn.choice([1, 4, 9, 500, 16_000])
-        padding = drawn.choice([0, 0, 3])
+        size = rng.choice([1, 4, 9, 500, 16_000])
+        padding = rng.choice([0, 0, 3])
         piece = body[at : at + size]
-        said += data(1, bytes([padding]) + piece + bytes(padding), frames.PADDED) if padding else data(1, piece)
-        said += drawn.choice([b"", frame(frames.PING, 0, 0, bytes(8)), frame(200, 9, 1, b"unknown")])
+        wire += data(1, bytes([padding]) + piece + bytes(padding), frames.PADDED) if padding else data(1, piece)
+        wire += rng.choice([b"", frame(frames.PING, 0, 0, bytes(8)), frame(200, 9, 1, b"unknown")])
         at += size
-    said += data(1, b"", END_STREAM)
-    server = End()
+    wire += data(1, b"", END_STREAM)
+    server = Endpoint()
     at = 0
-    while at < len(said):
-        size = drawn.choice([1, 8, 10, 1000, 70_000])
-        server.connection.receive(bytes(said[at : at + size]))
+    while at < len(wire):
+        size = rng.choice([1, 8, 10, 1000, 70_000])
+        server.connection.receive(bytes(wire[at : at + size]))
         at += size
     (receiver,) = server.receivers
     assert b"".join(message(each) for each in receiver.messages) == body
     assert [len(each) for each in receiver.messages] == sizes
     assert receiver.events == [("half-closed",)]
-    assert server.connection.kept == 0
+    assert server.connection.buffered == 0
 
 
-def test_what_does_not_fit_the_window_waits_for_it():
-    server = End()
+def test_data_beyond_the_window_waits_for_a_window_update():
+    server = Endpoint()
     server.connection.open()
-    server.hear(PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
-    server.hear(request(1), request(3))
+    server.feed(PREFACE + frames.settings({frames.INITIAL_WINDOW_SIZE: 10}))
+    server.feed(request(1), request(3))
     first, second = (receiver.stream for receiver in server.receivers)
     first.send(b"0123456789")
     second.send(b"01234")
@@ -74,29 +87,29 @@ def test_what_does_not_fit_the_window_waits_for_it():
     ]
     first.end()
     assert (first.unsent, first.done) == (5, False)
-    found = server.hear(frame(frames.WINDOW_UPDATE, 0, 1, number(100)))
+    found = server.feed(frame(frames.WINDOW_UPDATE, 0, 1, number(100)))
     assert [each.kind for each in found] == [frames.DATA, frames.HEADERS, frames.RST_STREAM]
     assert (first.unsent, first.done) == (0, True)
 
 
 def test_a_window_that_settings_shrink_below_zero_must_open_again():
     server = opened()
-    server.hear(request(1))
+    server.feed(request(1))
     stream = server.receivers[0].stream
     stream.send(bytes(95))
-    server.hear(frames.settings({frames.INITIAL_WINDOW_SIZE: 50}))
+    server.feed(frames.settings({frames.INITIAL_WINDOW_SIZE: 50}))
     stream.send(b"x")
     assert stream.unsent == 6
-    server.hear(frame(frames.WINDOW_UPDATE, 0, 1, number(50)))
+    server.feed(frame(frames.WINDOW_UPDATE, 0, 1, number(50)))
     assert stream.unsent == 6, "100 were sent, and 100 are allowed"
-    server.hear(frame(frames.WINDOW_UPDATE, 0, 1, number(6)))
+    server.feed(frame(frames.WINDOW_UPDATE, 0, 1, number(6)))
     assert stream.unsent == 0
 
 
-def test_calls_wait_until_the_server_takes_more_at_once():
-    client = End(client=True)
+def test_calls_wait_at_the_concurrent_stream_limit():
+    client = Endpoint(client=True)
     client.connection.open()
-    client.hear(frames.settings({frames.MAX_CONCURRENT_STREAMS: 2}))
+    client.feed(frames.settings({frames.MAX_CONCURRENT_STREAMS: 2}))
     calls = [client.call() for _ in range(4)]
     calls[3][0].send(b"kept")
     calls[3][0].half_close()
@@ -108,7 +121,7 @@ def test_calls_wait_until_the_server_takes_more_at_once():
         ("grpc-status", "0"),
         flags=END_HEADERS | END_STREAM,
     )
-    assert {each.stream for each in client.hear(done) if each.kind == frames.HEADERS} == {5}
+    assert {each.stream for each in client.feed(done) if each.kind == frames.HEADERS} == {5}
     calls[1][0].cancel()
     found = client.take()
     assert [(each.kind, each.stream) for each in found] == [
@@ -119,39 +132,39 @@ def test_calls_wait_until_the_server_takes_more_at_once():
     assert found[-1].flags == END_STREAM
     waiting, _ = client.call()
     waiting.cancel()
-    assert not client.take(), "what was never begun needs no end"
+    assert not client.take(), "a stream that was never opened needs no reset"
 
 
-def test_a_server_that_shuts_down_lets_calls_end_and_takes_those_under_way():
+def test_graceful_shutdown_finishes_open_calls_and_accepts_those_in_flight():
     client, server = pair()
     (early, receiver), _ = client.call(), exchange(client, server)
     server.connection.shut_down()
     (late, other) = client.call()
     exchange(client, server)
     assert client.connection.going_away
-    assert len(server.receivers) == 2, "the late call was on its way when the server said farewell"
-    assert (client.emptied_times, server.emptied_times) == (0, 0)
+    assert len(server.receivers) == 2, "the late call was in flight when the server sent GOAWAY"
+    assert (client.finished_count, server.finished_count) == (0, 0)
     for stream in (early, late):
         stream.send(b"done")
         stream.half_close()
     exchange(client, server)
     assert receiver.messages == other.messages == [b"done"]
-    assert (client.emptied_times, server.emptied_times) == (1, 1)
+    assert (client.finished_count, server.finished_count) == (1, 1)
 
 
-def test_a_server_without_calls_leaves_when_the_client_knows():
+def test_an_idle_server_finishes_shutdown_once_the_client_acknowledges():
     client, server = pair()
     server.connection.shut_down()
-    assert server.emptied_times == 0
+    assert server.finished_count == 0
     exchange(client, server)
-    assert server.emptied_times == 1
-    assert resets(server.hear(request(1))) == {1: Code.REFUSED_STREAM}
+    assert server.finished_count == 1
+    assert resets(server.feed(request(1))) == {1: ErrorCode.REFUSED_STREAM}
 
 
-def test_calls_that_a_leaving_server_did_not_begin_may_be_tried_elsewhere():
+def test_calls_after_the_last_stream_of_a_goaway_are_unavailable():
     client, _ = pair()
     (_, first), (_, second) = client.call(), client.call()
-    client.hear(frame(frames.GOAWAY, 0, 0, number(1) + number(Code.NO_ERROR)))
+    client.feed(frame(frames.GOAWAY, 0, 0, number(1) + number(ErrorCode.NO_ERROR)))
     assert first.events == []
     assert second.events[0][:2] == ("ended", Status.UNAVAILABLE)
     assert "did not begin the call" in second.events[0][2]
@@ -162,17 +175,17 @@ def test_a_lost_connection_ends_every_call_once():
     _, receiver = client.call()
     exchange(client, server)
     for end in (client, server):
-        end.connection.lose("for the test")
-        end.connection.lose("again")
+        end.connection.terminate("for the test")
+        end.connection.terminate("again")
         assert end.connection.calls == 0
     assert receiver.events == [("ended", Status.UNAVAILABLE, "for the test", ())]
     assert server.receivers[0].events == [("ended", Status.CANCELLED, "for the test", ())]
 
 
-def test_pings_are_answered_and_answers_are_not():
+def test_pings_are_acknowledged_and_acks_are_not():
     server = opened()
-    assert server.hear(frame(frames.PING, 0, 0, b"12345678")) == [(frames.PING, ACK, 0, b"12345678")]
-    assert not server.hear(frame(frames.PING, ACK, 0, b"12345678"))
+    assert server.feed(frame(frames.PING, 0, 0, b"12345678")) == [(frames.PING, ACK, 0, b"12345678")]
+    assert not server.feed(frame(frames.PING, ACK, 0, b"12345678"))
 
 
 def test_a_paused_reader_gets_messages_and_the_end_in_order():
@@ -184,14 +197,14 @@ def test_a_paused_reader_gets_messages_and_the_end_in_order():
     stream.half_close()
     exchange(client, server)
     assert (receiver.messages, receiver.events) == ([], [])
-    assert client.connection.kept > 0
+    assert client.connection.buffered > 0
     stream.resume()
     assert receiver.messages == [b"one", b"two"]
     assert receiver.events == [("ended", Status.OK, "", ())]
-    assert client.connection.kept == 0
+    assert client.connection.buffered == 0
 
 
-def test_who_forgets_a_paused_call_that_has_ended_keeps_nothing():
+def test_cancelling_an_ended_paused_call_frees_its_buffers():
     client, server = pair()
     stream, _ = client.call()
     stream.pause()
@@ -199,16 +212,16 @@ def test_who_forgets_a_paused_call_that_has_ended_keeps_nothing():
     stream.half_close()
     exchange(client, server)
     stream.cancel()
-    assert client.connection.kept == 0
+    assert client.connection.buffered == 0
 
 
-def test_a_window_is_granted_anew_before_it_closes():
+def test_a_stream_window_is_replenished_before_it_closes():
     server = opened()
-    server.hear(request(1))
+    server.feed(request(1))
     piece = message(bytes(bounds.STREAM_WINDOW_BYTES // 8))
     granted = 0
     for _ in range(20):
-        found = server.hear(*(data(1, piece[at : at + (1 << 20)]) for at in range(0, len(piece), 1 << 20)))
+        found = server.feed(*(data(1, piece[at : at + (1 << 20)]) for at in range(0, len(piece), 1 << 20)))
         granted += sum(int.from_bytes(each.payload) for each in found if each.kind == frames.WINDOW_UPDATE)
     assert 20 * len(piece) - granted < bounds.STREAM_WINDOW_BYTES
 
@@ -218,29 +231,29 @@ def test_the_window_of_the_connection_never_closes_however_many_calls_share_it(m
     server = opened()
     granted = 0
     for stream in range(1, 400, 2):
-        found = server.hear(request(stream), data(stream, message(bytes(1000))))
+        found = server.feed(request(stream), data(stream, message(bytes(1000))))
         granted += sum(int.from_bytes(each.payload) for each in found if each.kind == frames.WINDOW_UPDATE)
     assert 200 * 1005 - granted < 102_000
 
 
-def test_a_deadline_travels_in_the_finest_unit_that_fits():
+def test_a_timeout_is_encoded_in_the_finest_unit_that_fits():
     for timeout_s in (0.0, 0.000_001, 1.5, 99.999_999, 100, 99_999, 100_000, 10**7, 10**9):
         server = opened()
-        told = []
-        server.accept = lambda _stream, found, told=told: told.append(found.timeout_s)  # type: ignore[method-assign]
+        timeouts = []
+        server.accept = lambda _stream, found, timeouts=timeouts: timeouts.append(found.timeout_s)  # type: ignore[method-assign]
         block = request_block("http", "test", "/tests.Echo/Echo", ()) + timeout_field(timeout_s)
-        server.hear(frame(frames.HEADERS, END_HEADERS, 1, block))
-        assert told == [pytest.approx(timeout_s, rel=0.001) if timeout_s < 10**8 else None]
+        server.feed(frame(frames.HEADERS, END_HEADERS, 1, block))
+        assert timeouts == [pytest.approx(timeout_s, rel=0.001) if timeout_s < 10**8 else None]
 
 
-def test_metadata_that_grpc_cannot_carry_are_refused_where_they_are_given():
+def test_invalid_metadata_is_rejected_when_encoded():
     for metadata in ((("Name", "x"),), (("x", "é"),), (("x", "a\r\nb"),), (("x-bin", "text"),), (("grpc-x", "1"),)):
         with pytest.raises(ValueError, match="metadata"):
             request_block("http", "test", "/tests.Echo/Echo", metadata)
 
 
 @pytest.mark.parametrize("text", ["", "plain", "100 %", "größer ☃", "a\r\nb\x00", "%41"])
-def test_the_text_of_a_status_arrives_as_it_was(text):
+def test_a_status_message_round_trips(text):
     client, server = pair(Recorder)
     _, receiver = client.call()
     exchange(client, server)
@@ -249,7 +262,7 @@ def test_the_text_of_a_status_arrives_as_it_was(text):
     assert receiver.events == [("ended", Status.ABORTED, text, ())]
 
 
-def test_the_text_of_a_status_that_is_too_long_is_cut_off():
+def test_a_long_status_message_is_truncated():
     client, server = pair(Recorder)
     _, receiver = client.call()
     exchange(client, server)
@@ -259,8 +272,8 @@ def test_the_text_of_a_status_that_is_too_long_is_cut_off():
     assert receiver.events[0][2].startswith("☃" * 900)
 
 
-def test_header_blocks_that_use_the_table_are_read_each_anew():
-    """A client may use it until it has seen that we keep none: the same bytes then say different things."""
+def test_header_blocks_that_use_the_dynamic_table_are_not_cached():
+    """A client may use the table until it has seen our settings, so equal bytes can decode differently."""
     from hpack import Encoder
 
     encoder = Encoder()
@@ -269,17 +282,17 @@ def test_header_blocks_that_use_the_table_are_read_each_anew():
     for count in range(40):
         stream = 2 * count + 1
         block = encoder.encode([*fields[:2], (":path", f"/tests.Echo/{count // 2}"), *fields[2:], ("x", str(count))])
-        server.hear(frame(frames.HEADERS, END_HEADERS, stream, block))
+        server.feed(frame(frames.HEADERS, END_HEADERS, stream, block))
         assert server.receivers[-1].stream.path == f"/tests.Echo/{count // 2}"
         assert server.receivers[-1].stream.metadata == (("x", str(count)),)
 
 
 def test_a_receiver_that_fails_ends_its_call_alone(caplog):
-    class Failing(Recorder):
+    class FailingReceiver(Recorder):
         def message(self, data):
             raise ValueError(data)
 
-    client, server = pair(Failing)
+    client, server = pair(FailingReceiver)
     (stream, receiver), (_, other) = client.call(), client.call()
     stream.send(b"x")
     exchange(client, server)
@@ -288,17 +301,17 @@ def test_a_receiver_that_fails_ends_its_call_alone(caplog):
     assert "ValueError" in caplog.text
 
 
-def test_a_refusal_that_cannot_be_sent_as_it_is_still_ends_the_call(caplog):
-    class Refusing(Recorder):
+def test_an_rpc_error_with_invalid_trailers_still_ends_the_call(caplog):
+    class RejectingReceiver(Recorder):
         def message(self, data):
             raise RpcError(Status.NOT_FOUND, "", (("Größe", "1"),))
 
-    client, server = pair(Refusing)
+    client, server = pair(RejectingReceiver)
     stream, receiver = client.call()
     stream.send(b"x")
     exchange(client, server)
     assert receiver.events[0][1] is Status.INTERNAL
-    assert "cannot name metadata" in caplog.text
+    assert "not a valid metadata name" in caplog.text
 
 
 def test_calls_may_be_begun_and_ended_from_within_callbacks():
@@ -307,7 +320,7 @@ def test_calls_may_be_begun_and_ended_from_within_callbacks():
     class Chain(Recorder):
         def ended(self, *event):
             super().ended(*event)
-            if client.connection._last < 99:
+            if client.connection._last_stream_id < 99:
                 stream, _ = client.call(Chain())
                 stream.half_close()
 
@@ -317,7 +330,7 @@ def test_calls_may_be_begun_and_ended_from_within_callbacks():
     exchange(client, server)
     assert len(server.receivers) == 50
     assert receiver.events[0][1] is Status.OK
-    assert farewell(client.take()) is None
+    assert goaway_code(client.take()) is None
 
 
 class Canceller(Recorder):
@@ -331,15 +344,15 @@ class Canceller(Recorder):
 
 
 @pytest.mark.parametrize("lose", [True, False])
-def test_a_call_that_waits_may_be_cancelled_when_the_one_before_is_told_of_the_end(lose, caplog):
+def test_a_pending_call_may_be_cancelled_from_the_ended_callback_of_another(lose, caplog):
     client, _ = pair()
-    client.hear(frames.settings({frames.MAX_CONCURRENT_STREAMS: 0}))
+    client.feed(frames.settings({frames.MAX_CONCURRENT_STREAMS: 0}))
     _, first = client.call(Canceller())
     first.other, second = client.call()
     if lose:
-        client.connection.lose("the cable was cut")
+        client.connection.terminate("the cable was cut")
     else:
-        client.hear(frames.frame(frames.GOAWAY, 0, 0, bytes(8)))
+        client.feed(frames.frame(frames.GOAWAY, 0, 0, bytes(8)))
     assert len(first.events) == 1
     assert not second.events
     assert not caplog.records
@@ -347,17 +360,17 @@ def test_a_call_that_waits_may_be_cancelled_when_the_one_before_is_told_of_the_e
 
 @pytest.mark.parametrize("size", [0, 20, 16_379, 16_380, 70_000])
 @pytest.mark.parametrize("window", [10, 1 << 20])
-@pytest.mark.parametrize("before", ["asked", "still asking", "begun", "cancelled"])
+@pytest.mark.parametrize("before", ["request complete", "request open", "begun", "cancelled"])
 def test_a_reply_is_the_same_as_a_message_and_the_end(size, window, before):
     def sent(answer):
         server = opened()
-        server.hear(frames.settings({frames.INITIAL_WINDOW_SIZE: window}), request(1))
-        server.hear(data(1, message(b"?"), 0 if before == "still asking" else END_STREAM))
+        server.feed(frames.settings({frames.INITIAL_WINDOW_SIZE: window}), request(1))
+        server.feed(data(1, message(b"?"), 0 if before == "request open" else END_STREAM))
         stream = server.receivers[0].stream
         if before == "begun":
             stream.send(b"")
         elif before == "cancelled":
-            server.hear(frame(frames.RST_STREAM, 0, 1, number(Code.CANCEL)))
+            server.feed(frame(frames.RST_STREAM, 0, 1, number(ErrorCode.CANCEL)))
         answer(stream)
         answer(stream)
         return server.take(), stream.done, stream.unsent, server.connection.window, server.connection.calls

@@ -1,11 +1,11 @@
-"""A few of the inputs that `make fuzz` draws many of."""
+"""A sample of the fuzzer's inputs. `make fuzz` runs many more."""
 
 import pytest
 
-from .fuzz import stands
+from .fuzz import check_input
 
 
 @pytest.mark.parametrize("first", range(0, 2000, 200))
-def test_the_connection_stands_any_input(first):
+def test_the_connection_survives_any_input(first):
     for seed in range(first, first + 200):
-        stands(seed)
+        check_input(seed)

@@ -1,4 +1,4 @@
-"""Shaping a link, with a clock that the test moves."""
+"""Link shaping (delay, jitter, loss and rate) under a virtual clock."""
 
 import random
 import statistics
@@ -9,8 +9,8 @@ import pytest
 from replica.transport.faults import NO_FAULT, DelayLine, DelayPump, LinkFault, Shaper
 
 
-class Chance:
-    """Randomness that was decided beforehand."""
+class ScriptedRandom:
+    """Returns predetermined values."""
 
     def __init__(self, *values: float) -> None:
         self._values = list(values)
@@ -53,7 +53,7 @@ class VirtualLoop:
 
 
 def shaper(fault: LinkFault, *chances: float) -> Shaper:
-    return Shaper(fault, Chance(*chances))
+    return Shaper(fault, ScriptedRandom(*chances))
 
 
 def test_a_delay_is_added_to_the_time_of_sending():
@@ -91,7 +91,7 @@ def test_nothing_passes_a_blocked_link():
     assert shaper(LinkFault(blocked=True)).arrival(1.0, 1) is None
 
 
-def test_loss_takes_the_declared_share_and_the_same_one_for_the_same_seed():
+def test_loss_has_the_declared_rate_and_is_deterministic_per_seed():
     def lost(seed: int) -> list[bool]:
         link = Shaper(LinkFault(loss=0.3), random.Random(seed))
         return [link.arrival(float(number), 1) is None for number in range(2000)]
@@ -105,7 +105,7 @@ def test_a_rate_makes_messages_queue_behind_each_other():
     link = shaper(LinkFault(rate_bytes_s=1000, delay_s=0.01))
     assert link.arrival(0.0, 100) == pytest.approx(0.11)
     assert link.arrival(0.0, 100) == pytest.approx(0.21)
-    # The line has been idle since 0.2: nothing is owed, nothing is saved up.
+    # The link has been idle since 0.2, and idle time earns no credit.
     assert link.arrival(5.0, 100) == pytest.approx(5.11)
 
 
@@ -132,12 +132,12 @@ def test_a_fault_on_a_shaped_link_adds_up():
         ({"jitter_shape": "square"}, "jitter_shape"),
     ],
 )
-def test_a_fault_that_makes_no_sense_is_refused_by_field(fields, field):
+def test_an_invalid_fault_is_rejected_with_its_field_name(fields, field):
     with pytest.raises(ValueError, match=field):
         LinkFault(**fields)
 
 
-def test_a_line_hands_out_what_is_due_and_keeps_the_rest():
+def test_a_delay_line_returns_due_items_and_keeps_the_rest():
     line: DelayLine[str] = DelayLine(shaper(LinkFault(delay_s=1.0)))
     assert line.push(0.0, 1, "first")
     assert line.push(0.5, 1, "second")
@@ -155,7 +155,7 @@ def test_a_line_is_bounded_in_items_and_in_bytes():
     assert [small.push(0.0, size, size) for size in (60, 50, 40)] == [True, False, True]
     assert (few.overflowed, small.overflowed) == (1, 1)
     assert small.due(1.0) == [60, 40]
-    assert small.push(2.0, 100, 100), "what has left makes room"
+    assert small.push(2.0, 100, 100), "delivered items free their capacity"
 
 
 def pump(loop: VirtualLoop, fault: LinkFault) -> tuple[DelayPump[str], list[tuple[float, str]]]:
@@ -181,7 +181,7 @@ def test_a_pump_delivers_when_the_time_has_come():
     assert [at for at, _ in delivered] == pytest.approx([0.05, 0.07])
 
 
-def test_a_pump_never_delivers_while_it_is_pushed_into():
+def test_a_pump_never_delivers_synchronously():
     loop = VirtualLoop()
     made, delivered = pump(loop, NO_FAULT)
     made.push(1, "first")
@@ -190,7 +190,7 @@ def test_a_pump_never_delivers_while_it_is_pushed_into():
     assert delivered == [(0.0, "first")]
 
 
-def test_a_change_of_delay_does_not_reorder_what_is_under_way():
+def test_a_change_of_delay_does_not_reorder_items_in_flight():
     loop = VirtualLoop()
     made, delivered = pump(loop, LinkFault(delay_s=0.5))
     made.push(1, "slow")
@@ -200,7 +200,7 @@ def test_a_change_of_delay_does_not_reorder_what_is_under_way():
     assert [item for _, item in delivered] == ["slow", "fast"]
 
 
-def test_a_closed_pump_delivers_nothing_and_says_what_it_lost():
+def test_a_closed_pump_delivers_nothing_and_counts_dropped_items():
     loop = VirtualLoop()
     made, delivered = pump(loop, LinkFault(delay_s=0.5))
     made.push(1, "one")

@@ -1,4 +1,4 @@
-"""Timers of the kernel, on both event loops."""
+"""High-resolution kernel timers, on both event loops."""
 
 import asyncio
 import os
@@ -26,50 +26,50 @@ def test_callbacks_come_in_the_order_of_their_times_and_never_early(new_loop):
     async def main() -> Any:
         timers = FineTimers(asyncio.get_running_loop())
         done = asyncio.Event()
-        came: list[tuple[float, float]] = []
+        fired: list[tuple[float, float]] = []
         began = time.monotonic()
-        for delay_s in (0.3, 0.0, 0.0004, 0.002):  # whatever holds up this loop, each is due after the one before
+        for delay_s in (0.3, 0.0, 0.0004, 0.002):  # the order must hold however slow this loop is
             timers.call_later(
-                delay_s, partial(lambda declared: came.append((declared, time.monotonic() - began)), delay_s)
+                delay_s, partial(lambda declared: fired.append((declared, time.monotonic() - began)), delay_s)
             )
         timers.call_later(0.31, done.set)
-        assert came == [], "nothing is called back while timers are set"
+        assert fired == [], "nothing is called back while timers are set"
         await done.wait()
         timers.close()
-        return came
+        return fired
 
-    came = run(new_loop, main())
-    assert [delay_s for delay_s, _ in came] == [0.0, 0.0004, 0.002, 0.3]
-    assert all(at >= delay_s for delay_s, at in came)
+    fired = run(new_loop, main())
+    assert [delay_s for delay_s, _ in fired] == [0.0, 0.0004, 0.002, 0.3]
+    assert all(at >= delay_s for delay_s, at in fired)
 
 
 @pytest.mark.parametrize("new_loop", LOOPS)
 def test_a_cancelled_timer_is_not_called_back_and_holds_up_no_other(new_loop):
     async def main() -> Any:
         timers = FineTimers(asyncio.get_running_loop())
-        came: list[str] = []
-        first = timers.call_later(0.001, lambda: came.append("first"))
-        timers.call_later(0.002, lambda: came.append("second"))
+        fired: list[str] = []
+        first = timers.call_later(0.001, lambda: fired.append("first"))
+        timers.call_later(0.002, lambda: fired.append("second"))
         first.cancel()
         await timers.sleep(0.004)
         timers.close()
-        return came
+        return fired
 
     assert run(new_loop, main()) == ["second"]
 
 
 @pytest.mark.parametrize("new_loop", LOOPS)
 @pytest.mark.skipif(sys.platform != "linux", reason="there is no /proc to count open files in")
-def test_closed_timers_call_nobody_back_and_give_their_file_back(new_loop):
+def test_closing_cancels_timers_and_releases_the_file_descriptor(new_loop):
     async def main() -> Any:
         before = len(os.listdir("/proc/self/fd"))
         timers = FineTimers(asyncio.get_running_loop())
-        came: list[str] = []
-        timers.call_later(0.001, lambda: came.append("late"))
+        fired: list[str] = []
+        timers.call_later(0.001, lambda: fired.append("late"))
         timers.close()
         timers.close()
         await asyncio.sleep(0.005)
-        return came, len(os.listdir("/proc/self/fd")) - before
+        return fired, len(os.listdir("/proc/self/fd")) - before
 
     assert run(new_loop, main()) == ([], 0)
 

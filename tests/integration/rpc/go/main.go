@@ -1,4 +1,4 @@
-// A client in Go: every kind of call against the server whose address it is given. It says what went wrong, or "ok".
+// A Go client that makes every type of call to the server at the given address. It prints the first failure, or "ok".
 package main
 
 import (
@@ -93,7 +93,7 @@ func headers(ctx context.Context, channel *grpc.ClientConn) {
 	request, answer := []byte{}, []byte{}
 	ctx = metadata.AppendToOutgoingContext(ctx, "x-text", "some text", "x-raw-bin", "\x00\xff,")
 	must(channel.Invoke(ctx, service+"Describe", &request, &answer, grpc.Header(&first), grpc.Trailer(&last)), "Describe")
-	check(first.Get("x-raw-bin")[0] == "\x00\xff," && first.Get("greeting")[0] == "hello", "header", first)
+	check(first.Get("x-raw-bin")[0] == "\x00\xff," && first.Get("first")[0] == "hello", "header", first)
 	check(last.Get("x-text")[0] == "some text" && last.Get("farewell")[0] == "bye", "trailer", last)
 }
 

@@ -1,4 +1,4 @@
-"""Servers that stop and channels that close at any moment while a connection comes about."""
+"""Stopping a server or closing a channel at every step of connection establishment."""
 
 import asyncio
 import socket
@@ -8,12 +8,12 @@ from replica.rpc.frames import PREFACE, settings
 
 from .pairs import on_both_loops
 
-TURNS = 8
-"""Of the event loop; a connection stands after fewer."""
+ITERATIONS = 8
+"""More event loop iterations than it takes to establish a connection."""
 
 
-class Nobody:
-    """Takes calls, and does nothing."""
+class NullReceiver:
+    """Ignores all events."""
 
     def __init__(self, _call=None): ...
     def message(self, _data): ...
@@ -22,30 +22,30 @@ class Nobody:
     def writable(self): ...
 
 
-def faults():
-    """What callbacks raise, which nobody else hears of."""
+def capture_loop_errors():
+    """Return a list that collects the unhandled exceptions of event loop callbacks."""
     found = []
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: found.append(context))
     return found
 
 
 @on_both_loops
-async def test_a_server_stops_whenever_it_is_told_while_somebody_connects():
-    unheard = faults()
-    for turns in range(TURNS):
+async def test_a_server_can_stop_while_a_client_connects():
+    errors = capture_loop_errors()
+    for iterations in range(ITERATIONS):
         server = Server()
         port = await server.listen("127.0.0.1:0")
         with socket.create_connection(("127.0.0.1", port)) as client:
             client.sendall(PREFACE + settings({}))
-            for _ in range(turns):
+            for _ in range(iterations):
                 await asyncio.sleep(0)
             await server.stop()
             assert closed(client)
-    assert not unheard
+    assert not errors
 
 
 def closed(client):
-    """Has the other side closed the connection?"""
+    """Return True if the peer has closed the connection."""
     client.setblocking(False)
     try:
         while client.recv(1 << 16):
@@ -59,32 +59,32 @@ def closed(client):
 
 @on_both_loops
 async def test_a_channel_that_is_closed_as_soon_as_it_is_connected_leaves_nothing_behind():
-    unheard = faults()
+    errors = capture_loop_errors()
     server = Server()
-    server.add_stream("/tests.Nobody/Call", Nobody)
+    server.add_stream("/tests.NullReceiver/Call", NullReceiver)
     port = await server.listen("127.0.0.1:0")
-    for turns in range(TURNS):
+    for iterations in range(ITERATIONS):
         channel = Channel(f"127.0.0.1:{port}")
-        call = channel.open("/tests.Nobody/Call", Nobody())
-        while not call.peer:  # noqa: ASYNC110 - the very turn matters
+        call = channel.open("/tests.NullReceiver/Call", NullReceiver())
+        while not call.peer:  # noqa: ASYNC110 - the exact iteration matters
             await asyncio.sleep(0)
-        for _ in range(turns):
+        for _ in range(iterations):
             await asyncio.sleep(0)
         call.cancel()
         await channel.close()
     await server.stop()
-    assert not unheard
+    assert not errors
 
 
 @on_both_loops
-async def test_who_closes_a_channel_can_be_cancelled():
+async def test_closing_a_channel_can_be_cancelled():
     with socket.create_server(("127.0.0.1", 0), backlog=0) as silent:
-        for turns in range(TURNS):
+        for iterations in range(ITERATIONS):
             channel = Channel(f"127.0.0.1:{silent.getsockname()[1]}")
-            channel.open("/tests.Nobody/Call", Nobody())
+            channel.open("/tests.NullReceiver/Call", NullReceiver())
             await asyncio.sleep(0)
             closing = asyncio.create_task(channel.close())
-            for _ in range(turns):
+            for _ in range(iterations):
                 await asyncio.sleep(0)
             if closing.cancel():
                 await asyncio.wait([closing])

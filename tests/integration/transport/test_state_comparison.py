@@ -1,37 +1,37 @@
-"""One node asks another."""
+"""State comparison requests between two transports."""
 
 from collections.abc import AsyncIterator
 
 import pytest
 
 from replica.transport import LinkFault, Unanswered, bind, create_server
-from tests.support.transports import Party, running
+from tests.support.transports import Peer, running
 
 
 @pytest.fixture
-async def one() -> AsyncIterator[Party]:
-    """Knows replica 2, which answers."""
-    found = Party(1)
-    async with running(found, Party(2)):
+async def one() -> AsyncIterator[Peer]:
+    """Replica 1, connected to replica 2."""
+    found = Peer(1)
+    async with running(found, Peer(2)):
         yield found
 
 
-async def test_a_peer_answers_and_is_told_who_asks(one: Party):
+async def test_a_peer_responds_and_knows_the_requester(one: Peer):
     assert await one.transport.ask(2, b"how are you?", timeout_s=20) == b"1: how are you?"
 
 
-async def test_a_refusal_says_why(one: Party):
-    with pytest.raises(Unanswered, match="replica 2: nothing was asked"):
+async def test_a_refusal_includes_its_reason(one: Peer):
+    with pytest.raises(Unanswered, match="replica 2: empty request"):
         await one.transport.ask(2, b"", timeout_s=20)
 
 
-async def test_where_the_link_is_cut_nobody_is_asked(one: Party):
+async def test_a_request_fails_on_a_blocked_link(one: Peer):
     one.transport.set_faults({2: LinkFault(blocked=True)})
     with pytest.raises(Unanswered, match="blocked"):
         await one.transport.ask(2, b"?", timeout_s=20)
 
 
-async def test_a_release_that_knows_no_questions_is_told_apart(one: Party):
+async def test_a_release_without_state_comparison_is_recognized(one: Peer):
     server = create_server()
     port = bind(server, "127.0.0.1:0")
     await server.start()

@@ -1,4 +1,4 @@
-"""Every kind of call, between our engine and grpcio's and within ours."""
+"""Every gRPC call type, within our engine and against grpcio."""
 
 import asyncio
 
@@ -22,7 +22,7 @@ async def numbers(count):
 
 
 @with_each_pair
-async def test_one_request_gets_one_answer(pair):
+async def test_a_unary_call_returns_its_response(pair):
     assert await pair.channel.unary_unary(path("Echo"))(b"hello") == b"hello"
 
 
@@ -32,13 +32,13 @@ async def test_an_empty_message_is_a_message(pair):
 
 
 @with_each_pair
-async def test_one_request_gets_many_answers(pair):
+async def test_a_server_streaming_call_returns_all_responses(pair):
     call = pair.channel.unary_stream(path("Count"))(b"1000")
     assert [answer async for answer in call] == [b"%d" % number for number in range(1000)]
 
 
 @with_each_pair
-async def test_many_requests_get_one_answer(pair):
+async def test_a_client_streaming_call_returns_one_response(pair):
     assert await pair.channel.stream_unary(path("Join"))(numbers(100)) == b"".join(
         [b"%d" % each for each in range(100)]
     )
@@ -46,7 +46,7 @@ async def test_many_requests_get_one_answer(pair):
 
 @with_each_pair
 @pytest.mark.parametrize("method", ["Chat", "Read"])
-async def test_requests_and_answers_alternate(pair, method):
+async def test_a_bidirectional_call_alternates_requests_and_responses(pair, method):
     call = pair.channel.stream_stream(path(method))()
     for number in range(100):
         await call.write(b"%d" % number)
@@ -59,13 +59,13 @@ async def test_requests_and_answers_alternate(pair, method):
 
 
 @with_each_pair
-async def test_a_large_message_goes_there_and_back(pair):
+async def test_a_large_message_round_trips(pair):
     message = bytes(range(256)) * (LARGE // 256)
     assert await pair.channel.unary_unary(path("Echo"))(message) == message
 
 
 @with_each_pair
-async def test_calls_side_by_side_do_not_disturb_each_other(pair):
+async def test_concurrent_calls_do_not_interfere(pair):
     echo = pair.channel.unary_unary(path("Echo"))
     requests = [b"%d" % number * (1 + number * 97 % 5000) for number in range(300)]
     assert await asyncio.gather(*(echo(request) for request in requests)) == requests
@@ -96,7 +96,7 @@ async def test_metadata_travel_both_ways(pair):
     assert await call == b"ipv4 no end"
     first = [(key, value) for key, value in await call.initial_metadata()]
     last = [(key, value) for key, value in await call.trailing_metadata()]
-    assert sorted(first) == sorted([*sent, ("greeting", "hello")])
+    assert sorted(first) == sorted([*sent, ("first", "hello")])
     assert sorted(last) == sorted([*sent, ("farewell", "bye")])
 
 
@@ -110,17 +110,17 @@ async def test_a_call_ends_at_its_deadline_on_both_sides(pair):
     with pytest.raises(Exception) as caught:  # noqa: PT011
         await pair.channel.unary_unary(path("Hang"))(b"", timeout=0.2)
     assert code_of(caught.value) == grpc.StatusCode.DEADLINE_EXCEEDED.value[0]
-    await pair.kinds.cancelled.wait()
+    await pair.service.cancelled.wait()
 
 
 @with_each_pair
-async def test_who_stops_waiting_cancels_the_handler(pair):
+async def test_cancelling_the_caller_cancels_the_handler(pair):
     async def call():
         await pair.channel.unary_unary(path("Hang"))(b"")
 
     task = asyncio.create_task(call())
-    await pair.kinds.started.wait()
+    await pair.service.started.wait()
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
-    await pair.kinds.cancelled.wait()
+    await pair.service.cancelled.wait()

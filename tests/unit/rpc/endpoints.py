@@ -1,4 +1,4 @@
-"""Connections without sockets, and frames to feed them with."""
+"""Test helpers: HTTP/2 endpoints without sockets, and frame builders."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hpack import Encoder
 
 from replica.rpc import frames
 from replica.rpc.connection import Connection
-from replica.rpc.frames import Code
+from replica.rpc.frames import ErrorCode
 from replica.rpc.headers import Request, request_block
 from replica.rpc.status import Metadata, Status
 from replica.rpc.stream import Stream
@@ -17,7 +17,7 @@ BLOCK = request_block("http", "test", "/tests.Echo/Echo", ())
 
 
 class Frame(NamedTuple):
-    """One frame, read back."""
+    """A parsed frame."""
 
     kind: int
     flags: int
@@ -26,7 +26,7 @@ class Frame(NamedTuple):
 
 
 class Recorder:
-    """A receiver that remembers."""
+    """A receiver that records its events."""
 
     def __init__(self, stream: Stream | None = None) -> None:
         self.stream: Any = stream
@@ -47,7 +47,7 @@ class Recorder:
 
 
 class Echo(Recorder):
-    """Sends back what it gets, and ends when the client does."""
+    """Echoes messages, and ends the call when the client half-closes."""
 
     def message(self, data: bytes) -> None:
         super().message(data)
@@ -58,13 +58,13 @@ class Echo(Recorder):
         self.stream.end()
 
 
-class End:
-    """A connection, what it has sent and whom it has told."""
+class Endpoint:
+    """A connection with its output and its receivers."""
 
     def __init__(self, *, client: bool = False, receiver: type[Recorder] = Recorder, **options: Any) -> None:
         self.sent = bytearray()
         self.receivers: list[Recorder] = []
-        self.emptied_times = 0
+        self.finished_count = 0
         self._receiver = receiver
         self.connection = Connection(self, client=client, emit=self.sent.extend, **options)
 
@@ -74,25 +74,25 @@ class End:
 
     def going_away(self) -> None: ...
 
-    def emptied(self) -> None:
-        self.emptied_times += 1
+    def last_call_ended(self) -> None:
+        self.finished_count += 1
 
     def take(self) -> list[Frame]:
-        """What was sent since the last time."""
+        """Return the frames sent since the last call."""
         data, found = bytes(self.sent), []
         self.sent.clear()
         at = len(frames.PREFACE) if data.startswith(frames.PREFACE) else 0
         while at < len(data):
-            high, low, kind, flags, stream = frames.HEAD.unpack_from(data, at)
-            at += frames.HEAD_BYTES
+            high, low, kind, flags, stream = frames.FRAME_HEADER.unpack_from(data, at)
+            at += frames.FRAME_HEADER_BYTES
             size = high << 8 | low
             assert len(data) - at >= size, "only whole frames are sent"
             found.append(Frame(kind, flags, stream, data[at : at + size]))
             at += size
         return found
 
-    def hear(self, *data: bytes) -> list[Frame]:
-        """Let it receive that; returns what it sent."""
+    def feed(self, *data: bytes) -> list[Frame]:
+        """Pass bytes to the connection and return the frames that it sent."""
         for each in data:
             self.connection.receive(each)
         return self.take()
@@ -105,30 +105,30 @@ class End:
         return stream, receiver
 
 
-def opened(receiver: type[Recorder] = Recorder, **options: Any) -> End:
-    """A server that has heard how a client begins, and has answered."""
-    end = End(receiver=receiver, **options)
+def opened(receiver: type[Recorder] = Recorder, **options: Any) -> Endpoint:
+    """Return a server that has received the client's preface."""
+    end = Endpoint(receiver=receiver, **options)
     end.connection.open()
-    end.hear(frames.PREFACE + frames.settings({}))
+    end.feed(frames.PREFACE + frames.settings({}))
     return end
 
 
-def pair(receiver: type[Recorder] = Echo, **options: Any) -> tuple[End, End]:
-    """A client and a server that know each other."""
-    client, server = End(client=True, **options), End(receiver=receiver, **options)
+def pair(receiver: type[Recorder] = Echo, **options: Any) -> tuple[Endpoint, Endpoint]:
+    """Return a client and a server that have exchanged settings."""
+    client, server = Endpoint(client=True, **options), Endpoint(receiver=receiver, **options)
     client.connection.open()
     server.connection.open()
     exchange(client, server)
     return client, server
 
 
-def exchange(client: End, server: End) -> None:
-    """Until nobody has more to say."""
+def exchange(client: Endpoint, server: Endpoint) -> None:
+    """Deliver output in both directions until there is none."""
     while client.sent or server.sent:
-        said, client.sent[:] = bytes(client.sent), b""
-        server.connection.receive(said)
-        said, server.sent[:] = bytes(server.sent), b""
-        client.connection.receive(said)
+        wire, client.sent[:] = bytes(client.sent), b""
+        server.connection.receive(wire)
+        wire, server.sent[:] = bytes(server.sent), b""
+        client.connection.receive(wire)
 
 
 def headers(stream: int, *fields: tuple[str, str], flags: int = frames.END_HEADERS) -> bytes:
@@ -137,7 +137,7 @@ def headers(stream: int, *fields: tuple[str, str], flags: int = frames.END_HEADE
 
 
 def request(stream: int = 1, flags: int = frames.END_HEADERS) -> bytes:
-    """How a call begins."""
+    """The HEADERS frame of a request."""
     return frames.frame(frames.HEADERS, flags, stream, BLOCK)
 
 
@@ -147,16 +147,16 @@ def data(stream: int, payload: bytes = b"", flags: int = 0) -> bytes:
 
 
 def message(body: bytes, compressed: int = 0) -> bytes:
-    """A message of gRPC."""
-    return frames.MESSAGE_HEAD.pack(compressed, len(body)) + body
+    """A length-prefixed gRPC message."""
+    return frames.MESSAGE_PREFIX.pack(compressed, len(body)) + body
 
 
-def resets(found: list[Frame]) -> dict[int, Code]:
+def resets(found: list[Frame]) -> dict[int, ErrorCode]:
     """The streams that were reset, and why."""
-    return {each.stream: Code(int.from_bytes(each.payload)) for each in found if each.kind == frames.RST_STREAM}
+    return {each.stream: ErrorCode(int.from_bytes(each.payload)) for each in found if each.kind == frames.RST_STREAM}
 
 
-def farewell(found: list[Frame]) -> Code | None:
-    """With which code the connection was ended; None when it was not."""
-    codes = [Code(int.from_bytes(each.payload[4:8])) for each in found if each.kind == frames.GOAWAY]
+def goaway_code(found: list[Frame]) -> ErrorCode | None:
+    """Return the error code of the last GOAWAY frame, or None."""
+    codes = [ErrorCode(int.from_bytes(each.payload[4:8])) for each in found if each.kind == frames.GOAWAY]
     return codes[-1] if codes else None
