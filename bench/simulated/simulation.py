@@ -99,7 +99,7 @@ class Simulation:
             protocol=spec.name,
             options=dict(options if options is not None else shape.options),
         )
-        self.replicas = {
+        self.replicas = self.machines = {  # `machines` is the released name
             replica: SimulatedReplica(
                 self.world,
                 replica=replica,
@@ -384,6 +384,10 @@ class Simulation:
     def digests(self) -> dict[int, tuple[int, str]]:
         """Return each replica's applied position and state digest, after convergence."""
         return {replica: (each.applied, each.digest) for replica, each in self.replica_digests().items()}
+
+    def standings(self) -> dict[int, ReplicaDigest]:
+        """Return `replica_digests`, under its released name."""
+        return self.replica_digests()
 
     def replica_digests(self) -> dict[int, ReplicaDigest]:
         """Return each replica's digest after convergence. Not for register protocols."""

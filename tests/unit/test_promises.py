@@ -38,6 +38,11 @@ def lost_calls(before, now):
         return []
     if {kind for name, kind, _ in before if name != "self"} == ANY:
         return []  # a pass-through wrapper promised no signature
+    # Callers cannot see the name of a positional-only argument.
+    before = [
+        [now[at][0] if kind == "POSITIONAL_ONLY" and at < len(now) else name, kind, optional]
+        for at, (name, kind, optional) in enumerate(before)
+    ]
     kinds = {kind for _, kind, _ in now}
     by_name = {name: (kind, optional) for name, kind, optional in now}
     lost = []
