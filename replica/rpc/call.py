@@ -74,7 +74,7 @@ class Call(Stream):
 
     def push(self, message: bytes) -> None:
         """`send` and `flush` in one step, which avoids scheduling a flush callback."""
-        self.link.push(self, message)
+        self.link.push(self.send, message)
 
     def limit(self, timeout_s: float) -> None:
         """Set the call's deadline to ``timeout_s`` from now."""

@@ -627,38 +627,26 @@ class Connection(Sender):
             self._count_control_frame()
             self._reset_stream(number, ErrorCode.REFUSED_STREAM)
             return
-        if request.refusal is not None:
-            self._on_http_request(number, flags, request, *request.refusal)
-            return
-        stream = self._stream_class(self, NULL_RECEIVER, request.path, request.metadata)
+        stream_class = self._stream_class if request.refusal is None else HttpStream
+        stream = self._streams[number] = stream_class(self, NULL_RECEIVER, request.path, request.metadata)
         stream.number = number
         stream.encoding = request.encoding
         stream._window = self._stream_window
-        self._streams[number] = stream
-        if request.encoding not in ENCODINGS:
-            stream.end(
-                Status.UNIMPLEMENTED, f"messages compressed by {request.encoding.decode('latin-1')} are not supported"
-            )
-            return
         try:
-            self.owner.accept(stream, request)
-        except Exception as error:  # noqa: BLE001
-            stream.failed(error)
-        if flags & END_STREAM:
-            self._on_end_stream(stream)
-
-    def _on_http_request(self, number: int, flags: int, request: Request, status: int, text: str) -> None:
-        """Pass a non-gRPC request to `accept_http`, or reject it with ``status`` and ``text``."""
-        stream = self._streams[number] = HttpStream(self, NULL_RECEIVER, request.path, request.metadata)
-        stream.number = number
-        stream._window = self._stream_window
-        if self.accept_http is None or request is _TOO_LONG:
-            stream._remote_closed = bool(flags & END_STREAM)
-            stream.send_response(status, [("content-type", "text/plain"), ("content-length", str(len(text)))])
-            stream.write(b"" if request.method == "HEAD" else text.encode(), last=True)
-            return
-        try:
-            self.accept_http(stream, request)
+            if request.refusal is not None:
+                assert isinstance(stream, HttpStream)
+                if self.accept_http is None or request is _TOO_LONG:
+                    stream._remote_closed = bool(flags & END_STREAM)
+                    status, text = request.refusal
+                    stream.send_response(status, [("content-type", "text/plain"), ("content-length", str(len(text)))])
+                    stream.write(b"" if request.method == "HEAD" else text.encode(), last=True)
+                    return
+                self.accept_http(stream, request)
+            elif request.encoding in ENCODINGS:
+                self.owner.accept(stream, request)
+            else:
+                stream.end(Status.UNIMPLEMENTED, f"{request.encoding.decode('latin-1')} compression is not supported")
+                return
         except Exception as error:  # noqa: BLE001
             stream.failed(error)
         if flags & END_STREAM:

@@ -46,7 +46,6 @@ class HttpStream(Stream):
             if last and not self._send_queue:
                 self._connection.finish(self)
             return
-        connection = self._connection
         self._enqueue(memoryview(data))
-        if connection.unsent > UNSENT_BYTES_MAX:
-            connection.drop(self, Status.RESOURCE_EXHAUSTED, "the client does not read its responses")
+        if self._connection.unsent > UNSENT_BYTES_MAX:
+            self._connection.drop(self, Status.RESOURCE_EXHAUSTED, "the client does not read its responses")

@@ -9,6 +9,7 @@ the kernel. (With TLS on uvloop before 0.24, output may still wait for the end o
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any, Final, cast
 
 from .bounds import (
@@ -150,11 +151,11 @@ class Link(asyncio.Protocol):
         if self._out_bytes > WRITE_BATCH_BYTES_MAX:
             self.flush()
 
-    def push(self, call: Stream, message: bytes) -> None:
-        """Send a message and flush it immediately."""
+    def push(self, send: Callable[[bytes], None], message: bytes) -> None:
+        """Call ``send(message)`` and flush immediately, without scheduling a flush callback."""
         before, self._caller_flushes = self._caller_flushes, True
         try:
-            call.send(message)
+            send(message)
         finally:
             self._caller_flushes = before
         self.flush()
@@ -163,13 +164,8 @@ class Link(asyncio.Protocol):
         """Call `Stream.reply`, and flush immediately if there is no other call to batch with."""
         if self.connection.calls > 1:
             call.reply(message)
-            return
-        before, self._caller_flushes = self._caller_flushes, True
-        try:
-            call.reply(message)
-        finally:
-            self._caller_flushes = before
-        self.flush()
+        else:
+            self.push(call.reply, message)
 
     def flush(self) -> None:
         """Write the batched output to the transport."""
