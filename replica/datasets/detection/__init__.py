@@ -1,14 +1,16 @@
-"""Errors in tables: which cells are wrong, found from a few rows that somebody has looked at.
+"""Few-shot error detection for tables: finds erroneous cells from a few labelled rows.
 
-`detect` gives each cell a probability. What an error looks like is known three times over. Beforehand, from errors of
-any kind made up in the table itself: what is rare, what looks like something frequent, what the rest of its row
-contradicts. From the labelled rows: how values are spoilt *here*, which is then done to other cells, until wrong cells
-are as many as the model needs. And from each column's own habits, as far as labels tell of them.
-Approximate dependencies (`dependencies`, `voting`) and label propagation (`propagation`) then revise the probabilities,
-and suggest right values.
+`detect` gives each cell an error probability. The classifier learns from three sources:
 
-The ideas are those of HoloDetect (Heidari, McGrath, Ilyas, Rekatsinas: "HoloDetect: Few-Shot Learning for Error
-Detection", SIGMOD 2019): learnt transformations, a policy for where they apply, wide and deep features.
+- generic synthetic errors injected into the table, which need no labels: rare values, near-duplicates of frequent
+  values, and values that contradict their row;
+- data augmentation: transformations learned from the labelled errors are applied to other cells;
+- per-column patterns in the labels.
+
+Approximate functional dependencies and label propagation then revise the probabilities and suggest corrections.
+
+The approach follows HoloDetect (Heidari, McGrath, Ilyas, Rekatsinas: "HoloDetect: Few-Shot Learning for Error
+Detection", SIGMOD 2019): learned transformations, an augmentation policy, and wide and deep features.
 """
 
 from replica.extras import extra

@@ -1,8 +1,8 @@
-"""Errors made up: transformations learnt from pairs of right and wrong values, and a policy for where they apply.
+"""Data augmentation: generates synthetic errors, both generic ones and ones learned from labelled errors.
 
-A pair tells how a value was spoilt: a letter became another, an ending was put on, the value vanished. Each such
-transformation can be done to other values. How often each one was seen says how often it is drawn; whether it was seen
-in one column or in several says whether it stays there. The idea is that of HoloDetect (Heidari and others, 2019).
+A pair of a correct and an erroneous value yields transformations (a replaced letter, an added suffix, a missing value)
+that can be applied to other values. The policy samples each as often as it was observed, and tends to keep it in its
+column unless it was observed in several. This follows HoloDetect (Heidari et al., 2019).
 """
 
 from __future__ import annotations
@@ -18,45 +18,45 @@ from rapidfuzz.distance import Levenshtein
 from replica.datasets.detection.table import Table
 from replica.datasets.detection.values import CHARACTERS_MAX, is_missing
 
-LIKE: Final = 0.4
-"""Values less alike than this are not one spoilt, but one in the place of the other."""
+SIMILARITY_MIN: Final = 0.4
+"""A less similar pair counts as a swapped value, not a corrupted one."""
 STEPS_MAX: Final = 2
-"""A value to which more was added and taken away was written in another way altogether."""
+"""With more insertions and deletions, the whole value counts as replaced."""
 TRIES: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Transformation:
-    """A way to spoil a value: `kind`, and the characters that it puts or takes."""
+    """A corruption of a value: its kind, and the text that it inserts or removes."""
 
     kind: str
-    what: str = ""
+    text: str = ""
 
-    def apply(self, value: str, draw: Random) -> str:
-        """The spoilt value, or the value itself where the change cannot be done to it."""
-        what, length = self.what, len(value)
-        place = draw.randrange(length) if length else 0
+    def apply(self, value: str, rng: Random) -> str:
+        """Return the corrupted value, or the value itself if the transformation does not apply."""
+        text, length = self.text, len(value)
+        place = rng.randrange(length) if length else 0
         match self.kind:
             case "whole":
-                return what
+                return text
             case "end":
-                return value + what if value else value
+                return value + text if value else value
             case "begin":
-                return what + value if value else value
+                return text + value if value else value
             case "cut end":
-                return value.removesuffix(what)
+                return value.removesuffix(text)
             case "cut begin":
-                return value.removeprefix(what)
+                return value.removeprefix(text)
             case "cut":
-                return value.replace(what, "", 1)
+                return value.replace(text, "", 1)
             case "put":
-                return value[:place] + what + value[place:] if value else value
+                return value[:place] + text + value[place:] if value else value
             case "drop":
                 return value[:place] + value[place + 1 :]
             case "one":
-                return value[:place] + what + value[place + 1 :] if value else value
+                return value[:place] + text + value[place + 1 :] if value else value
             case "each":
-                return value.replace(value[place], what) if value else value
+                return value.replace(value[place], text) if value else value
             case "turn" if length > 1:
                 place = min(place, length - 2)
                 return value[:place] + value[place + 1] + value[place] + value[place + 2 :]
@@ -70,7 +70,7 @@ class Transformation:
 
 
 def learn(right: str, wrong: str) -> list[Transformation]:
-    """The changes that turn the right value into the wrong one; empty where one stands in the other's place."""
+    """Return the transformations that turn ``right`` into ``wrong``; none for a swapped value."""
     right, wrong = right[:CHARACTERS_MAX], wrong[:CHARACTERS_MAX]
     if is_missing(wrong) or is_missing(right):
         return [Transformation("whole", wrong)]
@@ -86,7 +86,7 @@ def learn(right: str, wrong: str) -> list[Transformation]:
         return [Transformation("cut end", right[len(wrong) :])]
     if right.endswith(wrong):
         return [Transformation("cut begin", right[: -len(wrong)])]
-    if Levenshtein.normalized_similarity(right, wrong) < LIKE and len(right) > 2:
+    if Levenshtein.normalized_similarity(right, wrong) < SIMILARITY_MIN and len(right) > 2:
         return []
     found: list[Transformation] = []
     steps = Levenshtein.opcodes(right, wrong)
@@ -104,39 +104,38 @@ def learn(right: str, wrong: str) -> list[Transformation]:
     return found
 
 
-ANY: Final = ("one", "put", "drop", "turn", "swap", "swap", "missing", "foreign", "format")
-"""What happens to values anywhere, for want of examples."""
+GENERIC_ERRORS: Final = ("one", "put", "drop", "turn", "swap", "swap", "missing", "foreign", "format")
+"""Kinds of error that are generated without labels."""
 
 
-FORMS: Final = (
+FORMAT_CHANGES: Final = (
     *(Transformation(kind) for kind in ("upper", "lower", "title")),
     *(Transformation("end", ending) for ending in (" ", ".", ".0", "%")),
     *(Transformation("begin", beginning) for beginning in (" ", "0")),
     *(Transformation("cut", sign) for sign in (" ", "-")),
 )
-"""Other ways to write a value."""
 
 
-def random_error(table: Table, row: int, column: int, draw: Random) -> str:
-    """An error such as any table may have, in place of the value of a cell."""
+def random_error(table: Table, row: int, column: int, rng: Random) -> str:
+    """Return the value of a cell with a generic error."""
     value = table.value(row, column)
-    kind = draw.choice(ANY)
+    kind = rng.choice(GENERIC_ERRORS)
     if kind == "swap":
-        return table.value(draw.randrange(table.rows), column)
+        return table.value(rng.randrange(table.rows), column)
     if kind == "foreign":
-        return table.value(row, draw.randrange(len(table.columns)))
+        return table.value(row, rng.randrange(len(table.columns)))
     if kind == "missing":
-        return draw.choice(["", "", "", "N/A", "-", "NULL", "?", "unknown"])
+        return rng.choice(["", "", "", "N/A", "-", "NULL", "?", "unknown"])
     if kind == "format":
-        return draw.choice(FORMS).apply(value, draw)
-    other = table.value(draw.randrange(table.rows), column) or "e"
-    letter = draw.choice([draw.choice(other), draw.choice("abcdefghijklmnopqrstuvwxyz0123456789")])
-    return Transformation(kind, letter).apply(value, draw)
+        return rng.choice(FORMAT_CHANGES).apply(value, rng)
+    other = table.value(rng.randrange(table.rows), column) or "e"
+    letter = rng.choice([rng.choice(other), rng.choice("abcdefghijklmnopqrstuvwxyz0123456789")])
+    return Transformation(kind, letter).apply(value, rng)
 
 
 @dataclass(frozen=True, slots=True)
 class Example:
-    """A cell that was found wrong, and what it should hold."""
+    """A labelled error and its correction."""
 
     column: int
     right: str
@@ -144,7 +143,7 @@ class Example:
 
 
 class AugmentationPolicy:
-    """Draws errors such as were seen, where they may be expected."""
+    """Samples synthetic errors that resemble the labelled ones in kind and column."""
 
     def __init__(self, table: Table, examples: Sequence[Example]) -> None:
         self._table = table
@@ -152,28 +151,25 @@ class AugmentationPolicy:
         columns: dict[tuple[Transformation, ...] | None, Counter[int]] = {}
         for example, changes in self._examples:
             columns.setdefault(self._key(changes), Counter())[example.column] += 1
-        # seen twice: in the same column or in another?
-        self._stays = {}
+        # Estimate the probability that two occurrences of a transformation are in the same column.
+        self._same_column_probability = {}
         for key, seen in columns.items():
             total = sum(seen.values())
             pairs = total * (total - 1)
             same = sum(count * (count - 1) for count in seen.values())
-            self._stays[key] = (same + 1) / (pairs + 2) if len(seen) > 1 else 1 - 0.5 / total
+            self._same_column_probability[key] = (same + 1) / (pairs + 2) if len(seen) > 1 else 1 - 0.5 / total
 
     @staticmethod
     def _key(changes: list[Transformation]) -> tuple[Transformation, ...] | None:
         return tuple(sorted(set(changes), key=repr))[:1] if changes else None
 
     def draw(self, draw: Random) -> tuple[int, int, str, int] | None:
-        """A row, a column, the wrong value to stand there, and the position of the example that it follows.
-
-        None if none was found in a few tries.
-        """
+        """Return (row, column, erroneous value, index of the example), or None after `TRIES` failed attempts."""
         for _ in range(TRIES):
             which = draw.randrange(len(self._examples))
             example, changes = self._examples[which]
             column = example.column
-            if draw.random() > self._stays[self._key(changes)]:
+            if draw.random() > self._same_column_probability[self._key(changes)]:
                 column = draw.randrange(len(self._table.columns))
             row = draw.randrange(self._table.rows)
             value = wrong = self._table.value(row, column)

@@ -1,9 +1,9 @@
-"""Rules that a table should keep, and how often a cell breaks them.
+"""Integrity constraints: parsing of functional dependencies and denial constraints, and violation features.
 
-A rule is a functional dependency, ``ZipCode -> City, State``, or a denial constraint: predicates joined by ``&`` that
-must not all hold of two rows (``t1&t2&EQ(t1.City,t2.City)&IQ(t1.State,t2.State)``) or of one
+A constraint is a functional dependency, ``ZipCode -> City, State``, or a denial constraint: predicates joined by ``&``
+that must not all hold of two rows (``t1&t2&EQ(t1.City,t2.City)&IQ(t1.State,t2.State)``) or of one
 (``t1&GT(t1.start,t1.end)``). The predicates are EQ, IQ (not equal), LT, GT, LTE and GTE; an operand is a column of a
-row or a constant in quotes. Numbers are compared as numbers where both sides are.
+row or a constant in quotes. Numbers are compared as numbers if both operands are numeric.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from replica.datasets.detection.table import Bits, Floats, Table, TableError, po
 Objects = NDArray[np.object_]
 
 PARTNERS_MAX: Final = 40
-"""With so many rows a row is compared, spread over those that a rule could join it with."""
+"""Maximum number of rows that a row is compared with, sampled evenly from its join partners."""
 
 NAMES: Final = ("breaks", "breaks_all")
 
@@ -39,7 +39,7 @@ class Operand:
     constant: str = ""
 
     def mirrored(self) -> Operand:
-        """The same of the other row."""
+        """Return the same operand for the other row."""
         return Operand(1 - self.side, self.column, self.constant) if self.column >= 0 else self
 
 
@@ -53,7 +53,7 @@ class Predicate:
 
     @property
     def joins(self) -> bool:
-        """Does it ask for the same value in one column of both rows?"""
+        """True if this is an equi-join of the two rows on one column."""
         return (
             self.name == "EQ" and {self.left.side, self.right.side} == {0, 1} and self.left.column == self.right.column
         )
@@ -68,19 +68,19 @@ class Constraint:
 
     @property
     def columns(self) -> frozenset[int]:
-        """The columns that it is about."""
+        """The columns that the predicates refer to."""
         return frozenset(each.column for p in self.predicates for each in (p.left, p.right) if each.column >= 0)
 
     @property
     def symmetric(self) -> bool:
-        """Does it say the same of two rows in either order?"""
+        """True if the order of the two rows does not matter."""
         return all(
             each.name in {"EQ", "IQ"} and each.left.column == each.right.column and each.left.side != each.right.side
             for each in self.predicates
         )
 
     def mirrored(self) -> Constraint:
-        """The same with the two rows in the other order."""
+        """Return the constraint with the two rows swapped."""
         return Constraint(
             self.text,
             tuple(Predicate(each.name, each.left.mirrored(), each.right.mirrored()) for each in self.predicates),
@@ -88,15 +88,15 @@ class Constraint:
 
     @property
     def pairs(self) -> bool:
-        """Is it about two rows?"""
+        """True if the constraint refers to two rows."""
         return any(each.side == 1 for p in self.predicates for each in (p.left, p.right))
 
 
 def parse(lines: Iterable[str], names: Sequence[str]) -> tuple[Constraint, ...]:
-    """The constraints in these lines; empty lines and those that begin with # are left out.
+    """Parse one constraint per line, skipping empty lines and lines that start with ``#``.
 
     Raises:
-        TableError: a line is neither a dependency nor a denial constraint, or names a column that is not there.
+        TableError: A line is neither a dependency nor a denial constraint, or names an unknown column.
     """
     found: list[Constraint] = []
     for line in lines:
@@ -120,38 +120,38 @@ def parse(lines: Iterable[str], names: Sequence[str]) -> tuple[Constraint, ...]:
 
 
 def measure(table: Table, constraints: Sequence[Constraint], cells: Cells) -> Floats:
-    """For each cell the share of rows with which its row breaks a rule about its column: the worst, and the mean."""
+    """Return each cell's maximum and mean violation rate over the constraints on its column."""
     shares = []
     for each in constraints:
         if cells.column in each.columns:
-            share = _broken(table, each, cells)
+            share = _violation_rates(table, each, cells)
             if each.pairs and not each.symmetric:  # the row may be the second one of a pair
-                share = np.minimum(share + _broken(table, each.mirrored(), cells), 1)
+                share = np.minimum(share + _violation_rates(table, each.mirrored(), cells), 1)
             shares.append(share)
     if not shares:
         return np.zeros((len(cells.rows), len(NAMES)))
     return np.column_stack([np.max(shares, axis=0), np.mean(shares, axis=0)])
 
 
-def _broken(table: Table, constraint: Constraint, cells: Cells) -> Floats:
+def _violation_rates(table: Table, constraint: Constraint, cells: Cells) -> Floats:
     count = len(cells.rows)
     values = np.array([*table.columns[cells.column].values, *cells.extra], dtype=object)
 
-    def of_cells(column: int) -> Objects:
+    def cell_values(column: int) -> Objects:
         if column == cells.column:
             return values[cells.codes]
         source = table.columns[column]
         return np.array(source.values, dtype=object)[source.codes[cells.rows]]
 
     if not constraint.pairs:
-        held = np.ones(count, bool)
+        violated = np.ones(count, bool)
         for predicate in constraint.predicates:
             sides = [
-                of_cells(each.column) if each.column >= 0 else np.full(count, each.constant, dtype=object)
+                cell_values(each.column) if each.column >= 0 else np.full(count, each.constant, dtype=object)
                 for each in (predicate.left, predicate.right)
             ]
-            held &= _compare(predicate.name, *sides)
-        return held.astype(float)
+            violated &= _compare(predicate.name, *sides)
+        return violated.astype(float)
     joins = [each.left.column for each in constraint.predicates if each.joins]
     keys, cell_keys = np.zeros(table.rows, np.int64), np.zeros(count, np.int64)
     for column in joins:
@@ -164,29 +164,29 @@ def _broken(table: Table, constraint: Constraint, cells: Cells) -> Floats:
     order = np.argsort(keys, kind="stable")
     start, end = np.searchsorted(keys[order], cell_keys), np.searchsorted(keys[order], cell_keys, side="right")
     found = end - start
-    asked = min(PARTNERS_MAX, int(found.max(initial=0)))
-    if not asked:
+    partner_count = min(PARTNERS_MAX, int(found.max(initial=0)))
+    if not partner_count:
         return np.zeros(count)
-    steps = np.arange(asked)[None, :]
-    offsets = np.where(found[:, None] > asked, steps * found[:, None] // asked, steps)
+    steps = np.arange(partner_count)[None, :]
+    offsets = np.where(found[:, None] > partner_count, steps * found[:, None] // partner_count, steps)
     valid = offsets < found[:, None]
     partners = order[np.minimum(start[:, None] + offsets, table.rows - 1)]
     valid &= partners != cells.rows[:, None]
-    held = valid.copy()
+    violated = valid.copy()
     for predicate in constraint.predicates:
         if predicate.joins:
             continue
         both_sides: list[Objects] = []
         for each in (predicate.left, predicate.right):
             if each.column < 0:
-                both_sides.append(np.full(held.shape, each.constant, dtype=object))
+                both_sides.append(np.full(violated.shape, each.constant, dtype=object))
             elif each.side == 0:
-                both_sides.append(np.broadcast_to(of_cells(each.column)[:, None], held.shape))
+                both_sides.append(np.broadcast_to(cell_values(each.column)[:, None], violated.shape))
             else:
                 source = table.columns[each.column]
                 both_sides.append(np.array(source.values, dtype=object)[source.codes[partners]])
-        held[held] = _compare(predicate.name, both_sides[0][held], both_sides[1][held])
-    share: Floats = held.sum(axis=1) / np.maximum(valid.sum(axis=1), 1)
+        violated[violated] = _compare(predicate.name, both_sides[0][violated], both_sides[1][violated])
+    share: Floats = violated.sum(axis=1) / np.maximum(valid.sum(axis=1), 1)
     return share
 
 
@@ -212,7 +212,7 @@ def _ordered(name: str, left: str, right: str) -> bool:
 def _predicate(part: str, names: Sequence[str], text: str) -> Predicate:
     found = _PREDICATE.fullmatch(part)
     if found is None:
-        raise TableError(f"{part!r} is no predicate such as EQ(t1.City,t2.City), in the constraint: {text}")
+        raise TableError(f"{part!r} is not a predicate such as EQ(t1.City,t2.City), in the constraint: {text}")
     # a column's name may hold a comma: try each
     inner = found[2]
     for comma in (i for i, character in enumerate(inner) if character == ","):

@@ -1,8 +1,8 @@
-"""What the other cells of a row say about a cell.
+"""Co-occurrence features: how well a cell's value agrees with the other cells of its row.
 
-Where rows that agree in one column agree in another as well, the first speaks for the second, and the more so the
-better it foretells it in the whole table. A cell is judged by how many of the rows that share a value with its own
-row hold what it holds, and how many hold another value together. Its own row is never counted.
+Each other column is weighted by how well it predicts the target column over the whole table. Among the rows that share
+a value with the cell's row, the frequency of the cell's value is compared with that of the most frequent other value.
+The cell's own row is never counted.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from replica.datasets.detection.table import Bits, Floats, Ints, Table
 from replica.datasets.detection.values import CHARACTERS_MAX
 
 WEIGHT_MIN: Final = 0.03
-"""A column that foretells another one worse is not asked about it."""
+"""Predictor columns with a lower weight are ignored."""
 
 NAMES: Final = ("against", "against2", "against_all", "for_", "for_all", "surprise", "repair")
 
 
 @dataclass(frozen=True, slots=True)
 class Cells:
-    """Cells of one column to judge: rows, and the value that each holds or is to be thought to hold.
+    """Cells of one column to score: their rows, and the actual or hypothetical value of each.
 
-    `codes` counts on beyond the column's own values into `extra`, values that the table has not got.
+    `codes` continues past the column's own values into `extra`, the values that do not occur in the column.
     """
 
     column: int
@@ -38,18 +38,18 @@ class Cells:
 
 
 def measure(table: Table, cells: Cells, sources: Sequence[int] | None = None) -> tuple[Floats, list[int]]:
-    """A row of measures for each cell (the columns are `NAMES`), and the columns that had something to say.
+    """Return the features of each cell (see `NAMES`) and the columns that were useful predictors.
 
     Args:
-        table: what the cells are in.
-        cells: those to judge.
-        sources: the columns to ask, if it is known which have something to say.
+        table: The table that contains the cells.
+        cells: The cells to score.
+        sources: The predictor columns, if an earlier call found them.
     """
     target = table.columns[cells.column]
     size = len(target.values) + len(cells.extra)
     original = target.codes[cells.rows]
     real = (original == cells.codes).astype(np.int64)
-    found, asked = [], []
+    found, predictors = [], []
     for k in range(len(table.columns)) if sources is None else sources:
         source = table.columns[k]
         if k == cells.column or len(source.values) > 0.9 * table.rows:
@@ -63,18 +63,17 @@ def measure(table: Table, cells: Cells, sources: Sequence[int] | None = None) ->
         top, top_count = pairs[order][first] % size, counts[order][first]
         has_second = (first + 1 < len(order)) & (group[order][second] == np.arange(groups))
         next_, next_count = pairs[order][second] % size, np.where(has_second, counts[order][second], 0)
-        # how well the source foretells the target, each row left out in turn
+        # Leave-one-out accuracy of predicting the target from the source.
         shared = source.counts > 1
         if not shared.any():
             continue
         right = np.where(top_count - 1 >= next_count, top_count, 0)[shared].sum() / source.counts[shared].sum()
-        # what the most frequent value alone foretells
-        blind = target.counts.max() / table.rows
-        lift = max(right - blind, 0) / (1 - blind + 1e-9)
+        majority_baseline = target.counts.max() / table.rows
+        lift = max(right - majority_baseline, 0) / (1 - majority_baseline + 1e-9)
         weight = max(right**4, lift**2)
         if weight < WEIGHT_MIN:
             continue
-        asked.append(k)
+        predictors.append(k)
         held = source.codes[cells.rows]
         others = source.counts[held] - 1
         key = held * size + cells.codes
@@ -83,11 +82,11 @@ def measure(table: Table, cells: Cells, sources: Sequence[int] | None = None) ->
         is_top = top[held] == cells.codes
         other = np.where(is_top, next_[held], top[held])
         other_count = np.where(is_top, next_count[held], top_count[held]) - ((other == original) & ~real.astype(bool))
-        sure = others / (others + 1.0)
+        reliability = others / (others + 1.0)
         share, other_share = own / np.maximum(others, 1), np.maximum(other_count, 0) / np.maximum(others, 1)
-        found.append((weight * sure, share, np.maximum(other_share - share, 0), other, other_share))
+        found.append((weight * reliability, share, np.maximum(other_share - share, 0), other, other_share))
     if not found:
-        return np.zeros((len(cells.rows), len(NAMES))), asked
+        return np.zeros((len(cells.rows), len(NAMES))), predictors
     weight, share, excess, other, other_share = (np.array(each) for each in zip(*found, strict=True))
     against = weight * excess
     best = against.argmax(axis=0)
@@ -103,19 +102,19 @@ def measure(table: Table, cells: Cells, sources: Sequence[int] | None = None) ->
             (weight * share).max(axis=0),
             (weight * share).sum(axis=0) / total,
             surprise / 3,
-            ranked[0] * _likeness([*target.values, *cells.extra], cells.codes, other[best, columns], ranked[0] > 0.1),
+            ranked[0] * _similarity([*target.values, *cells.extra], cells.codes, other[best, columns], ranked[0] > 0.1),
         ]
     )
-    return measures, asked
+    return measures, predictors
 
 
-def _likeness(values: list[str], codes: Ints, others: Ints, asked: Bits) -> Floats:
-    """How much the value of each cell looks like the other one; 0 where it is not asked."""
+def _similarity(values: list[str], codes: Ints, others: Ints, selected: Bits) -> Floats:
+    """Return the similarity of each cell's value to its alternative; 0 for cells that are not selected."""
     result = np.zeros(len(codes))
-    if asked.any():
-        distinct, inverse = np.unique(codes[asked] * len(values) + others[asked], return_inverse=True)
+    if selected.any():
+        distinct, inverse = np.unique(codes[selected] * len(values) + others[selected], return_inverse=True)
         left = [values[i][:CHARACTERS_MAX] for i in distinct // len(values)]
         right = [values[i][:CHARACTERS_MAX] for i in distinct % len(values)]
-        likeness = process.cpdist(left, right, scorer=Indel.normalized_similarity, dtype=np.float64)
-        result[asked] = np.maximum(likeness - 0.5, 0)[inverse] * 2
+        similarity = process.cpdist(left, right, scorer=Indel.normalized_similarity, dtype=np.float64)
+        result[selected] = np.maximum(similarity - 0.5, 0)[inverse] * 2
     return result

@@ -21,9 +21,9 @@ from replica.datasets.detection.table import Column, Ints, Table
 from replica.datasets.detection.values import is_missing
 
 SAMPLE_ROWS: Final = 6000
-"""Rows on which a key is tried, in whole groups."""
+"""Sample size for testing a candidate key. Whole groups are sampled."""
 GROUP_MIN: Final = 3
-"""Values that a group needs for a majority."""
+"""Minimum group size for a majority."""
 GROUPS_MIN: Final = 3
 COVERAGE_MIN: Final = 0.3
 """The share of a column's values that must be in such groups."""
@@ -132,10 +132,10 @@ def _sample(groups: Ints) -> Ints:
     rows = np.flatnonzero(groups >= 0)
     if len(rows) <= SAMPLE_ROWS:
         return rows
-    draw, count = np.random.default_rng(0), int(groups.max()) + 1
+    rng, count = np.random.default_rng(0), int(groups.max()) + 1
     # Whole groups keep their majorities; large groups are thinned instead, so that enough of them remain.
-    rows = rows[(draw.random(count) < max(SAMPLE_ROWS / len(rows), 100 / count))[groups[rows]]]
-    return rows if len(rows) <= SAMPLE_ROWS else draw.choice(rows, SAMPLE_ROWS, replace=False)
+    rows = rows[(rng.random(count) < max(SAMPLE_ROWS / len(rows), 100 / count))[groups[rows]]]
+    return rows if len(rows) <= SAMPLE_ROWS else rng.choice(rows, SAMPLE_ROWS, replace=False)
 
 
 def _agreement(groups: Ints, values: Ints, keyed: float) -> _Agreement | None:
@@ -176,11 +176,11 @@ def _choose(found: dict[tuple[tuple[int, ...], int], _Agreement]) -> list[Depend
     for key, target in sorted(found, key=lambda pair: -explained[pair[0]]):
         each = found[key, target]
         # A stronger key that covers as many rows explains this one's exceptions.
-        outdone = any(
+        dominated = any(
             rival.strength > each.strength + STRENGTH_GAIN and rival.coverage >= SAME_COVERAGE * each.coverage
             for rival in rivals[target]
         )
-        if outdone or (target in chosen and chosen[target].confidence > UNLIKELY):
+        if dominated or (target in chosen and chosen[target].confidence > UNLIKELY):
             continue
         # An entity's key is not corrected from its attributes, which several entities may share.
         owners = [chosen[k] for k in key if k in chosen and target in chosen[k].key and chosen[k].confidence > UNLIKELY]
@@ -208,7 +208,7 @@ def _choose(found: dict[tuple[tuple[int, ...], int], _Agreement]) -> list[Depend
 def _declared(
     constraints: Sequence[Constraint], found: dict[tuple[tuple[int, ...], int], _Agreement]
 ) -> list[Dependency]:
-    """The constraints that are functional dependencies."""
+    """Return the constraints that are functional dependencies."""
     declared = []
     for constraint in constraints:
         key = tuple(sorted(each.left.column for each in constraint.predicates if each.joins))

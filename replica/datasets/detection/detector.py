@@ -1,4 +1,4 @@
-"""The face of the package: `detect` judges every cell of a table from a few rows that somebody has looked at."""
+"""Entry points of error detection: `detect`, and the reusable `Detector`."""
 
 from __future__ import annotations
 
@@ -22,40 +22,40 @@ from replica.datasets.detection.table import Table
 from replica.datasets.detection.voting import GroupVote
 
 THRESHOLD = 0.5
-"""From this probability on a cell counts as wrong: probabilities are calibrated."""
+"""The calibrated probability at or above which a cell counts as an error."""
 
 
 class Detector:
-    """A table measured once, to be judged from one set of labels after another."""
+    """Profiles a table once, so that it can be scored with several sets of labels."""
 
     def __init__(
         self, table: Any, constraints: Iterable[str] | None = None, *, progress: Progress | None = None
     ) -> None:
-        """Measure a table; see `detect` for the arguments and errors."""
+        """Profile a table. See `detect` for the arguments and errors."""
         self._progress = report = progress or silent
         report("reading the table", 0, 1)
         self.table = Table.of(table)
         rules = parse(constraints or (), self.table.names)
-        with threadpool_limits(limits=1, user_api="blas"):  # the matrices are small: more threads wait for each other
+        with threadpool_limits(limits=1, user_api="blas"):  # threads only add contention on small matrices
             profile = Profile(self.table, rules, report)
             report("training", 0, 1)
             self._model = Model(profile)
         self._dependencies = discover(self.table, rules, functools.partial(report, "finding dependencies"))
 
     def detect(self, examples: Any = None) -> Findings:
-        """Judge every cell from these examples; without any, from dependencies and what errors look like anywhere."""
+        """Score every cell. Without examples, only dependencies and synthetic errors are used."""
         table, labels = self.table, Labels.of(self.table, examples)
         shape = len(table.columns), table.rows
         self._progress("scoring cells", 0, 1)
         with threadpool_limits(limits=1, user_api="blas"):
-            predictions = Predictions(table, self._model.judge(labels).reshape(shape))
+            predictions = Predictions(table, self._model.predict(labels).reshape(shape))
             dependencies = []
             for done, each in enumerate(self._dependencies):
                 self._progress("checking dependencies", done, len(self._dependencies))
                 dependencies.append(GroupVote(table, each).apply(labels, predictions))
         self._progress("applying labels", 0, 1)
         propagate(table, labels, predictions)
-        predictions.overrule(labels)
+        predictions.apply_labels(labels)
         labelled = np.zeros(shape, dtype=bool)
         labelled[labels.columns, labels.rows] = True
         return Findings(
@@ -71,17 +71,17 @@ class Detector:
 def detect(
     table: Any, examples: Any = None, constraints: Iterable[str] | None = None, *, progress: Progress | None = None
 ) -> Findings:
-    """For each cell of a table the probability that it is wrong.
+    """Estimate the error probability of every cell of a table.
 
     Args:
-        table: a frame of pandas or Polars, a table of Arrow, or a mapping of column names to values.
-        examples: rows as they should be, by their position from 0: a mapping, or a pandas frame with that index. Ten
-            to a hundred rows are enough, right ones and wrong ones as they come. Without any, the judgement rests on
-            the dependencies that the table shows, and on errors that were made up.
-        constraints: rules that the table should keep, each a line such as ``ZipCode -> City``, or a denial constraint.
-        progress: called with the name of the current stage, its steps done, and its steps in all.
+        table: A pandas or Polars data frame, an Arrow table, or a mapping of column names to values.
+        examples: Corrected rows by zero-based position, as a mapping or a pandas data frame with that index. A random
+        sample of 10 to 100 rows is enough. Without examples, detection relies on discovered dependencies and synthetic
+        errors.
+        constraints: Functional dependencies such as ``ZipCode -> City``, or denial constraints, one per string.
+        progress: Called with the name of the current stage, its completed steps and its total steps.
 
     Raises:
-        TableError: the table, the examples or a constraint cannot be used.
+        TableError: The table, the examples or a constraint is invalid.
     """
     return Detector(table, constraints, progress=progress).detect(examples)

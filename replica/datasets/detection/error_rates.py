@@ -1,8 +1,7 @@
-"""How many cells of each column are wrong, from the few that were labelled.
+"""Hierarchical beta-binomial estimate of each column's error rate from a few labels.
 
-The columns' rates are drawn from one beta distribution, whose shape the labels tell as well: where errors are spread
-evenly, a column without a labelled one still has about as many as the others; where they sit in a few columns, it is
-probably clean.
+The rates share one beta prior, whose parameters are also inferred from the labels. If errors are spread evenly, a
+column without a labelled error gets about the same rate as the others; if they are concentrated, it is probably clean.
 """
 
 from __future__ import annotations
@@ -16,16 +15,16 @@ from replica.datasets.detection.table import Floats
 
 MEANS: Final = np.geomspace(0.002, 0.5, 24)
 CLEAN: Final = 0.01
-"""A column with a lower rate is as good as clean."""
+"""A column with a lower error rate counts as clean."""
 SIZES: Final = np.geomspace(0.3, 100, 16)
 
 
 class ErrorRates:
-    """The rates of errors of a table's columns.
+    """The posterior error rates of a table's columns.
 
     Args:
-        wrong: the number of labelled cells that are wrong, by column.
-        labelled: the number of labelled cells, by column.
+        wrong: The number of labelled errors per column.
+        labelled: The number of labelled cells per column.
     """
 
     def __init__(self, wrong: Floats, labelled: Floats) -> None:
@@ -33,7 +32,7 @@ class ErrorRates:
         a, b = (mean * size)[:, None], ((1 - mean) * size)[:, None]
         self._a, self._b = a + wrong, b + labelled - wrong
         fits = (betaln(self._a, self._b) - betaln(a, b)).sum(axis=1)
-        # beforehand: a few errors in a hundred cells
+        # Hyperprior: an error rate of a few percent.
         fits -= 0.5 * (np.log(mean / 0.03) / 1.5) ** 2
         weights = np.exp(fits - fits.max())[:, None]
         self._weights = weights / weights.sum()
@@ -45,12 +44,12 @@ class ErrorRates:
 
     @property
     def strengths(self) -> Floats:
-        """How many labelled cells this is worth."""
+        """The effective sample size of each estimate."""
         return self._mean(self._a + self._b)
 
     @property
     def clean(self) -> Floats:
-        """The probability that a column is as good as clean."""
+        """The probability that each column's rate is below `CLEAN`."""
         return self._mean(betainc(self._a, self._b, CLEAN))
 
     def _mean(self, each: Floats) -> Floats:

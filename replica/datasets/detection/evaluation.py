@@ -1,7 +1,7 @@
-"""How many of a table's errors are found, and how many findings are errors, where the clean table is known.
+"""Evaluates error detection against a clean table: precision, recall and F1.
 
-Rows are drawn at random and labelled whole from the clean table; the detector sees the dirty table and those rows. The
-labelled rows are not scored. F1 is the harmonic mean of precision and recall over all other cells.
+Randomly sampled rows are labelled from the clean table. The detector sees the dirty table and those labels, and is
+scored on the cells of all other rows.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from replica.datasets.detection.detector import Detector
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.table import Ints, Table, TableError
 
-HANDFUL: Final = 5
-"""So many rows are asked for at once."""
+ROWS_PER_ROUND: Final = 5
+"""Rows labelled in each round of active learning."""
 
 
 @dataclass(frozen=True, slots=True)
 class Score:
-    """The result with so many labelled rows in one draw; `seconds` are of processor time, measuring included."""
+    """The result of one sample of labelled rows. `seconds` is CPU time, including profiling."""
 
     rows: int
     draw: int
@@ -42,13 +42,13 @@ def evaluate(
     constraints: Iterable[str] | None = None,
     choose: bool = False,
 ) -> Iterator[Score]:
-    """Scores for each number of labelled rows and each draw.
+    """Yield a score for each number of labelled rows and each random sample.
 
-    Columns belong together by their names, or by their order if names differ. With `choose` rows are not drawn: the
-    detector asks for them, a few at a time (`Findings.rows`), and there is one score for each number of rows.
+    Columns are matched by name, or by position if the names differ. With `choose`, rows are selected by active learning
+    (`Findings.rows`), and there is one score for each number of rows.
 
     Raises:
-        TableError: the tables do not have as many rows and columns.
+        TableError: The tables differ in shape, or no row would be left to score.
     """
     if set(dirty.names) == set(clean.names):
         clean = Table(tuple(clean.columns[clean.names.index(name)] for name in dirty.names), clean.rows)
@@ -66,37 +66,37 @@ def evaluate(
             for column, cells in zip(dirty.columns, right, strict=True)
         ]
     ).T
-    began = time.process_time()
+    started = time.process_time()
     detector = Detector(dirty, constraints)
-    measuring = time.process_time() - began
+    profiling_s = time.process_time() - started
     for count in rows:
         for draw in range(1 if choose else draws):
-            began = time.process_time()
+            started = time.process_time()
             if choose:
-                chosen = _asked_for(detector, right, count)
+                chosen = _choose_rows(detector, right, count)
             else:
                 chosen = np.random.default_rng(draw).choice(dirty.rows, count, replace=False)
             found = detector.detect(labels_of(dirty, right, chosen)).wrong
-            seconds = measuring + time.process_time() - began
+            seconds = profiling_s + time.process_time() - started
             scored = np.ones(dirty.rows, dtype=bool)
             scored[chosen] = False
             hits = int((found & wrong)[scored].sum())
-            claims, errors = int(found[scored].sum()), int(wrong[scored].sum())
+            flagged, errors = int(found[scored].sum()), int(wrong[scored].sum())
             yield Score(
-                count, draw, 2 * hits / max(claims + errors, 1), hits / max(claims, 1), hits / max(errors, 1), seconds
+                count, draw, 2 * hits / max(flagged + errors, 1), hits / max(flagged, 1), hits / max(errors, 1), seconds
             )
 
 
-def _asked_for(detector: Detector, right: Sequence[Sequence[str]], count: int) -> Ints:
-    """The rows that the detector asks for, one handful after the other."""
+def _choose_rows(detector: Detector, right: Sequence[Sequence[str]], count: int) -> Ints:
+    """Select rows to label by active learning."""
     chosen: list[int] = []
     while len(chosen) < count:
         found = detector.detect(labels_of(detector.table, right, chosen) if chosen else None)
-        chosen += found.rows(min(HANDFUL, count - len(chosen)))
+        chosen += found.rows(min(ROWS_PER_ROUND, count - len(chosen)))
     return np.array(chosen, dtype=np.int64)
 
 
 def labels_of(dirty: Table, right: Sequence[Sequence[str]], rows: Iterable[int]) -> Labels:
-    """The labels of whole rows, from the columns as they should be."""
+    """Return labels for whole rows, given the clean columns."""
     examples = {int(row): {name: cells[row] for name, cells in zip(dirty.names, right, strict=True)} for row in rows}
     return Labels.of(dirty, examples)

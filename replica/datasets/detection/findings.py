@@ -1,4 +1,4 @@
-"""What was found: for each cell the probability that it is wrong, and what follows from it."""
+"""Results of error detection: per-cell probabilities, suggested corrections, and active-learning queries."""
 
 from __future__ import annotations
 
@@ -15,38 +15,37 @@ from replica.datasets.detection.table import Floats, Ints, Table, position
 from replica.datasets.detection.values import form
 
 CANDIDATES: Final = 30
-"""For each question so many doubtful cells are considered."""
-LATER: Final = 0.8
-"""So much less a cell is worth asking about for each question about its column; for each about its form, twice over."""
+"""Uncertain cells considered for each question."""
+REPEAT_DISCOUNT: Final = 0.8
+"""Discount per earlier question on the same column; applied twice more if the value has the same form."""
 
-KNOWN: Final = 0.3
-"""So much is left of what a doubtful cell could teach for each labelled one of its column and form."""
+LABELLED_DISCOUNT: Final = 0.3
+"""Discount on a cell's uncertainty per labelled cell of the same column and form."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A cell: its row from 0, its column, what it holds, and the probability that this is wrong."""
+    """A cell with its zero-based row, column name, value and error probability."""
 
     row: int
     column: str
     value: str
     probability: float
     suggestion: str | None = None
-    """The value that it should probably hold, if a label, a repair or a dependency gives one."""
+    """The suggested correction, if a label, a repair or a dependency provides one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Findings:
-    """The result for a table.
+    """The result of error detection on a table.
 
     Attributes:
-        table: what was judged.
-        probabilities: that a cell is wrong; a row for each of the table's, a column for each of its columns. Cells
-            that were labelled have 0 or 1.
-        threshold: from this probability on a cell counts as wrong.
-        labelled: the cells that were labelled.
-        dependencies: those that were declared or discovered, unless the labels refute them.
-        suggested: by column, values and the index of each row's suggestion among them; read it with `suggestion`.
+        table: The table that was checked.
+        probabilities: Error probabilities, (rows, columns). Labelled cells have 0 or 1.
+        threshold: The probability at or above which a cell counts as an error.
+        labelled: Boolean mask of the labelled cells.
+        dependencies: The declared and discovered dependencies that the labels do not refute.
+        suggested: Per column, the values and each row's index into them. Use `suggestion` to read it.
     """
 
     table: Table
@@ -58,11 +57,11 @@ class Findings:
 
     @property
     def wrong(self) -> NDArray[np.bool_]:
-        """The cells that count as wrong."""
+        """Boolean mask of the cells that count as errors."""
         return self.probabilities >= self.threshold
 
     def suggestion(self, row: int, column: int | str) -> str | None:
-        """Return the value that a wrong cell should probably hold; None if it is not wrong, or nothing gives one."""
+        """Return the suggested correction, or None if the cell is not an error or there is no suggestion."""
         place = position(column, self.table.names) if isinstance(column, str) else column
         if place not in self.suggested or self.probabilities[row, place] < self.threshold:
             return None
@@ -70,30 +69,29 @@ class Findings:
         return values[codes[row]] if codes[row] >= 0 else None
 
     def worst(self, limit: int | None = None) -> list[Finding]:
-        """The cells that count as wrong, the surest first."""
+        """Return the errors, most probable first."""
         return list(self._cells(np.where(self.wrong, self.probabilities, -1.0), limit))
 
     def questions(self, limit: int = 10) -> list[Finding]:
-        """The cells whose labels would tell most: in doubt, and unlike each other.
+        """Return the most informative cells to label next: uncertain and diverse.
 
-        What was asked of one cell is soon known of others in its column that look like it; so these come later, and the
-        same value never twice.
+        A label generalizes to similar cells of its column, so those are ranked lower. No value is repeated.
         """
-        doubt = 1 - np.abs(self.probabilities - self.threshold) / np.maximum(self.threshold, 1 - self.threshold)
-        doubt[self.labelled] = -1.0
+        uncertainty = 1 - np.abs(self.probabilities - self.threshold) / np.maximum(self.threshold, 1 - self.threshold)
+        uncertainty[self.labelled] = -1.0
         distinct: set[tuple[str, str]] = set()
         candidates: list[tuple[float, Finding]] = []
-        for each in self._cells(doubt, CANDIDATES * limit):
+        for each in self._cells(uncertainty, CANDIDATES * limit):
             if (each.column, each.value) not in distinct:
                 distinct.add((each.column, each.value))
-                candidates.append((float(doubt[each.row, self.table.names.index(each.column)]), each))
+                candidates.append((float(uncertainty[each.row, self.table.names.index(each.column)]), each))
         chosen: list[Finding] = []
         asked = Counter[tuple[str, ...]]()
         while candidates and len(chosen) < limit:
             best = max(
                 candidates,
                 key=lambda one: (
-                    one[0] * LATER ** (2 * asked[one[1].column, form(one[1].value)] + asked[(one[1].column,)])
+                    one[0] * REPEAT_DISCOUNT ** (2 * asked[one[1].column, form(one[1].value)] + asked[(one[1].column,)])
                 ),
             )
             candidates.remove(best)
@@ -102,9 +100,10 @@ class Findings:
         return chosen
 
     def rows(self, limit: int = 5) -> list[int]:
-        """The rows, from 0, whose labels would tell most: with many cells in doubt that look like none labelled yet.
+        """Return the most informative zero-based rows to label next: those with many uncertain cells of unlabelled
+        forms.
 
-        Label them whole, and ask again: a few at a time teach more than as many drawn at random.
+        Label them completely and call again: several small rounds beat a random sample of the same size.
         """
         forms = np.empty(self.probabilities.shape, dtype=np.int64)
         known: dict[tuple[int, str], int] = {}
@@ -112,8 +111,8 @@ class Findings:
             own = [known.setdefault((place, form(value)), len(known)) for value in column.values]
             forms[:, place] = np.array(own)[column.codes]
         seen = np.bincount(forms[self.labelled], minlength=len(known))
-        doubt = 1 - np.abs(2 * self.probabilities - 1)
-        open_ = ~self.labelled.all(axis=1)
+        uncertainty = 1 - np.abs(2 * self.probabilities - 1)
+        unlabelled = ~self.labelled.all(axis=1)
         # A label decides its cell's whole group in a dependency, and a second one there adds nothing.
         groups = {
             each.column: groups_of([present_codes(self.table.columns[k]) for k in each.key]) + 1
@@ -121,29 +120,29 @@ class Findings:
             if each.noisy
         }
         totals = {
-            place: np.bincount(each, doubt[:, place]) * (np.arange(each.max() + 1) > 0)
+            place: np.bincount(each, uncertainty[:, place]) * (np.arange(each.max() + 1) > 0)
             for place, each in groups.items()
         }
         chosen: list[int] = []
-        while len(chosen) < min(limit, int(open_.sum())):
-            worth = np.where(self.labelled, 0.0, doubt * KNOWN ** seen[forms]).sum(axis=1)
+        while len(chosen) < min(limit, int(unlabelled.sum())):
+            gain = np.where(self.labelled, 0.0, uncertainty * LABELLED_DISCOUNT ** seen[forms]).sum(axis=1)
             for place, each in groups.items():
-                worth += totals[place][each]
-            worth[~open_ | np.isin(np.arange(len(worth)), chosen)] = -1.0
-            chosen.append(int(worth.argmax()))
+                gain += totals[place][each]
+            gain[~unlabelled | np.isin(np.arange(len(gain)), chosen)] = -1.0
+            chosen.append(int(gain.argmax()))
             np.add.at(seen, forms[chosen[-1]], 1)
             for place, each in groups.items():
                 totals[place][each[chosen[-1]]] = 0.0
         return chosen
 
     def to_pandas(self) -> Any:
-        """The probabilities as a frame with the table's columns."""
+        """Return the probabilities as a data frame with the table's columns."""
         import pandas as pd
 
         return pd.DataFrame(self.probabilities, columns=list(self.table.names))
 
     def _cells(self, scores: Floats, limit: int | None) -> Iterator[Finding]:
-        """The cells of the highest scores; those below 0 are left out."""
+        """Yield cells by descending score, skipping negative scores."""
         order = np.argsort(-scores, axis=None, kind="stable")
         for place in order[: min(int((scores >= 0).sum()), limit if limit is not None else scores.size)]:
             row, column = divmod(int(place), len(self.table.columns))

@@ -1,4 +1,4 @@
-"""What somebody found out about some cells: whether they are wrong, and what they should hold."""
+"""User-provided cell labels for error detection: whether a cell is an error, and its correct value."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NO: Final = frozenset({"no", "n", "false", "0", "right"})
 
 @dataclass(frozen=True, slots=True)
 class Labels:
-    """Cells by row and column (positions from 0); `wrong` is 1 or 0, `right` what the cell should hold, if known."""
+    """Labelled cells by zero-based row and column. `wrong` is 1 or 0; `right` is the correct value, if known."""
 
     rows: Ints
     columns: Ints
@@ -30,15 +30,15 @@ class Labels:
 
     @classmethod
     def of(cls, table: Table, examples: Any) -> Labels:
-        """The labels that `examples` hold.
+        """Convert examples to labels.
 
         Args:
-            table: what they are about.
-            examples: `Labels`; or rows as they should be, by their position from 0: a mapping of positions to rows,
-                each a mapping of column names to values, or a pandas frame whose index is the position.
+            table: The table that the examples refer to.
+            examples: `Labels`, or corrected rows: a mapping of zero-based positions to mappings of column names to
+            values, or a pandas data frame indexed by position.
 
         Raises:
-            TableError: a row or a column is not in the table.
+            TableError: A row or column is not in the table.
         """
         if examples is None:
             examples = {}
@@ -47,38 +47,38 @@ class Labels:
         if hasattr(examples, "iterrows"):
             examples = dict(examples.iterrows())
         if not isinstance(examples, Mapping):
-            raise TypeError(f"examples are a mapping of positions to rows or a pandas frame, not {type(examples)}")
+            raise TypeError(f"examples must be a mapping of positions to rows or a data frame, not {type(examples)}")
         cells = []
         for row, values in examples.items():
             for name, value in values.items():
-                cells.append((_position(row, table, first=0), position(str(name), table.names), text(value)))
-        return cls._right(table, cells)
+                cells.append((_parse_row_number(row, table, first=0), position(str(name), table.names), text(value)))
+        return cls._from_corrections(table, cells)
 
     @classmethod
     def from_rows(cls, table: Table, names: Sequence[str], rows: Sequence[Sequence[str]]) -> Labels:
-        """Labels from the rows of a file, in either of its two forms; its rows count from 1.
+        """Parse the rows of a label file in either format of `read_labels`. Row numbers start at 1.
 
         Raises:
-            TableError: the columns are of neither form, or a row, a column or an answer is not one.
+            TableError: The header matches neither format, or a row number, column name or answer is invalid.
         """
         kinds = [name.lower() for name in names]
         if kinds.count("row") != 1 and kinds[:1] != ["row"]:
-            raise TableError("one column of labels is called 'row' and holds the number of a row, from 1")
+            raise TableError("labels need one column called 'row' with row numbers, starting at 1")
         if at := kinds.index("row"):
-            names, kinds = _begun_with(at, names), _begun_with(at, kinds)
-            rows = [_begun_with(at, row) for row in rows]
+            names, kinds = _move_to_front(at, names), _move_to_front(at, kinds)
+            rows = [_move_to_front(at, row) for row in rows]
         if not {"column", "wrong"} <= set(kinds):
             columns = [position(name, table.names) for name in names[1:]]
             if not columns:
-                raise TableError("beside 'row' there must be the table's columns, or 'column' and 'wrong'")
+                raise TableError("besides 'row', labels need the table's columns, or 'column' and 'wrong'")
             cells = []
             for row in rows:
-                number = _position(row[0], table, first=1)
+                number = _parse_row_number(row[0], table, first=1)
                 for column, value in zip(columns, row[1:], strict=True):
-                    # Written with an apostrophe, so that a spreadsheet computes nothing.
+                    # `as_text` adds an apostrophe to keep spreadsheets from evaluating the value.
                     held = table.value(number, column)
                     cells.append((number, column, held if value == f"'{held}" else value))
-            return cls._right(table, cells)
+            return cls._from_corrections(table, cells)
         found: dict[tuple[int, int], tuple[bool, str | None]] = {}
         for row in rows:
             cell = dict(zip(kinds, row, strict=True))
@@ -86,8 +86,8 @@ class Labels:
             if not answer:
                 continue
             if answer not in YES | NO:
-                raise TableError(f"row {cell['row']}: 'wrong' is yes or no, not {cell['wrong']!r}")
-            place = _position(cell["row"], table, first=1), position(cell["column"], table.names)
+                raise TableError(f"row {cell['row']}: 'wrong' must be yes or no, not {cell['wrong']!r}")
+            place = _parse_row_number(cell["row"], table, first=1), position(cell["column"], table.names)
             value = table.value(*place)
             if "value" in cell and cell["value"].strip().removeprefix("'") != value.strip().removeprefix("'"):
                 raise TableError(
@@ -96,12 +96,12 @@ class Labels:
                 )
             right = cell.get("right") or None
             found[place] = answer in YES, right if answer in YES and right != value else None
-        return cls._of((row, column, wrong, right) for (row, column), (wrong, right) in found.items())
+        return cls._from_cells((row, column, wrong, right) for (row, column), (wrong, right) in found.items())
 
     def respelt(self, table: Table) -> dict[str, tuple[str, str]]:
-        """Columns whose wrong cells all hold the right number or date in another spelling, each with an example.
+        """Return the columns whose corrections only reformat numbers or dates, each with an example.
 
-        That is what a spreadsheet makes of labels (12.50 becomes 12.5), and maybe not what was meant.
+        Spreadsheets do this on saving (12.50 becomes 12.5), so the corrections may be unintended.
         """
         found: dict[str, tuple[str, str]] = {}
         others = set()
@@ -115,12 +115,14 @@ class Labels:
         return {name: pair for name, pair in found.items() if name not in others}
 
     @classmethod
-    def _right(cls, table: Table, cells: Iterable[tuple[int, int, str]]) -> Labels:
+    def _from_corrections(cls, table: Table, cells: Iterable[tuple[int, int, str]]) -> Labels:
         last = {(row, column): value for row, column, value in cells}
-        return cls._of((row, column, table.value(row, column) != value, value) for (row, column), value in last.items())
+        return cls._from_cells(
+            (row, column, table.value(row, column) != value, value) for (row, column), value in last.items()
+        )
 
     @classmethod
-    def _of(cls, cells: Iterable[tuple[int, int, bool, str | None]]) -> Labels:
+    def _from_cells(cls, cells: Iterable[tuple[int, int, bool, str | None]]) -> Labels:
         known = list(cells)
         return cls(
             np.array([each[0] for each in known], dtype=np.int64),
@@ -130,12 +132,11 @@ class Labels:
         )
 
 
-def _begun_with(place: int, cells: Sequence[str]) -> list[str]:
-    """The cells with that at ``place`` before all others."""
+def _move_to_front(place: int, cells: Sequence[str]) -> list[str]:
     return [cells[place], *cells[:place], *cells[place + 1 :]]
 
 
-def _position(row: Any, table: Table, *, first: int) -> int:
+def _parse_row_number(row: Any, table: Table, *, first: int) -> int:
     try:
         number = int(row) if isinstance(row, int) else int(Decimal(str(row).strip()))  # spreadsheets write 1.0
         if number != Decimal(str(row).strip()):

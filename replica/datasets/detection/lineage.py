@@ -1,7 +1,7 @@
-"""Findings in the metadata store: an annotation that depends on the version of the data set that was judged.
+"""Publishes detected errors in the metadata store, as an annotation of the checked dataset version.
 
-Lineage then leads from the data over the findings to whatever was made with them. The surest cells stand in the
-annotation itself; all of them belong in a file, whose URI and digest it names.
+Lineage then leads from the data through the findings to artifacts derived from them. The annotation holds the most
+probable errors; the full list belongs in a file, which it references by URI and digest.
 """
 
 from __future__ import annotations
@@ -15,29 +15,30 @@ if TYPE_CHECKING:
     from replica.datasets.interfaces import Artifact, Metadata
 
 CELLS_MAX: Final = 1000
-"""So many cells stand in the annotation, the surest ones."""
+"""Maximum number of cells stored in the annotation."""
 
 
 def annotate(
     metadata: Metadata, version: Artifact, findings: Findings, *, name: str = "", uri: str = "", digest: str = ""
 ) -> Artifact:
-    """Publish findings as an annotation of a published version of a data set.
+    """Publish findings as an annotation of a published dataset version.
 
     Args:
-        metadata: where the version is.
-        version: what was judged.
-        findings: what was found.
-        name: of the annotation; by default that of the data set with ``-errors`` behind it.
-        uri: of a file with all findings, if there is one, and its `digest`.
+        metadata: The metadata store that holds the version.
+        version: The dataset version that was checked.
+        findings: The result of `detect`.
+        name: The annotation's name. Defaults to the dataset's name with the suffix ``-errors``.
+        uri: The location of a file with all findings, if there is one.
+        digest: The digest of that file.
 
     Raises:
-        MetadataError: the version is not published, or the name belongs to another kind of thing.
+        MetadataError: The version is not published, or the name is used by an artifact of another kind.
     """
     named = version.name or "data"
-    data_set = named.rpartition("@")[0] or named
+    dataset = named.rpartition("@")[0] or named
     draft = metadata.draft(
         "annotation",
-        name or f"{data_set}-errors",
+        name or f"{dataset}-errors",
         of=[version],
         uri=uri,
         digest=digest,
@@ -47,7 +48,7 @@ def annotate(
 
 
 def annotation_properties(findings: Findings, limit: int = CELLS_MAX) -> dict[str, Any]:
-    """What the annotation says: how many cells are wrong in each column, and the surest ones, rows from 0."""
+    """Return the error count of each column and the most probable errors, with zero-based rows."""
     wrong = findings.wrong.sum(axis=0).tolist()
     return {
         "made_by": "synod data check",
@@ -61,15 +62,15 @@ def annotation_properties(findings: Findings, limit: int = CELLS_MAX) -> dict[st
 
 
 def wrong_rows(annotation: Artifact) -> list[int]:
-    """The rows, from 0, that have wrong cells by an annotation, so that a training can leave them out.
+    """Return the zero-based rows in which an annotation lists errors, for example to exclude them from training.
 
     Raises:
-        ValueError: there are more than the annotation names.
+        ValueError: The annotation lists only some of the errors.
     """
     properties: Mapping[str, Any] = annotation.custom
     if len(properties["cells"]) < properties["wrong_cells"]:
         raise ValueError(
-            f"the annotation names {len(properties['cells'])} of {properties['wrong_cells']} wrong cells: "
+            f"the annotation lists only {len(properties['cells'])} of {properties['wrong_cells']} wrong cells: "
             "read the file at its URI"
         )
     return sorted({row for row, *_ in properties["cells"]})

@@ -1,10 +1,9 @@
-"""Which cells are wrong: a model that begins with what errors look like anywhere, and learns from a few labels.
+"""The error classifier: a logistic regression pretrained on synthetic errors and fine-tuned on a few labels.
 
-Before any label: errors of all kinds are made up in the table itself, and a logistic regression learns from the dense
-measures to tell them from the cells as they are. Most of those are right, so that it finds out what is odd *in this
-table*. With labels: its coefficients are where a second regression begins, which also has the tokens. It sees the
-labelled cells, errors made after the pattern of the labelled ones (they stand for as many as the labels lack), and how
-many errors each column may be expected to have.
+Pretraining needs no labels. It uses the dense features to separate generic synthetic errors from the table's own cells;
+most of those are correct, so it learns what is anomalous *in this table*. Its coefficients are the prior mean of a
+second regression, which adds the token features. That one is trained on the labelled cells, on augmented errors that
+compensate for the scarcity of labelled ones, and on each column's expected error rate.
 """
 
 from __future__ import annotations
@@ -26,57 +25,56 @@ from replica.datasets.detection.table import Bits, Floats, Ints, Singles
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """What the model takes for granted. A precision is one over the variance of a coefficient."""
+    """Hyperparameters. A precision is the inverse prior variance of a coefficient."""
 
-    made_up: int = 2000
-    """So many errors of any kind teach what is odd."""
+    synthetic_errors: int = 2000
+    """Number of generic synthetic errors for pretraining."""
     background: int = 4000
-    """So many of the table's cells stand for all."""
+    """Number of cells sampled to represent the table."""
     rate: float = 0.03
-    """The share of wrong cells, for want of labels."""
+    """Prior error rate."""
     evidence: float = 3000.0
-    """So many cells the errors of any kind and the background are worth."""
+    """Total sample weight of the pretraining data."""
     rounds: int = 3
-    """So often this is learnt again without the cells of the table that look like errors,"""
-    doubtful: float = 0.1
-    """which are those with such odds."""
-    patterned: int = 600
-    """So many errors are made after the pattern of labelled ones."""
-    patterned_evidence: float = 40.0
-    """So many labelled errors they are worth."""
+    """Number of refits that exclude the table's suspect cells."""
+    suspect_odds: float = 0.1
+    """Error odds at or above which a cell is suspect."""
+    augmented_errors: int = 600
+    """Number of errors generated from the labelled ones."""
+    augmented_evidence: float = 40.0
+    """Their total sample weight, in labelled errors."""
     dense: float = 3.0
-    """Precision of the coefficients of dense measures, around what the errors of any kind have taught."""
+    """Precision of the dense coefficients around their pretrained values."""
     letters: float = 0.2
-    """Precision for letters that stand out, the same in all columns."""
+    """Precision for unusual-character tokens, which all columns share."""
     tokens: float = 1.0
-    """Precision for the forms and signs of a column."""
+    """Precision for a column's form and punctuation tokens."""
     values: float = 0.5
-    """Precision for the values of a column."""
+    """Precision for a column's value tokens."""
     expectation: float = 0.1
-    """How much the expected rates of the columns weigh."""
-    alarms: float = 0.001
-    """In a column without errors such a share of cells looks wrong all the same."""
+    """Weight of the expectation regularization."""
+    false_positive_rate: float = 0.001
+    """Fraction of the cells of a clean column that look like errors."""
     calibrated: bool = True
-    """Are probabilities corrected by what labelled cells get when they are left out?"""
+    """Whether to calibrate the probabilities by cross-validation."""
 
 
-FREE = 3.0
-"""Precision of the constant term."""
+INTERCEPT_PRECISION = 3.0
 
 CHUNK = 100_000
-"""So many cells are judged at once."""
+"""Cells scored per batch."""
 
-MORE = 3.0
-"""With a confidence of 95 %, labelled cells could have had so many more errors: none among n leaves a rate of 3 / n."""
+RULE_OF_THREE = 3.0
+"""No errors among n labels bound the error rate by 3 / n with 95 % confidence."""
 
 SHIFT_MAX = 20.0
-HALVINGS = 20
-"""How the scores of a column are moved to a rate."""
+BISECTION_STEPS = 20
+"""Steps of the search, up to `SHIFT_MAX`, for the logit shift that caps a column's error rate."""
 
 FOLDS = 5
-"""In so many parts the labelled rows are left out in turn."""
+"""Cross-validation folds."""
 
-PAIRS = (
+INTERACTIONS = (
     ("rare", "against"),
     ("rare", "for_all"),
     ("letters", "against"),
@@ -85,11 +83,11 @@ PAIRS = (
     ("against", "part"),
     ("surprise", "part"),
 )
-"""Dense measures that say more together."""
+"""Pairs of dense features whose products are also features."""
 
 
 class Model:
-    """What is known of errors in a table before any label is seen."""
+    """The pretrained classifier of one table."""
 
     def __init__(self, profile: Profile, settings: Settings | None = None, seed: int = 0) -> None:
         self.profile = profile
@@ -101,25 +99,25 @@ class Model:
                 for each in profile.tokens
             ]
         )
-        draw = Random(seed)
+        rng = Random(seed)
         table = profile.table
-        made: list[tuple[int, int, str]] = []
-        for _ in range(chosen.made_up):
-            row, column = draw.randrange(table.rows), draw.randrange(len(table.columns))
-            value = random_error(table, row, column, draw)
+        synthetic: list[tuple[int, int, str]] = []
+        for _ in range(chosen.synthetic_errors):
+            row, column = rng.randrange(table.rows), rng.randrange(len(table.columns))
+            value = random_error(table, row, column, rng)
             if value != table.value(row, column):
-                made.append((row, column, value))
+                synthetic.append((row, column, value))
         size = len(profile.cells.dense)
         self._background = np.random.default_rng(seed).choice(size, min(chosen.background, size), replace=False)
-        known = _expanded(profile.cells.dense[self._background])
-        features = np.concatenate([known, _expanded(profile.measure(made).dense)]) if made else known
-        wrong = np.repeat([0.0, 1.0], [len(known), len(made)])
-        weights = np.where(wrong == 1, chosen.rate / max(len(made), 1), (1 - chosen.rate) / len(known))
+        known = _expand_features(profile.cells.dense[self._background])
+        features = np.concatenate([known, _expand_features(profile.measure(synthetic).dense)]) if synthetic else known
+        wrong = np.repeat([0.0, 1.0], [len(known), len(synthetic)])
+        weights = np.where(wrong == 1, chosen.rate / max(len(synthetic), 1), (1 - chosen.rate) / len(known))
         width = features.shape[1]
         self._mean = np.zeros(width)
         for _ in range(chosen.rounds + 1):
-            # the table's own errors are among its cells: what looks like one does not count as right
-            kept = (wrong == 1) | (features @ self._mean < np.log(chosen.doubtful))
+            # The table contains real errors, so suspect cells are not used as negatives.
+            kept = (wrong == 1) | (features @ self._mean < np.log(chosen.suspect_odds))
             if not self._mean.any():
                 kept[:] = True
             self._mean = fit(
@@ -131,89 +129,89 @@ class Model:
                 start=self._mean,
             )
 
-    def judge(self, labels: Labels) -> Floats:
-        """The probability that each cell is wrong, in the order of the profile's cells."""
+    def predict(self, labels: Labels) -> Floats:
+        """Fine-tune on the labels and return each cell's error probability, in the profile's order."""
         if not len(labels):
             return probability(self._scores(self._mean))
-        chosen, table, cells = self._settings, self.profile.table, self.profile.cells
+        settings, table, cells = self._settings, self.profile.table, self.profile.cells
         place = labels.columns * table.rows + labels.rows
-        made, follows = self._patterned(labels)
-        parts = [_part(cells, place)]
-        if made:
-            parts.append(_part(self.profile.measure(made)))
-        # the tokens that these cases tell of
+        synthetic, source_labels = self._augment(labels)
+        parts = [_select_features(cells, place)]
+        if synthetic:
+            parts.append(_select_features(self.profile.measure(synthetic)))
+        # Use only the tokens that occur in the training examples.
         seen = [np.asarray(wide.sum(axis=0)).ravel() for _, wide in parts]
         tokens = np.flatnonzero((seen[0] > 0) | (seen[-1] > 2))
-        features = sparse.vstack([_joined(dense, wide[:, tokens]) for dense, wide in parts], format="csr")
-        wrong = np.concatenate([labels.wrong, np.ones(len(made))])
-        # the row that each case comes from: its label, or the label whose pattern it follows
-        source = np.concatenate([labels.rows, labels.rows[follows]])
-        precision = np.concatenate([np.full(len(self._mean), chosen.dense), self._precisions[tokens]])
-        precision[0] = FREE
+        features = sparse.vstack([_stack_features(dense, wide[:, tokens]) for dense, wide in parts], format="csr")
+        wrong = np.concatenate([labels.wrong, np.ones(len(synthetic))])
+        # The labelled row that each example derives from, so that it is held out with that row.
+        source = np.concatenate([labels.rows, labels.rows[source_labels]])
+        precision = np.concatenate([np.full(len(self._mean), settings.dense), self._precisions[tokens]])
+        precision[0] = INTERCEPT_PRECISION
         mean = np.concatenate([self._mean, np.zeros(len(tokens))])
-        dense, wide = _part(cells, self._background)
-        sample, groups = _joined(dense, wide[:, tokens]), self._background // table.rows
+        dense, wide = _select_features(cells, self._background)
+        sample, groups = _stack_features(dense, wide[:, tokens]), self._background // table.rows
 
         def learn(kept: Bits, start: Floats | None = None) -> Floats:
-            """The coefficients from a part of the cases."""
+            """Fit on a subset of the examples."""
             known = kept[: len(labels)]
             weights = kept.astype(float)
-            weights[len(labels) :] *= chosen.patterned_evidence / max(kept[len(labels) :].sum(), 1)
+            weights[len(labels) :] *= settings.augmented_evidence / max(kept[len(labels) :].sum(), 1)
             errors, labelled = self._counts(labels, known)
             rates = ErrorRates(errors, labelled)
-            expected = ExpectedRates(sample, groups, rates.expected, rates.strengths * chosen.expectation)
+            expected = ExpectedRates(sample, groups, rates.expected, rates.strengths * settings.expectation)
             return fit(features, wrong, weights, mean=mean, precision=precision, expected=expected, start=start)
 
         coefficients = learn(np.ones(len(wrong), dtype=bool))
         scores = self._scores(coefficients, tokens)
         rows = np.unique(labels.rows)
-        if labels.wrong.any() and len(rows) >= FOLDS and chosen.calibrated:
-            unseen = np.zeros(len(labels))
+        if labels.wrong.any() and len(rows) >= FOLDS and settings.calibrated:
+            held_out_scores = np.zeros(len(labels))
             for fold in range(FOLDS):
                 out = np.isin(source, rows[fold::FOLDS])
                 mine = np.flatnonzero(out[: len(labels)])
-                unseen[mine] = features[mine] @ learn(~out, coefficients)
-            scores = scores + calibrate(unseen, labels.wrong)
-        return self._sifted(probability(self._bounded(scores, labels)), labels)
+                held_out_scores[mine] = features[mine] @ learn(~out, coefficients)
+            scores = scores + calibrate(held_out_scores, labels.wrong)
+        return self._discount_false_positives(probability(self._cap_error_rates(scores, labels)), labels)
 
-    def _bounded(self, scores: Floats, labels: Labels) -> Floats:
-        """The scores, less in columns that would have more errors than their labels allow.
+    def _cap_error_rates(self, scores: Floats, labels: Labels) -> Floats:
+        """Lower the scores of columns that would have more errors than their labels allow.
 
-        Where errors cannot be told from other cells, a few labelled ones would make all cells suspect.
+        Otherwise, if errors look like correct cells, a few labelled ones would make the whole column suspect.
         """
         by_column = scores.reshape(len(self.profile.table.columns), -1).copy()
         errors, labelled = self._counts(labels)
-        for place, most in enumerate((errors + MORE) / (labelled + MORE)):
+        for place, most in enumerate((errors + RULE_OF_THREE) / (labelled + RULE_OF_THREE)):
             column = by_column[place]
             low, high = 0.0, SHIFT_MAX
             if probability(column).mean() <= most:
                 continue
-            for _ in range(HALVINGS):
+            for _ in range(BISECTION_STEPS):
                 middle = (low + high) / 2
                 low, high = (middle, high) if probability(column - middle).mean() > most else (low, middle)
             by_column[place] = column - high
         return np.asarray(by_column.ravel())
 
-    def _sifted(self, found: Floats, labels: Labels) -> Floats:
-        """The probabilities less the false alarms.
+    def _discount_false_positives(self, found: Floats, labels: Labels) -> Floats:
+        """Subtract the expected false positives from the probabilities.
 
-        In a column where labels found no error, and errors keep to other columns, a few odd cells are probably right.
+        If the labelled errors are concentrated in other columns, a few unusual cells are probably correct.
         """
         errors, labelled = self._counts(labels)
         clean = np.where(errors > 0, 0, ErrorRates(errors, labelled).clean)
         by_column = found.reshape(len(clean), -1)
-        share = self._settings.alarms * clean / by_column.mean(axis=1)
-        sifted: Floats = (by_column * np.maximum(1 - share, 0)[:, None]).ravel()
-        return sifted
+        share = self._settings.false_positive_rate * clean / by_column.mean(axis=1)
+        discounted: Floats = (by_column * np.maximum(1 - share, 0)[:, None]).ravel()
+        return discounted
 
     def _counts(self, labels: Labels, which: Bits | slice = slice(None)) -> tuple[Floats, Floats]:
-        """The number of labelled cells that are wrong, and of all labelled ones, by column."""
+        """Return the numbers of labelled errors and of labelled cells, per column."""
         columns, size = labels.columns[which], len(self.profile.table.columns)
         errors = np.bincount(columns, labels.wrong[which], size).astype(float)
         return errors, np.bincount(columns, minlength=size).astype(float)
 
-    def _patterned(self, labels: Labels) -> tuple[list[tuple[int, int, str]], Ints]:
-        """Errors made after the pattern of the labelled ones, and the position of the label that each one follows."""
+    def _augment(self, labels: Labels) -> tuple[list[tuple[int, int, str]], Ints]:
+        """Return augmented errors, and the index of the label that each derives from."""
         table = self.profile.table
         positions, examples = [], []
         for i in np.flatnonzero(labels.wrong):
@@ -224,34 +222,37 @@ class Model:
         if not examples:
             return [], np.zeros(0, dtype=np.int64)
         policy, draw = AugmentationPolicy(table, examples), Random(self._seed)
-        drawn = [made for _ in range(self._settings.patterned) if (made := policy.draw(draw)) is not None]
-        drawn.sort(key=lambda made: made[1])
-        return [made[:3] for made in drawn], np.array([positions[made[3]] for made in drawn], dtype=np.int64)
+        drawn = [
+            synthetic for _ in range(self._settings.augmented_errors) if (synthetic := policy.draw(draw)) is not None
+        ]
+        drawn.sort(key=lambda synthetic: synthetic[1])
+        return [synthetic[:3] for synthetic in drawn], np.array(
+            [positions[synthetic[3]] for synthetic in drawn], dtype=np.int64
+        )
 
     def _scores(self, coefficients: Floats, tokens: Ints | None = None) -> Floats:
-        """The logits of all cells."""
+        """Return the logits of all cells."""
         cells, known = self.profile.cells, len(self._mean)
         scores = np.concatenate(
             [
-                _expanded(cells.dense[start : start + CHUNK]) @ coefficients[:known]
+                _expand_features(cells.dense[start : start + CHUNK]) @ coefficients[:known]
                 for start in range(0, len(cells.dense), CHUNK)
             ]
         )
         return scores if tokens is None else scores + (cells.wide[:, tokens] @ coefficients[known:])[cells.kinds]
 
 
-def _part(measured: CellFeatures, which: Ints | slice = slice(None)) -> tuple[Floats, Any]:
-    """The features of some cells."""
-    return _expanded(measured.dense[which]), measured.wide[measured.kinds[which]]
+def _select_features(measured: CellFeatures, which: Ints | slice = slice(None)) -> tuple[Floats, Any]:
+    return _expand_features(measured.dense[which]), measured.wide[measured.kinds[which]]
 
 
-def _joined(dense: Floats, wide: Any) -> Any:
+def _stack_features(dense: Floats, wide: Any) -> Any:
     return sparse.hstack([sparse.csr_matrix(dense), wide], format="csr")
 
 
-def _expanded(dense: Singles) -> Floats:
-    """The dense measures behind a one, with their squares and what two of them say together."""
+def _expand_features(dense: Singles) -> Floats:
+    """Return the design matrix: intercept, clipped dense features, their squares and interactions."""
     clipped = np.clip(dense.astype(float), -3, 3)
     index = {name: i for i, name in enumerate(NAMES)}
-    products = [clipped[:, index[a]] * clipped[:, index[b]] for a, b in PAIRS]
+    products = [clipped[:, index[a]] * clipped[:, index[b]] for a, b in INTERACTIONS]
     return np.column_stack([np.ones(len(dense)), clipped, clipped**2 / 2, *products])

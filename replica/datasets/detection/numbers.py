@@ -1,7 +1,7 @@
-"""Numbers beside what they usually stand with: a latitude in its state, a price in its category.
+"""Conditional outlier feature for numeric columns, such as a latitude given its state or a price given its category.
 
-Where the rows that share a value in one column have numbers close together in another, a number far from them is
-doubtful, and so is the value itself: which of the two is wrong shows in the other columns of the row.
+If rows that share a value in one column have similar numbers in another, a distant number makes both cells suspect. The
+row's other numeric columns decide which of the two is blamed.
 """
 
 from __future__ import annotations
@@ -16,34 +16,34 @@ from replica.datasets.detection.table import Column, Floats, Ints, Table
 from replica.datasets.detection.values import number_of
 
 DISTINCT_MIN: Final = 0.1
-"""A column with fewer different numbers for its rows holds names that are written in digits."""
+"""A column with a lower ratio of distinct values to rows holds codes, not measurements."""
 NUMERIC_MIN: Final = 0.5
-"""Such a share of a column's cells must be numbers."""
+"""Minimum fraction of numeric cells."""
 GROUP_MIN: Final = 5
-"""Fewer rows with the same value say nothing about their numbers."""
+"""Smaller groups are ignored."""
 EXPLAINED_MIN: Final = 0.25
-"""A column that brings numbers together by less is not asked."""
-FAR: Final = 12.0
-"""Further away than so many usual distances is all the same."""
+"""Minimum `Relation.explained`."""
+DEVIATION_MAX: Final = 12.0
+"""Deviations are clipped at this multiple of the group's spread."""
 
 NAMES: Final = ("off",)
 
 
 @dataclass(frozen=True, slots=True)
 class Relation:
-    """How the numbers of a column lie in each group of rows that share a value in another one."""
+    """The distribution of a numeric column within each group of another column."""
 
     numbers: int
     groups: int
     centres: Floats
-    """By the code of the shared value; NaN where there are too few rows."""
+    """The median of each group, by value code; NaN if the group is too small."""
     spreads: Floats
     explained: float
-    """From 0 to 1: how much closer together they are than all numbers of the column."""
+    """The fraction of the column's spread that the grouping explains."""
 
 
 class NumericRelations:
-    """The relations of a table."""
+    """The relations between a table's numeric columns and its grouping columns."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -53,30 +53,29 @@ class NumericRelations:
         self._by_group: dict[int, list[Relation]] = {}
         for j, values in self._values.items():
             for k, column in enumerate(table.columns):
-                if j != k and (relation := _related(j, k, values[table.columns[j].codes], column)):
+                if j != k and (relation := _fit_relation(j, k, values[table.columns[j].codes], column)):
                     self._by_group.setdefault(k, []).append(relation)
 
     def measure(self, cells: Cells) -> Floats:
-        """For each cell how far off its row's numbers are, as far as that is its own doing.
+        """Return the deviation that is attributable to each cell.
 
-        Where one number of a row is far from what the others of its kind are, it is the number; where several are, it
-        is the value that they stand with.
+        If one number of a row is an outlier in its group, it is blamed; if several are, the grouping value is.
         """
         result = np.zeros(len(cells.rows))
         for group, relations in self._by_group.items():
             if group == cells.column:
-                far = np.sort([self._far(each, cells) for each in relations], axis=0)
-                result = np.maximum(result, far[max(len(far) - 2, 0)])
+                deviation = np.sort([self._deviation(each, cells) for each in relations], axis=0)
+                result = np.maximum(result, deviation[max(len(deviation) - 2, 0)])
                 continue
             mine = [each for each in relations if each.numbers == cells.column]
             if mine:
-                others = [self._far(each, cells) for each in relations if each.numbers != cells.column]
-                far = self._far(mine[0], cells)
-                result = np.maximum(result, far - np.max(others, axis=0) if others else far)
+                others = [self._deviation(each, cells) for each in relations if each.numbers != cells.column]
+                deviation = self._deviation(mine[0], cells)
+                result = np.maximum(result, deviation - np.max(others, axis=0) if others else deviation)
         return result[:, None]
 
-    def _far(self, relation: Relation, cells: Cells) -> Floats:
-        """For each cell how far the number of its row is from the others of its group; 0 where nobody knows."""
+    def _deviation(self, relation: Relation, cells: Cells) -> Floats:
+        """Return the scaled distance of each row's number from its group's median; 0 if unknown."""
         numbers, groups = (self._table.columns[each] for each in (relation.numbers, relation.groups))
         values, codes = self._values[relation.numbers], groups.codes[cells.rows]
         if cells.column == relation.numbers:
@@ -88,18 +87,18 @@ class NumericRelations:
             codes = np.minimum(cells.codes, len(groups.values))
         centres, spreads = np.append(relation.centres, np.nan), np.append(relation.spreads, 1.0)
         off = np.nan_to_num(np.abs(found - centres[codes]) / spreads[codes])
-        return np.asarray(np.minimum(off, FAR) / 4 * relation.explained)
+        return np.asarray(np.minimum(off, DEVIATION_MAX) / 4 * relation.explained)
 
 
 def _numbers(column: Column, rows: int) -> Floats | None:
-    """The number that each value of a column is; None if it is no column of measurements."""
+    """Parse a column's distinct values as numbers; return None unless it holds measurements."""
     if len(column.values) < DISTINCT_MIN * rows:
         return None
     found = np.array([number_of(value) for value in column.values])
     return found if column.counts[~np.isnan(found)].sum() > NUMERIC_MIN * rows else None
 
 
-def _related(numbers: int, groups: int, values: Floats, column: Column) -> Relation | None:
+def _fit_relation(numbers: int, groups: int, values: Floats, column: Column) -> Relation | None:
     known = ~np.isnan(values)
     codes, values = column.codes[known], values[known]
     sizes = np.bincount(codes, minlength=len(column.values))
@@ -115,13 +114,13 @@ def _related(numbers: int, groups: int, values: Floats, column: Column) -> Relat
     explained = 1 - usual / whole if whole else 0.0
     if explained < EXPLAINED_MIN:
         return None
-    # a group of a few rows may look narrower than it is
+    # Shrink towards the overall spread, since small groups underestimate theirs.
     spreads = (sizes * spreads + GROUP_MIN * usual) / (sizes + GROUP_MIN) + whole / 100
     return Relation(numbers, groups, np.where(enough, centres, np.nan), spreads, explained)
 
 
 def _medians(codes: Ints, values: Floats, sizes: Ints) -> Floats:
-    """The median of each group; 0 where there is none."""
+    """Return the median of each group; 0 for an empty group."""
     ordered = values[np.lexsort((values, codes))]
     middle = np.cumsum(sizes) - sizes + sizes // 2
     return np.where(sizes > 0, ordered[np.minimum(middle, len(ordered) - 1)], 0.0)

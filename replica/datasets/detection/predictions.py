@@ -1,4 +1,4 @@
-"""The working state of a detection: probabilities and suggestions, which dependencies and labels revise in turn."""
+"""Mutable error probabilities and suggested corrections, which dependencies and labels revise during detection."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from replica.datasets.detection.table import Floats, Ints, Table
 
 
 class Predictions:
-    """Arrays are (columns, rows)."""
+    """The predictions for all cells. Arrays are (columns, rows)."""
 
     def __init__(self, table: Table, prior: Floats) -> None:
         self._table = table
@@ -19,7 +19,7 @@ class Predictions:
         self.supported = np.zeros(prior.shape, dtype=bool)
         """Cells that agree with their group in a dependency."""
         self.contextual = np.zeros(prior.shape, dtype=bool)
-        """Cells that a dependency can judge: if one is wrong, the same value may be right in another row."""
+        """Cells that a dependency covers: if one is wrong, the same value may be right in another row."""
         self.suggested: dict[int, Ints] = {}
         """For each column with suggestions, the `code` of each row's, or -1."""
         self._codes: dict[int, dict[str, int]] = {}
@@ -40,8 +40,8 @@ class Predictions:
         earlier = self.suggested.get(column, codes)
         self.suggested[column] = np.where(earlier >= 0, earlier, codes)
 
-    def overrule(self, labels: Labels) -> None:
-        """Give labelled cells what their labels say."""
+    def apply_labels(self, labels: Labels) -> None:
+        """Override the predictions of labelled cells with their labels."""
         self.probabilities[labels.columns, labels.rows] = labels.wrong
         for row, column, wrong, right in zip(
             labels.rows, labels.columns.tolist(), labels.wrong, labels.right, strict=True

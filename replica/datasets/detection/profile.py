@@ -1,8 +1,8 @@
-"""All that is measured of cells: dense measures that any column shares, and tokens that are a column's own.
+"""Feature extraction for the error classifier: dense features shared by all columns, and sparse token features.
 
-The dense ones say how odd a cell is and mean the same everywhere, so that what is learnt in one column holds in the
-others. The tokens say what it looks like (its form, its signs, the letters that stand out), for the habits of one
-column or of one kind of error. Together they are the deep and the wide part of the model.
+Dense features measure how anomalous a cell is and have the same meaning in every column, so their weights transfer
+between columns. Tokens describe the value (its form, punctuation and unusual characters) and capture the patterns of
+one column or one kind of error. They are the deep and the wide part of the model.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from replica.datasets.detection.progress import Progress, silent
 from replica.datasets.detection.table import Ints, Singles, Table
 
 LETTER: Final = "letter "
-"""Tokens that begin so are letters that stand out, the same ones in all columns."""
+"""Prefix of the tokens for unusual characters, which all columns share."""
 VALUE: Final = " value "
 
 NAMES: Final = (*values.NAMES, *context.NAMES, *numbers.NAMES, *substrings.NAMES, *rules.NAMES)
@@ -30,12 +30,12 @@ NAMES: Final = (*values.NAMES, *context.NAMES, *numbers.NAMES, *substrings.NAMES
 
 @dataclass(frozen=True, slots=True)
 class CellFeatures:
-    """Measures of cells, by their columns' order.
+    """Features of cells, ordered by column.
 
     Attributes:
-        dense: a row for each cell, a column for each of `NAMES`.
-        kinds: for each cell the row of `wide` that it has.
-        wide: the tokens that a value has in its column, as a sparse matrix of 0 and 1.
+        dense: One row per cell, one column per entry of `NAMES`.
+        kinds: Each cell's row in `wide`.
+        wide: Sparse binary matrix of the tokens of each distinct value.
     """
 
     dense: Singles
@@ -44,22 +44,22 @@ class CellFeatures:
 
 
 class Profile:
-    """A table measured: all that does not depend on labels.
+    """The label-independent statistics and features of a table.
 
     Attributes:
-        cells: the measures of all cells, column by column.
-        tokens: the names of the tokens. There are those that two cells have at least: what one cell alone has says
-            nothing of others.
+        cells: The features of all cells, column by column.
+        tokens: The vocabulary. Except for `LETTER` tokens, one that only a single cell has cannot generalize and is
+        dropped.
     """
 
     def __init__(self, table: Table, constraints: Sequence[rules.Constraint] = (), progress: Progress = silent) -> None:
         self.table, self.constraints = table, tuple(constraints)
-        self._usual = []
+        self._statistics = []
         for done, column in enumerate(table.columns):
             progress("profiling columns", done, len(table.columns))
-            self._usual.append(values.ColumnStatistics(column))
+            self._statistics.append(values.ColumnStatistics(column))
         self._numbers = numbers.NumericRelations(table)
-        self._parts = substrings.relations(table)
+        self._substrings = substrings.relations(table)
         self._sources: dict[int, list[int]] = {}
         self.tokens: dict[str, int] = {}
         everything = np.arange(table.rows)
@@ -68,52 +68,56 @@ class Profile:
         )
 
     def measure(self, cells: Iterable[tuple[int, int, str]]) -> CellFeatures:
-        """Measures of cells (row, column, value) as if the value stood there; the cells come sorted by column."""
+        """Return the features of hypothetical (row, column, value) cells, sorted by column."""
         by_column: dict[int, list[tuple[int, str]]] = {}
         for row, column, value in cells:
             by_column.setdefault(column, []).append((row, value))
-        asked = []
+        batches = []
         for column, pairs in sorted(by_column.items()):
             known = self.table.columns[column].values
             positions = {value: i for i, value in enumerate(known)}
             codes = [positions.setdefault(value, len(positions)) for _, value in pairs]
             extra = tuple(positions)[len(known) :]
-            asked.append(Cells(column, np.array([row for row, _ in pairs]), np.array(codes), extra))
-        return self._measure(asked)
+            batches.append(Cells(column, np.array([row for row, _ in pairs]), np.array(codes), extra))
+        return self._measure(batches)
 
-    def _measure(self, asked: Sequence[Cells], *, new: bool = False, progress: Progress = silent) -> CellFeatures:
+    def _measure(self, batches: Sequence[Cells], *, new: bool = False, progress: Progress = silent) -> CellFeatures:
         dense: list[Any] = []
         kinds: list[Any] = []
         tokens: list[Any] = []
         offset = 0
-        for done, cells in enumerate(asked):
-            progress("measuring cells", done, len(asked))
-            source, usual = self.table.columns[cells.column], self._usual[cells.column]
-            # a value that stands in the table is its own witness only in its own cell
+        for done, cells in enumerate(batches):
+            progress("measuring cells", done, len(batches))
+            source, statistics = self.table.columns[cells.column], self._statistics[cells.column]
+            # Leave-one-out: a cell's actual value is not counted as evidence for itself.
             original = source.codes[cells.rows]
             real = original == cells.codes
             used, kind = np.unique(cells.codes * 2 + real, return_inverse=True)
             names = [*source.values, *cells.extra]
             by_kind = np.zeros((len(used), len(values.NAMES)))
-            odd = [""] * len(used)
+            unusual_characters = [""] * len(used)
             for own in (0, 1):
                 which = np.flatnonzero(used % 2 == own)
                 if len(which):
-                    by_kind[which], found = usual.measure([names[i] for i in used[which] // 2], own)
+                    by_kind[which], found = statistics.measure([names[i] for i in used[which] // 2], own)
                     for i, letters in zip(which, found, strict=True):
-                        odd[i] = letters
-            said, self._sources[cells.column] = context.measure(self.table, cells, self._sources.get(cells.column))
-            broken = rules.measure(self.table, self.constraints, cells)
-            joined = substrings.measure(self.table, self._parts, cells)
-            off = self._numbers.measure(cells)
-            dense.append(np.column_stack([by_kind[kind], said, off, joined, broken]).astype(np.float32))
-            own_tokens = [_tokens(cells.column, names[i // 2], odd[k]) for k, i in enumerate(used)]
+                        unusual_characters[i] = letters
+            cooccurrence, self._sources[cells.column] = context.measure(
+                self.table, cells, self._sources.get(cells.column)
+            )
+            violations = rules.measure(self.table, self.constraints, cells)
+            containment = substrings.measure(self.table, self._substrings, cells)
+            deviation = self._numbers.measure(cells)
+            dense.append(
+                np.column_stack([by_kind[kind], cooccurrence, deviation, containment, violations]).astype(np.float32)
+            )
+            own_tokens = [_tokens(cells.column, names[i // 2], unusual_characters[k]) for k, i in enumerate(used)]
             if new:
                 count = Counter[str]()
-                for each, cells_of_it in zip(own_tokens, np.bincount(kind).tolist(), strict=True):
-                    count.update(dict.fromkeys(each, cells_of_it))
-                for token, cells_with_it in count.items():
-                    if cells_with_it > 1 or token.startswith(LETTER):
+                for each, cell_count in zip(own_tokens, np.bincount(kind).tolist(), strict=True):
+                    count.update(dict.fromkeys(each, cell_count))
+                for token, frequency in count.items():
+                    if frequency > 1 or token.startswith(LETTER):
                         self.tokens.setdefault(token, len(self.tokens))
             tokens.extend([self.tokens[token] for token in each if token in self.tokens] for each in own_tokens)
             kinds.append(kind + offset)
@@ -125,11 +129,11 @@ class Profile:
         return CellFeatures(np.concatenate(dense), np.concatenate(kinds), wide)
 
 
-def _tokens(column: int, value: str, odd: str) -> tuple[str, ...]:
+def _tokens(column: int, value: str, unusual_characters: str) -> tuple[str, ...]:
     signs = sorted({each for each in value[: values.CHARACTERS_MAX] if not each.isalnum()})
     words = values.form(value).split(" ")
     return (
-        *(f"{LETTER}{each}" for each in sorted({each.lower() for each in odd})),
+        *(f"{LETTER}{each}" for each in sorted({each.lower() for each in unusual_characters})),
         f"{column}",
         f"{column} form {values.form(value)}",
         f"{column} last {words[-1]}",

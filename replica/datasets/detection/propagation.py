@@ -2,7 +2,7 @@
 
 The model alone cannot do this for a frequent error, which looks normal. Two things limit how far a label reaches. A
 value that a dependency shows to be misplaced may be right in other rows. And a repair is used only where the labels
-bear it out and its result is plausible for the column.
+support it and its result is plausible for the column.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from replica.datasets.detection.table import Column, Floats, Table
 from replica.datasets.detection.values import CHARACTERS_MAX, form, is_missing, shape
 
 MODEL_WEIGHT: Final = 0.25
-"""How many labels the model's own probability is worth, beside the labels of like cells."""
+"""The weight of the model's probability, in labels of similar cells."""
 RELIABLE: Final = 0.75
-"""The share of the labelled cells that a repair changes which must be errors."""
+"""Minimum precision of a repair on the labelled cells that it changes."""
 SIMILAR: Final = 0.6
 """From this similarity on, a wrong value is a corruption of the right one."""
 REPAIRS_MAX: Final = 16
@@ -36,20 +36,20 @@ Label = tuple[str, bool, str | None]
 
 
 def propagate(table: Table, labels: Labels, predictions: Predictions) -> None:
-    """Revise the verdicts of every column that has a labelled error."""
+    """Revise the predictions of every column that has a labelled error."""
     columns = {}
     misplaced = False
     for place in np.unique(labels.columns[labels.wrong > 0]).tolist():
-        mine = np.flatnonzero(labels.columns == place)
-        said = [(table.value(labels.rows[i], place), bool(labels.wrong[i]), labels.right[i]) for i in mine]
-        labelled = _LabelledColumn(table.columns[place], said)
-        columns[place] = labelled, predictions.contextual[place, labels.rows[mine]].tolist()
+        indices = np.flatnonzero(labels.columns == place)
+        column_labels = [(table.value(labels.rows[i], place), bool(labels.wrong[i]), labels.right[i]) for i in indices]
+        labelled = _LabelledColumn(table.columns[place], column_labels)
+        columns[place] = labelled, predictions.contextual[place, labels.rows[indices]].tolist()
         supported = {
             labelled.column.values[code] for code in np.unique(labelled.column.codes[predictions.supported[place]])
         }
         misplaced |= any(
             wrong and labelled.well_formed(value, right) and (value in labelled.right or value in supported)
-            for value, wrong, right in said
+            for value, wrong, right in column_labels
         )
     for place, (labelled, contextual) in columns.items():
         _by_repair(labelled, place, predictions)
@@ -59,9 +59,9 @@ def propagate(table: Table, labels: Labels, predictions: Predictions) -> None:
 class _LabelledColumn:
     """A column with its labels, and what a right value looks like in it."""
 
-    def __init__(self, column: Column, said: Sequence[Label]) -> None:
-        self.column, self.said = column, said
-        self.right = {right if wrong else value for value, wrong, right in said if right is not None or not wrong}
+    def __init__(self, column: Column, labels: Sequence[Label]) -> None:
+        self.column, self.labels = column, labels
+        self.right = {right if wrong else value for value, wrong, right in labels if right is not None or not wrong}
         self.right_shapes = {shape(value) for value in self.right if value is not None}
         self.right_forms = {form(value) for value in self.right if value is not None}
         self.counts = dict(zip(column.values, column.counts.tolist(), strict=True))
@@ -112,16 +112,20 @@ def _numbers(value: str) -> list[tuple[int, int]]:
 
 def _reliable_repairs(labelled: _LabelledColumn) -> list[tuple[Repair, int, int, int]]:
     """Return repairs, the best first, with their distinct examples, and the wrong and right labels that they change."""
-    pairs = list(dict.fromkeys((value, right) for value, wrong, right in labelled.said if wrong and right is not None))
-    learnt = Counter(repair for pair in pairs[:PAIRS_MAX] for repair in repairs(*pair))
+    pairs = list(
+        dict.fromkeys((value, right) for value, wrong, right in labelled.labels if wrong and right is not None)
+    )
+    learned = Counter(repair for pair in pairs[:PAIRS_MAX] for repair in repairs(*pair))
     found = []
     covered: set[str] = set()
-    for repair, examples in learnt.most_common():
-        changed = [(each, result) for each in labelled.said if (result := labelled.apply(repair, each[0])) is not None]
+    for repair, examples in learned.most_common():
+        changed = [
+            (each, result) for each in labelled.labels if (result := labelled.apply(repair, each[0])) is not None
+        ]
         fixed = {value for (value, _, right), result in changed if result == right}
         hits = sum(wrong and right in {None, result} for (_, wrong, right), result in changed)
         misses = sum(not wrong for (_, wrong, _), _ in changed)
-        # A repair that explains nothing new is another reading of the same examples; only a wider one adds anything.
+        # A repair that fixes no new example is redundant, unless it applies more widely.
         if fixed and hits >= RELIABLE * (hits + misses) and (fixed - covered or hits + misses == len(changed)):
             found.append((repair, examples if fixed - covered else 1, hits, misses))
             covered |= fixed
@@ -152,9 +156,9 @@ def _by_repair(labelled: _LabelledColumn, place: int, predictions: Predictions) 
                     repaired[code] = predictions.code(place, result)
             elif known and _numbers(value) == _numbers(result):
                 repaired[code] = predictions.code(place, result)
-        # Values of the same form that the repair cannot be made on are judged by their own labels.
-        spared = {column.values[code] for code in unfit}
-        answers = [is_wrong for value, is_wrong, _ in labelled.said if value in spared]
+        # Values of the same form that cannot be repaired are scored by their own labels.
+        exempt = {column.values[code] for code in unfit}
+        answers = [is_wrong for value, is_wrong, _ in labelled.labels if value in exempt]
         misses[unfit] = 0 if any(answers) else len(answers) + 1
     _blend(predictions, place, hits[column.codes], misses[column.codes])
     predictions.suggest(place, repaired[column.codes])
@@ -163,12 +167,12 @@ def _by_repair(labelled: _LabelledColumn, place: int, predictions: Predictions) 
 def _by_value(
     labelled: _LabelledColumn, place: int, contextual: Sequence[bool], predictions: Predictions, *, misplaced: bool
 ) -> None:
-    """Carry labels over to identical values; ``misplaced``: some errors are right values of other rows."""
+    """Propagate labels to identical values. ``misplaced`` means that some errors are valid values of other rows."""
     column = labelled.column
     hits, misses = np.zeros((2, len(column.values)))
     anywhere, corrupt = np.zeros((2, len(column.values)), dtype=bool)
     corrections: dict[int, set[str]] = {}
-    for (value, wrong, right), explained in zip(labelled.said, contextual, strict=True):
+    for (value, wrong, right), explained in zip(labelled.labels, contextual, strict=True):
         code = predictions.code(place, value)
         (hits if wrong else misses)[code] += 1
         if wrong and right is not None:
@@ -184,8 +188,8 @@ def _by_value(
     reach = anywhere[column.codes] | ~predictions.supported[place]
     # Where a missing value was labelled right and never wrong, the column may have gaps.
     gaps = [code for code in np.flatnonzero(misses) if is_missing(column.values[code]) and code not in wrong_codes]
-    spared = np.isin(column.codes, gaps) & ~predictions.contextual[place]
-    _blend(predictions, place, hits[column.codes] * reach, misses[column.codes] * spared)
+    exempt = np.isin(column.codes, gaps) & ~predictions.contextual[place]
+    _blend(predictions, place, hits[column.codes] * reach, misses[column.codes] * exempt)
     suggested = np.full(len(column.values), -1)
     for code, values in corrections.items():
         value, right = column.values[code], min(values)

@@ -1,7 +1,7 @@
-"""Tables and labels from files, as people, spreadsheets and other programs save them.
+"""File readers for the tables and labels of error detection.
 
-A table is read as a data set is (`replica.datasets.content`), but cells stay text. Rows are counted from 1, the first
-one below the header; blank lines do not count, nor does a title above the header.
+Tables are parsed like datasets (`replica.datasets.content`), but cells remain text. Row 1 is the first row below the
+header; blank lines and a title above the header are not counted.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from replica.datasets.simple_csv import CsvError, parse_csv
 from replica.textfiles import read_text
 
 CELLS_MAX: Final = 20_000_000
-"""A larger table is refused: take a part of it."""
+"""Larger tables are rejected."""
 
 _FORMULA: Final = re.compile(r"[=+\-@\t\r]")
 _PLAIN: Final = re.compile(r"[+-]?[\d.,]*|-+")
 
 
 def read_table(path: str | Path, options: ReadOptions | Mapping[str, Any] | None = None) -> Table:
-    """The table in a file or at a URL. A guess gives a `DataWarning`, which ``options`` can settle.
+    """Read a table from a file or URL. A guessed format emits a `DataWarning`, which ``options`` can prevent.
 
     Raises `TableError`, `OSError`, and `ContentError` if a URL cannot be fetched.
     """
@@ -50,16 +50,18 @@ def read_table(path: str | Path, options: ReadOptions | Mapping[str, Any] | None
 
 
 def _normalized(cell: str) -> str:
-    """A cell as `read_rows` gives it, so that labels match."""
+    """Normalize a cell as `read_rows` does, so that labels match."""
     return unicodedata.normalize("NFC", cell).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def read_labels(path: str | Path, table: Table) -> Labels:
-    """The labels in a file, for this table. Raises `TableError`, `TextFileError` and `OSError`.
+    """Read the labels for a table from a file. Raises `TableError`, `TextFileError` and `OSError`.
 
-    There are two forms. Whole rows: a column `row`, and the table's columns with what they should hold. Single cells:
-    the columns `row`, `column` and `wrong` (yes or no; empty where nobody looked), and `right` for what the cell
-    should hold, if it is known.
+    There are two formats:
+
+    - Whole rows: a column `row`, and the table's columns with the correct values.
+    - Single cells: the columns `row`, `column` and `wrong` (yes, no, or empty if unchecked), and optionally `right`
+      with the correct value.
     """
     names, rows = read_rows(path)
     try:
@@ -69,7 +71,7 @@ def read_labels(path: str | Path, table: Table) -> Labels:
 
 
 def read_rows(path: str | Path) -> tuple[list[str], list[list[str]]]:
-    """The header and the rows of a file, all as wide as the header. Raises `TableError`, `TextFileError`, `OSError`."""
+    """Read a file's header and rows, all of equal width. Raises `TableError`, `TextFileError`, `OSError`."""
     try:
         return parse_csv(unicodedata.normalize("NFC", read_text(path)))
     except CsvError as error:
@@ -77,5 +79,5 @@ def read_rows(path: str | Path) -> tuple[list[str], list[list[str]]]:
 
 
 def as_text(value: str) -> str:
-    """A value as a spreadsheet shows it and does not compute it: what looks like a formula gets an apostrophe."""
+    """Prefix a formula-like value with an apostrophe, so that spreadsheets do not evaluate it."""
     return f"'{value}" if _FORMULA.match(value) and not _PLAIN.fullmatch(value) else value

@@ -97,7 +97,9 @@ class Template:
         if len(value) > CHARACTERS_MAX or form(value) != self.form:
             return value
         fields = fields_of(value)
-        return "".join(part if isinstance(part, str) else _written(fields[part[0]], part[1]) for part in self.parts)
+        return "".join(
+            part if isinstance(part, str) else _format_field(fields[part[0]], part[1]) for part in self.parts
+        )
 
 
 def fields_of(value: str) -> list[str]:
@@ -105,7 +107,7 @@ def fields_of(value: str) -> list[str]:
     return _FIELD.findall(value)
 
 
-def _written(field: str, width: int) -> str:
+def _format_field(field: str, width: int) -> str:
     return (field.lstrip("0") or "0").zfill(width) if width else field
 
 
@@ -145,7 +147,7 @@ def _abbreviates(one: str, other: str) -> bool:
 def examples_needed(repair: Repair) -> float:
     """Return how many distinct examples show that the text a repair looks for is wrong wherever it occurs.
 
-    One letter or a digit never does: any typing error teaches such a repair.
+    One letter or a digit never does: any typo yields such a repair.
     """
     if isinstance(repair, Word):
         return 1
@@ -164,7 +166,7 @@ def _templates(wrong: str, right: str) -> list[Repair]:
     fields = fields_of(wrong)
     if not 0 < len(fields) <= FIELDS_MAX:
         return []
-    ways: list[tuple[str | tuple[int, int], ...]] = [()]
+    candidates: list[tuple[str | tuple[int, int], ...]] = [()]
     for piece in filter(None, _FIELD.split(right)):
         options: list[tuple[int, int]] = []
         for number, field in enumerate(fields):
@@ -176,10 +178,14 @@ def _templates(wrong: str, right: str) -> list[Repair]:
         if piece.isdecimal() and not options:
             return []  # a number that the wrong value does not hold cannot be computed
         extended = [
-            (*way, option)
-            for way in ways
+            (*candidate, option)
+            for candidate in candidates
             for option in options
-            if all(isinstance(part, str) or part[0] != option[0] for part in way)
+            if all(isinstance(part, str) or part[0] != option[0] for part in candidate)
         ]
-        ways = extended[:64] if options else [(*way, piece) for way in ways]
-    return [Template(form(wrong), way) for way in ways if not all(isinstance(part, str) for part in way)]
+        candidates = extended[:64] if options else [(*candidate, piece) for candidate in candidates]
+    return [
+        Template(form(wrong), candidate)
+        for candidate in candidates
+        if not all(isinstance(part, str) for part in candidate)
+    ]

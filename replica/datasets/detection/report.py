@@ -1,6 +1,6 @@
-"""Findings as a page for a browser: the worst cells marked in their rows, and what to look at next.
+"""HTML report of detected errors: the most probable errors highlighted in their rows, and the cells to label next.
 
-The page holds no script and loads nothing. What stands in a table is shown as text, whatever it is.
+The report has no scripts or external resources, and all table content is escaped.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from replica.datasets.detection.findings import Findings
 from replica.output import printable
 
 ROWS_MAX: Final = 200
-"""So many rows are shown, those with the surest errors."""
+"""Maximum number of rows shown."""
 QUESTIONS: Final = 10
 TEXT_MAX: Final = 500
-"""What follows in a longer cell is cut off."""
+"""Longer cells are truncated."""
 
 
 def render_report(findings: Findings, title: str) -> str:
-    """The page as HTML; rows are counted from 1."""
+    """Return the report as HTML. Row numbers start at 1."""
     table, wrong = findings.table, findings.wrong
     worst = np.where(wrong, findings.probabilities, 0.0).max(axis=1)
     order = [int(row) for row in np.argsort(-worst, kind="stable") if worst[row] > 0]
@@ -51,7 +51,7 @@ def render_report(findings: Findings, title: str) -> str:
         }
         for each in findings.questions(QUESTIONS)
     ]
-    template = resources.files(__package__).joinpath("page.html.j2").read_text(encoding="utf-8")
+    template = resources.files(__package__).joinpath("report.html.j2").read_text(encoding="utf-8")
     environment = Environment(autoescape=True, undefined=StrictUndefined, trim_blocks=True)
     return environment.from_string(template).render(
         title=_text(title),
@@ -61,7 +61,7 @@ def render_report(findings: Findings, title: str) -> str:
         threshold=f"{findings.threshold:.2f}",
         labelled=int(findings.labelled.sum()),
         rows=rows,
-        hidden=len(order) - len(rows),
+        omitted=len(order) - len(rows),
         columns=[each for each in counts if each[1]],
         questions=questions,
         dependencies=[(_text(each.text(table.names)), _percent(each.exceptions)) for each in findings.dependencies],

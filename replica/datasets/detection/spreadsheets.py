@@ -1,4 +1,4 @@
-"""Numbers and dates as spreadsheets write them anew, each in the way of its country."""
+"""Recognizes numbers and dates that a spreadsheet has reformatted for its locale."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ _DASHES: Final = str.maketrans("/. ", "---")
 _DECIMAL_COMMA: Final = str.maketrans(",", ".", ". \u00a0\u202f")
 
 _DAY_ZERO: Final = datetime(1899, 12, 30, tzinfo=UTC)
-"""To a spreadsheet a date is the number of days since this one."""
+"""The epoch of spreadsheet serial dates."""
 
 
 def may_be_same(one: str, other: str) -> bool:
-    """Can both stand for the same number or the same day?"""
-    return any(first == second for first in _readings(one) for second in _readings(other))
+    """Return True if both strings can denote the same number or date."""
+    return any(first == second for first in _interpretations(one) for second in _interpretations(other))
 
 
-def _readings(value: str) -> list[float]:
+def _interpretations(value: str) -> list[float]:
     found = [number_of(value)]
     if "," in value:
         found.append(number_of(value.translate(_DECIMAL_COMMA)))

@@ -1,7 +1,6 @@
-"""A table as the detector sees it: columns of text, each with its distinct values once.
+"""The detector's table representation: dictionary-encoded text columns.
 
-Everything that is computed of a value is computed once for each distinct one, which is what keeps the detector
-quick. A missing value is the empty text, whatever it was before.
+Per-value features are computed once per distinct value, which keeps detection fast. Missing values are empty strings.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ Bits = NDArray[np.bool_]
 
 
 class TableError(ValueError):
-    """A table, labels or constraints that cannot be used; the text says what is wrong with them and where."""
+    """A table, label or constraint is invalid. The message gives the reason and the location."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +34,7 @@ class Column:
 
     @classmethod
     def of(cls, name: str, cells: Iterable[str]) -> Column:
-        """The column of these cells, one a row."""
+        """Dictionary-encode a column's cells."""
         positions: dict[str, int] = {}
         codes = np.fromiter((positions.setdefault(cell, len(positions)) for cell in cells), dtype=np.int64)
         return cls(name, tuple(positions), codes, np.bincount(codes, minlength=len(positions)))
@@ -43,21 +42,21 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Columns of the same length."""
+    """A table of equally long text columns."""
 
     columns: tuple[Column, ...]
     rows: int
 
     @classmethod
     def of(cls, source: Any) -> Table:
-        """The table that `source` holds.
+        """Convert ``source`` to a table.
 
         Args:
-            source: a `Table`, a mapping of names to columns, a frame or table of pandas, Polars or Arrow, or the data
-                of a version (``md.open("name@1.0.0")``).
+            source: A `Table`, a mapping of names to columns, a pandas, Polars or Arrow table, or the data of a dataset
+            version (``md.open("name@1.0.0")``).
 
         Raises:
-            TableError: there is no column, two have the same name, or their lengths differ.
+            TableError: The table is empty, or its columns have duplicate names or different lengths.
         """
         if isinstance(source, Table):
             return source
@@ -66,12 +65,12 @@ class Table:
         if hasattr(source, "to_pydict"):
             source = source.to_pydict()
         names = list(source.keys() if isinstance(source, Mapping) else source.columns)
-        known = _distinct([str(name) for name in names])
+        known = _require_distinct([str(name) for name in names])
         return cls.from_cells(known, [[text(cell) for cell in source[name]] for name in names])
 
     @classmethod
     def from_cells(cls, names: Sequence[str], columns: Sequence[Sequence[str]]) -> Table:
-        """The table with these columns of text."""
+        """Build a table from text columns."""
         if not names:
             raise TableError("the table has no columns")
         lengths = {len(column) for column in columns}
@@ -79,7 +78,7 @@ class Table:
             raise TableError(f"the columns have different lengths: {', '.join(map(str, sorted(lengths)))}")
         if not max(lengths):
             raise TableError("the table has no rows")
-        _distinct(names)
+        _require_distinct(names)
         return cls(tuple(Column.of(*each) for each in zip(names, columns, strict=True)), lengths.pop())
 
     @property
@@ -88,12 +87,12 @@ class Table:
         return tuple(column.name for column in self.columns)
 
     def value(self, row: int, column: int) -> str:
-        """The text of a cell."""
+        """Return the text of a cell."""
         return str(self.columns[column].values[self.columns[column].codes[row]])
 
 
 def position(name: str, names: Sequence[str]) -> int:
-    """The position of a column by its name, in any case if only one is meant. Raises `TableError`."""
+    """Return a column's index by name, ignoring case if that is unambiguous. Raises `TableError`."""
     if name in names:
         return names.index(name)
     alike = [i for i, each in enumerate(names) if each.strip().casefold() == name.strip().casefold()]
@@ -102,14 +101,14 @@ def position(name: str, names: Sequence[str]) -> int:
     return alike[0]
 
 
-def _distinct(names: Sequence[str]) -> Sequence[str]:
-    if twice := sorted(name for name, count in Counter(names).items() if count > 1):
-        raise TableError(f"two columns have the same name: {', '.join(twice)}")
+def _require_distinct(names: Sequence[str]) -> Sequence[str]:
+    if duplicates := sorted(name for name, count in Counter(names).items() if count > 1):
+        raise TableError(f"two columns have the same name: {', '.join(duplicates)}")
     return names
 
 
 def text(cell: Any) -> str:
-    """A cell as text; None and not-a-number are missing, which is the empty text."""
+    """Convert a cell to text. None and NaN become the empty string."""
     if isinstance(cell, str):
         return cell
     return "" if cell is None or cell != cell or str(cell) in {"<NA>", "NaT"} else str(cell)  # noqa: PLR0124 - NaN

@@ -1,8 +1,8 @@
-"""How unusual a value is in its column: its frequency, its letters, its form, its size, and whom it resembles.
+"""Per-value anomaly features: frequency, character trigrams, format, magnitude and similarity to frequent values.
 
-Every measure is the information of what is seen (the logarithm of how rarely it occurs in *other* cells) less what
-is normal in the column, so that a column in which every value is unique finds nothing odd about a unique value, and
-measures of different columns can be compared. They are computed once for each distinct value.
+The rarity features are a value's surprisal (its negative log frequency among the *other* cells) minus the column's
+mean. A unique value is therefore unremarkable in a column of unique values, and features are comparable between
+columns. They are computed once per distinct value.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from rapidfuzz.distance import Indel
 from replica.datasets.detection.table import Column, Floats, Ints
 
 CHARACTERS_MAX: Final = 256
-"""What follows in a longer value is not looked at."""
-MODELS_MAX: Final = 300
-"""With so many of the most frequent values of a column a value is compared."""
+"""Only this many leading characters of a value are examined."""
+REFERENCES_MAX: Final = 300
+"""Number of a column's most frequent values that each value is compared with."""
 COMPARISONS_MAX: Final = 10_000_000
-"""With fewer, if that takes more comparisons."""
+"""Fewer reference values are used if a column would need more comparisons."""
 ONE_LENGTH: Final = 0.95
-"""Where such a share of numbers has the usual length, they all should."""
-LIKE: Final = 0.55
-"""Below this likeness two values have nothing to do with each other."""
+"""If this fraction of numbers has the usual length, the column counts as fixed-width."""
+SIMILARITY_MIN: Final = 0.55
+"""Less similar values count as unrelated."""
 
 ROUNDING: Final = 1e-9
 
@@ -35,7 +35,7 @@ MISSING: Final = frozenset(
     {"", "-", "--", "?", ".", "n/a", "na", "nan", "null", "none", "nil", "unknown", "missing", "#n/a", "n.a.", "nat"}
     | {"not available", "not applicable", "tbd", "undefined", "{null}", "\\n", "<na>", "#value!", "#ref!"}
 )
-"""Ways to say that there is no value, in lower case."""
+"""Placeholders for a missing value, in lower case."""
 
 NAMES: Final = (
     "rare",
@@ -58,118 +58,118 @@ _NUMBER = re.compile(r"[+-]?(\d{1,30}\.?\d*|\.\d+)([eE][+-]?\d{1,2})?", re.ASCII
 
 
 def shape(value: str) -> str:
-    """The shape of a value: letters as A and a, digits as 9."""
+    """Return the value with letters replaced by A or a, and digits by 9."""
     return _DIGIT.sub("9", _LOWER.sub("a", _UPPER.sub("A", value[:CHARACTERS_MAX])))
 
 
 def form(value: str) -> str:
-    """Its shape with every run as one character, so that 3.5 and 12.25 have the same."""
+    """Return the `shape` with repeats collapsed, so that 3.5 and 12.25 have the same form."""
     return _RUN.sub(r"\1", shape(value))
 
 
 def is_missing(value: str) -> bool:
-    """Does the value say that there is none?"""
+    """Return True for an empty value or a placeholder."""
     return value.strip().lower() in MISSING
 
 
 class ColumnStatistics:
-    """What is usual in a column, and how far a value is from it."""
+    """The value distribution of a column, against which values are scored."""
 
     def __init__(self, column: Column) -> None:
         values, counts = column.values, column.counts
         self._cells = int(counts.sum())
         self._values = dict(zip(values, counts.tolist(), strict=True))
-        self._loose = _digits_vary(column)
-        # 1 where every value stands once, 0 where a tenth does not
-        self._key = max(10 * counts[counts == 1].sum() / self._cells - 9, 0.0)
+        self._variable_digits = _digits_vary(column)
+        # 1 if all values are unique, falling to 0 when a tenth of the cells are duplicates.
+        self._uniqueness = max(10 * counts[counts == 1].sum() / self._cells - 9, 0.0)
         self._shapes, self._forms = Counter[str](), Counter[str]()
         for value, count in self._values.items():
-            self._shapes[shape(self._plain(value))] += count
+            self._shapes[shape(self._normalize(value))] += count
             self._forms[form(value)] += count
-        self._gaps = sum(count for value, count in self._values.items() if is_missing(value))
-        keys, owner, _ = _trigrams([self._plain(value) for value in values])
+        self._missing_count = sum(count for value, count in self._values.items() if is_missing(value))
+        keys, owner, _ = _trigrams([self._normalize(value) for value in values])
         self._trigrams, inverse = np.unique(keys, return_inverse=True)
         once = np.unique(inverse * len(values) + owner)
         self._support = np.bincount(once // len(values), weights=counts[once % len(values)])
         numbers = np.array([number_of(value) for value in values])
         known = ~np.isnan(numbers)
-        self._numeric = counts[known].sum() > 0.5 * (self._cells - self._gaps)
+        self._numeric = counts[known].sum() > 0.5 * (self._cells - self._missing_count)
         self._centre = _median(numbers[known], counts[known]) if self._numeric else 0.0
         spread = _median(np.abs(numbers[known] - self._centre), counts[known]) if self._numeric else 1.0
         self._spread = spread or abs(self._centre) / 10 or 1.0
-        models = min(MODELS_MAX, COMPARISONS_MAX // len(values))
+        reference_count = min(REFERENCES_MAX, COMPARISONS_MAX // len(values))
         frequent = [
             i
-            for i in np.argsort(-counts, kind="stable")[:models]
-            if counts[i] > 2 and not (self._loose and self._numeric)
+            for i in np.argsort(-counts, kind="stable")[:reference_count]
+            if counts[i] > 2 and not (self._variable_digits and self._numeric)
         ]
-        self._models, self._model_counts = [values[i][:CHARACTERS_MAX] for i in frequent], counts[frequent]
-        # what a cell of this column shows on average, to be taken off
+        self._references, self._reference_counts = [values[i][:CHARACTERS_MAX] for i in frequent], counts[frequent]
+        # The column's mean surprisal, which `_surprisal` subtracts.
         self._normal = np.zeros(5)
-        usual = self._information(values, 1)[0]
+        usual = self._surprisal(values, 1)[0]
         self._normal = np.average(usual, axis=0, weights=counts)
-        # by measure, the most unusual first: how unusual, and how many cells are at least so
+        # Per feature, in descending order: the surprisal, and the number of cells that reach it.
         order = np.argsort(-usual, axis=0, kind="stable")
         self._ranked = self._normal - np.take_along_axis(usual, order, axis=0)
         self._as_unusual = np.cumsum(counts[order], axis=0)
-        lengths = np.log1p([len(self._plain(value)) for value in values])
+        lengths = np.log1p([len(self._normalize(value)) for value in values])
         self._length = _median(lengths, counts)
         self._length_spread = np.average(np.abs(lengths - self._length), weights=counts) + 0.1
 
     def measure(self, values: Sequence[str], own: int) -> tuple[Floats, list[str]]:
-        """A row of measures for each value (the columns are `NAMES`), and the characters that stand out in it.
+        """Return the features of each value (see `NAMES`) and its unusual characters.
 
         Args:
-            values: the values to judge.
-            own: 1 if they stand in the column and their own cell is to be left out of the count, or 0.
+            values: The values to score.
+            own: 1 if the values occur in the column and their own cell must not be counted, otherwise 0.
         """
-        information, odd = self._information(values, own)
-        # Where many values have a shape of their own, one more is nothing odd.
+        surprisal, unusual_characters = self._surprisal(values, own)
+        # A unique shape is unremarkable if many values have one.
         for k in (3, 4):
-            information[:, k] = self._tail(information[:, k], k, own)
-        lengths = np.log1p([len(self._plain(value)) for value in values])
+            surprisal[:, k] = self._tail_surprisal(surprisal[:, k], k, own)
+        lengths = np.log1p([len(self._normalize(value)) for value in values])
         numbers = np.array([number_of(value) for value in values])
         outlier = np.zeros(len(values))
         if self._numeric:
             outlier = np.nan_to_num(np.log1p(np.abs(numbers - self._centre) / self._spread / 3))
-        gaps = np.array([float(is_missing(value)) for value in values])
-        share = np.log((max(self._gaps - own, 0) + 0.5) / (self._cells + 1))
-        again = np.array([float(self._values.get(value, own) > own) for value in values])
-        # to be frequent is no fault of a value, unless all others stand alone
-        information[:, 0] = np.maximum(information[:, 0], 0)
+        missing = np.array([float(is_missing(value)) for value in values])
+        share = np.log((max(self._missing_count - own, 0) + 0.5) / (self._cells + 1))
+        duplicated = np.array([float(self._values.get(value, own) > own) for value in values])
+        # High frequency is no evidence of an error; duplicates in a key column are a separate feature.
+        surprisal[:, 0] = np.maximum(surprisal[:, 0], 0)
         return np.column_stack(
             [
-                information / 3,
+                surprisal / 3,
                 np.minimum(np.abs(lengths - self._length) / self._length_spread / 3, 2),
                 np.minimum(outlier, 3),
                 self._resemblance(values, own),
-                gaps,
-                gaps * np.minimum(-share, 8) / 3,
-                again * self._key,
+                missing,
+                missing * np.minimum(-share, 8) / 3,
+                duplicated * self._uniqueness,
             ]
-        ), odd
+        ), unusual_characters
 
-    def _tail(self, information: Floats, measure: int, own: int) -> Floats:
-        """The information in being one of so few cells that are as unusual, less what any cell shows on average."""
-        place = np.searchsorted(self._ranked[:, measure], -information + ROUNDING, side="right")
+    def _tail_surprisal(self, surprisal: Floats, measure: int, own: int) -> Floats:
+        """Return the surprisal of being at least this unusual, minus its expected value."""
+        place = np.searchsorted(self._ranked[:, measure], -surprisal + ROUNDING, side="right")
         cells = np.append(0, self._as_unusual[:, measure])[place]
         return np.asarray(-np.log((np.maximum(cells - own, 0) + 0.5) / (self._cells + 1)) - 1)
 
-    def _plain(self, value: str) -> str:
-        """The value as far as its letters are judged: without the number of its digits, where that varies."""
-        return _DIGITS.sub("0", value) if self._loose else value
+    def _normalize(self, value: str) -> str:
+        """Collapse digit sequences if their length varies in this column."""
+        return _DIGITS.sub("0", value) if self._variable_digits else value
 
-    def _information(self, values: Sequence[str], own: int) -> tuple[Floats, list[str]]:
-        """The information in a value, in its rarest letters, in all of them, in its shape and in its form."""
+    def _surprisal(self, values: Sequence[str], own: int) -> tuple[Floats, list[str]]:
+        """Return the surprisal of the value, its rarest trigram, its mean trigram, its shape and its form."""
         total = self._cells + 1
-        plain = [self._plain(value) for value in values]
-        keys, owner, starts = _trigrams(plain)
+        normalized = [self._normalize(value) for value in values]
+        keys, owner, starts = _trigrams(normalized)
         place = np.minimum(np.searchsorted(self._trigrams, keys), len(self._trigrams) - 1)
         support = np.where(self._trigrams[place] == keys, self._support[place] - own, 0)
         rarity = -np.log((np.maximum(support, 0) + 0.5) / total)
         lengths = np.diff([*starts, len(keys)])
         whole = np.array([self._values.get(value, own) - own for value in values])
-        shapes = np.array([self._shapes.get(shape(self._plain(value)), own) - own for value in values])
+        shapes = np.array([self._shapes.get(shape(self._normalize(value)), own) - own for value in values])
         forms = np.array([self._forms.get(form(value), own) - own for value in values])
         columns = [
             -np.log((np.maximum(whole, 0) + 0.5) / total),
@@ -178,35 +178,39 @@ class ColumnStatistics:
             -np.log((np.maximum(shapes, 0) + 0.5) / total),
             -np.log((np.maximum(forms, 0) + 0.5) / total),
         ]
-        # a character stands out when all the trigrams that hold it are rare
+        # A character is unusual if all trigrams that contain it are rare.
         before, after = np.roll(support, 1), np.roll(support, -1)
         before[starts], after[starts + lengths - 1] = 0, 0
-        standing = np.maximum(np.maximum(before, after), support) <= max(1, 0.01 * total)
-        odd = [""] * len(values)
-        for i in np.unique(owner[standing]):
-            where = np.flatnonzero(standing[starts[i] : starts[i] + lengths[i]])
-            odd[i] = "".join(sorted({plain[i][k] for k in where if k < len(plain[i])}))
-        return np.column_stack(columns) - self._normal, odd
+        unusual = np.maximum(np.maximum(before, after), support) <= max(1, 0.01 * total)
+        unusual_characters = [""] * len(values)
+        for i in np.unique(owner[unusual]):
+            where = np.flatnonzero(unusual[starts[i] : starts[i] + lengths[i]])
+            unusual_characters[i] = "".join(sorted({normalized[i][k] for k in where if k < len(normalized[i])}))
+        return np.column_stack(columns) - self._normal, unusual_characters
 
     def _resemblance(self, values: Sequence[str], own: int) -> Floats:
-        """How much more frequent a value is that looks almost the same."""
+        """Return how much more frequent a near-duplicate of each value is."""
         result = np.zeros(len(values))
-        if not self._models:
+        if not self._references:
             return result
         mine = np.array([max(self._values.get(value, own) - own, 0) for value in values])
         for start in range(0, len(values), 2048):
             block = [value[:CHARACTERS_MAX] for value in values[start : start + 2048]]
-            likeness = process.cdist(
-                block, self._models, scorer=Indel.normalized_similarity, score_cutoff=LIKE, dtype=np.float32
+            similarity = process.cdist(
+                block,
+                self._references,
+                scorer=Indel.normalized_similarity,
+                score_cutoff=SIMILARITY_MIN,
+                dtype=np.float32,
             )
-            gain = np.log((self._model_counts[None, :] + 0.5) / (mine[start : start + 2048, None] + 0.5))
-            likeness = np.where(likeness >= 1, 0, np.maximum(likeness - LIKE, 0) / (1 - LIKE))
-            result[start : start + 2048] = np.max(np.maximum(gain, 0) * likeness, axis=1) / 3
+            gain = np.log((self._reference_counts[None, :] + 0.5) / (mine[start : start + 2048, None] + 0.5))
+            similarity = np.where(similarity >= 1, 0, np.maximum(similarity - SIMILARITY_MIN, 0) / (1 - SIMILARITY_MIN))
+            result[start : start + 2048] = np.max(np.maximum(gain, 0) * similarity, axis=1) / 3
         return result
 
 
 def _trigrams(values: Sequence[str]) -> tuple[Ints, Ints, Ints]:
-    """Three characters around each one: as a number, with the position of their value, and where each value begins."""
+    """Return the encoded trigram around each character, the index of its value, and each value's offset."""
     inner = [_DIGIT.sub("0", value[:CHARACTERS_MAX].lower())[:CHARACTERS_MAX] or "\x04" for value in values]
     points = np.frombuffer("".join(f"\x02{each}\x03" for each in inner).encode("utf-32-le", "surrogatepass"), np.uint32)
     points = points.astype(np.int64)
@@ -218,10 +222,9 @@ def _trigrams(values: Sequence[str]) -> tuple[Ints, Ints, Ints]:
 
 
 def _digits_vary(column: Column) -> bool:
-    """Do the numbers in values of one form have different lengths?
+    """Return True if numbers vary in length among values of the same form.
 
-    Then they are quantities, and a short one is none the odder. Those of one length (postcodes, years) are names that
-    are written in digits.
+    They are then quantities, whose length is no anomaly. Fixed-width numbers (postcodes, years) are codes.
     """
     lengths: dict[str, Counter[tuple[int, ...]]] = {}
     for value, count in zip(column.values, column.counts.tolist(), strict=True):
@@ -232,7 +235,7 @@ def _digits_vary(column: Column) -> bool:
 
 
 def number_of(value: str) -> float:
-    """The number that a value is, NaN if it is none; a single comma is a decimal one."""
+    """Parse a number, or return NaN. A single comma is a decimal separator."""
     point = value.replace(",", ".") if value.count(",") == 1 and "." not in value else value
     return float(point) if _NUMBER.fullmatch(point) else float("nan")
 

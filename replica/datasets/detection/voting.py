@@ -1,4 +1,4 @@
-"""Voting within the groups of a dependency: which value is right, and so which cells are wrong.
+"""Weighted majority voting within the groups of a functional dependency, to find errors and corrections.
 
 Each value that occurs in a group is a candidate. Without labels its odds grow with its count. A label gives the right
 value of its whole group, and so shows which rows to believe: a conditional logit model learns a weight for each value
@@ -57,27 +57,29 @@ class GroupVote:
         self._votes = np.bincount(self.groups[self._voters], minlength=self.groups.max() + 2)
 
     def apply(self, labels: Labels, predictions: Predictions) -> Dependency:
-        """Revise the verdicts of the column, and return the dependency with the confidence that the labels leave."""
+        """Revise the predictions of the column, and return the dependency with the confidence that the labels leave."""
         place, dependency = self.dependency.column, self.dependency
         if not len(self._voters):
             return dependency
         misfiled = labels.rows[np.isin(labels.columns, dependency.key) & (labels.wrong > 0)]
-        mine = np.flatnonzero((labels.columns == place) & ~np.isin(labels.rows, misfiled))
-        known = self._known(labels, mine)
-        chances = self._chances(known, predictions.prior[place])
-        leading = self._leading(chances)
-        confidence, for_missing = self._confidence(labels, mine)
+        label_indices = np.flatnonzero((labels.columns == place) & ~np.isin(labels.rows, misfiled))
+        known = self._known(labels, label_indices)
+        probabilities = self._candidate_probabilities(known, predictions.prior[place])
+        leading = self._leading(probabilities)
+        confidence, for_missing = self._confidence(labels, label_indices)
         if confidence > 0.5:
             others = self._votes[self.groups] - (self._choice >= 0)
-            wrong = np.where(self._choice >= 0, 1 - chances[self._choice], 1.0)
-            proposed = np.where((leading >= 0) & (chances[leading] > 0.5) & (others > 0), self._value[leading], -1)
+            wrong = np.where(self._choice >= 0, 1 - probabilities[self._choice], 1.0)
+            proposed = np.where(
+                (leading >= 0) & (probabilities[leading] > 0.5) & (others > 0), self._value[leading], -1
+            )
             truth = np.full(len(self._votes), -1)
             truth[list(known)] = [predictions.code(place, value) for value in known.values()]
             decided = truth[self.groups] >= 0
             proposed = np.where(decided, truth[self.groups], proposed)
             wrong = np.where(decided, proposed != self._column.codes, wrong)
             weight = np.where(self._missing, for_missing, confidence) * np.where(decided, 1, others / (others + 0.5))
-            weight *= np.where(decided | self._missing, 1, self._blame(labels, mine, leading, predictions))
+            weight *= np.where(decided | self._missing, 1, self._blame(labels, label_indices, leading, predictions))
 
             before = predictions.probabilities[place]
             revised = weight * wrong + (1 - weight) * before
@@ -95,7 +97,7 @@ class GroupVote:
         winner[self._group[order]] = order
         return winner[self.groups]
 
-    def _blame(self, labels: Labels, mine: Ints, leading: Ints, predictions: Predictions) -> Floats:
+    def _blame(self, labels: Labels, label_indices: Ints, leading: Ints, predictions: Predictions) -> Floats:
         """Return for each row how far an exception in it is the fault of the cell."""
         # If the value wins in another group, the key may be what is wrong.
         elsewhere = np.isin(self._column.codes, self._value[leading[leading >= 0]]) & (self._choice != leading)
@@ -103,22 +105,22 @@ class GroupVote:
         if self.dependency.noisy:
             return np.asarray(blame)
         # Where exceptions are rare, those that recur, or that a label calls right, are left to the model.
-        right = labels.rows[mine[labels.wrong[mine] == 0]]
+        right = labels.rows[label_indices[labels.wrong[label_indices] == 0]]
         refuted = ((self._choice[right] >= 0) & (self._choice[right] != leading[right])).any()
         return np.asarray(blame * (self._counts[self._choice] == 1) * (not refuted))
 
-    def _known(self, labels: Labels, mine: Ints) -> dict[int, str]:
+    def _known(self, labels: Labels, label_indices: Ints) -> dict[int, str]:
         """Return the right value of each group whose labels agree on one."""
-        said: dict[int, set[str]] = {}
-        for i in mine:
+        corrections: dict[int, set[str]] = {}
+        for i in label_indices:
             right, group = self._right(labels, i), int(self.groups[labels.rows[i]])
             if right is not None and group >= 0 and not is_missing(right):
                 own = self._choice[labels.rows[i]]
                 in_majority = own >= 0 and 2 * self._counts[own] > self._votes[group]
                 # Where exceptions are rare, a label tells about its group only if it corrects the majority.
                 if self.dependency.noisy or (in_majority and labels.wrong[i]):
-                    said.setdefault(group, set()).add(right)
-        return {group: values.pop() for group, values in said.items() if len(values) == 1}
+                    corrections.setdefault(group, set()).add(right)
+        return {group: values.pop() for group, values in corrections.items() if len(values) == 1}
 
     def _right(self, labels: Labels, i: int) -> str | None:
         return labels.right[i] if labels.wrong[i] else self._table.value(labels.rows[i], self.dependency.column)
@@ -128,12 +130,12 @@ class GroupVote:
         begin, end = np.searchsorted(self._group, [group, group + 1])
         return next((i for i in range(begin, end) if self._column.values[self._value[i]] == value), -1)
 
-    def _confidence(self, labels: Labels, mine: Ints) -> tuple[float, float]:
+    def _confidence(self, labels: Labels, label_indices: Ints) -> tuple[float, float]:
         """Return the probabilities that exceptions, and that missing values, are errors."""
         prior = np.array([self.dependency.confidence, self.dependency.confidence * MISSING])
         doubted = self.dependency.confidence < 0.5
         odds, leading = np.log(prior / (1 - prior)), self._leading(self._counts)
-        for i in mine:
+        for i in label_indices:
             row = labels.rows[i]
             if leading[row] < 0 or self._votes[self.groups[row]] < 2:
                 continue
@@ -152,7 +154,7 @@ class GroupVote:
         exceptions, missing = probability(odds).tolist()
         return max(exceptions, DECLARED * (self.dependency.confidence == DECLARED)), missing
 
-    def _chances(self, known: dict[int, str], prior: Floats) -> Floats:
+    def _candidate_probabilities(self, known: dict[int, str], prior: Floats) -> Floats:
         """Return the probability of each candidate; ``prior`` is the model's for each cell of the column."""
         scores = SHARPNESS * np.log(self._counts)
         scores += np.log(1.01 - np.bincount(self._choice[self._voters], prior[self._voters]) / self._counts)
@@ -163,15 +165,15 @@ class GroupVote:
             seen, wanted = features[cases], np.isin(cases, right)
 
             def loss(weights: Floats) -> tuple[float, Floats]:
-                chances = _softmax(scores[cases] + seen @ weights, self._group[cases])
-                value = PRECISION * weights @ weights / 2 - np.log(chances[wanted] + 1e-300).sum()
-                return float(value), PRECISION * weights + seen.T @ (chances - wanted)
+                probabilities = _softmax(scores[cases] + seen @ weights, self._group[cases])
+                value = PRECISION * weights @ weights / 2 - np.log(probabilities[wanted] + 1e-300).sum()
+                return float(value), PRECISION * weights + seen.T @ (probabilities - wanted)
 
             scores = scores + features @ minimize(loss, np.zeros(seen.shape[1]), jac=True, method="L-BFGS-B").x
         return _softmax(scores, self._group)
 
     def _features(self) -> Any:
-        """For each candidate: the logarithm of its count, and which categories of other columns vote for it."""
+        """Return each candidate's log count, and which categories of other columns vote for it."""
         parts = [sparse.csr_matrix(np.log(self._counts)[:, None])]
         for k, column in enumerate(self._table.columns):
             if k != self.dependency.column and len(column.values) <= min(CATEGORIES_MAX, self._table.rows / 10):
@@ -182,7 +184,7 @@ class GroupVote:
 
 
 def _softmax(scores: Floats, groups: Ints) -> Floats:
-    """Normalise within each run of equal groups."""
+    """Apply softmax within each group; ``groups`` must be sorted."""
     starts = np.flatnonzero(np.diff(groups, prepend=-1))
     sizes = np.diff(starts, append=len(groups))
     odds = np.exp(scores - np.repeat(np.maximum.reduceat(scores, starts), sizes))

@@ -1,11 +1,11 @@
-"""Which units of a neural network follow which idea that a person has of its task?
+"""Neural network probing: scores how well units, and groups of units, match hypotheses about the input.
 
     from replica.datasets.inspection import inspect, torch_model, words
 
     findings = inspect(torch_model(net, ["rnn"]), texts, words("SELECT", "WHERE"))
     findings.strongest(10)
 
-The README beside this file tells the rest. Needs the extra ``inspection``.
+Requires the ``inspection`` extra.
 """
 
 from replica.extras import extra
@@ -48,7 +48,7 @@ with extra("inspection"):
 __all__ = [
     "inspect",
     "verify",
-    # what is inspected
+    # models and data
     "Model",
     "torch_model",
     "onnx_model",
@@ -57,7 +57,7 @@ __all__ = [
     "Tokenizer",
     "Records",
     "Cache",
-    # what it may have learnt
+    # hypotheses
     "Hypotheses",
     "hypothesis",
     "words",
@@ -69,14 +69,14 @@ __all__ = [
     "annotated",
     "categorical",
     "numeric",
-    # how it is measured
+    # measures
     "Correlation",
     "MeanDifference",
     "MutualInformation",
     "Jaccard",
     "LogisticProbe",
     "LinearProbe",
-    # what was found
+    # results
     "Findings",
     "Finding",
     "Sheet",

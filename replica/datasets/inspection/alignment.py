@@ -26,14 +26,14 @@ TRIALS: Final = 32
 
 TRIALS_MIN: Final = 3
 AGREEMENT: Final = 0.75
-"""So many trials must get a response, and this share of the responses must be at the replaced symbol."""
+"""At least `TRIALS_MIN` trials must get a response, and this fraction of responses must be at the replaced symbol."""
 
 
 def token_rows(
-    answer: Any, tokens: Sequence[Tokens], source_name: str, *, pool: Pool | None, left_padded: bool
+    output: Any, tokens: Sequence[Tokens], source_name: str, *, pool: Pool | None, left_padded: bool
 ) -> tuple[Array, Grid]:
     """Turn a layer's output into one row per token or word, without padding and special tokens."""
-    parts = [np.asarray(each) for each in answer] if isinstance(answer, list | tuple) else list(np.asarray(answer))
+    parts = [np.asarray(each) for each in output] if isinstance(output, list | tuple) else list(np.asarray(output))
     dimensions = {part.ndim for part in parts}
     if len(parts) != len(tokens) or dimensions not in ({1}, {2}):
         raise WrongShape(
@@ -73,13 +73,13 @@ def aligned_labels(
 ) -> tuple[Array, Array]:
     """Return the labels of all hypotheses for the rows of a layer, and the number of rows of each record."""
     if grid != (TOKENS,) or tokenizer is None:
-        return np.hstack([align_to_grid(values, theirs, grid, block) for values, theirs in labels]), rows_per_record(
-            block, grid
-        )
+        return np.hstack(
+            [align_to_grid(values, label_grid, grid, block) for values, label_grid in labels]
+        ), rows_per_record(block, grid)
     tokens = tokenizer(block.records)
     parts = [
-        _token_labels(each, values, theirs, block, tokens, overlap=tokenizer.overlap)
-        for each, (values, theirs) in zip(hypotheses, labels, strict=True)
+        _token_labels(each, values, label_grid, block, tokens, overlap=tokenizer.overlap)
+        for each, (values, label_grid) in zip(hypotheses, labels, strict=True)
     ]
     return np.hstack(parts), np.array([len(each.spans) for each in tokens])
 
@@ -125,7 +125,7 @@ def _token_labels(
 
 
 def require_symbol_positions(extract: Callable[[Any], Any], block: Block, layers: Mapping[Any, Any], name: str) -> None:
-    """Refuse padded output unless there is evidence that its positions are the symbols of the records.
+    """Reject padded output unless there is evidence that its positions are the symbols of the records.
 
     The shape cannot tell 32 characters from 32 padded tokens, so the model is called on a few modified records: its
     width must follow their length, or replacing a symbol must change the output at that symbol's position.
@@ -135,7 +135,7 @@ def require_symbol_positions(extract: Callable[[Any], Any], block: Block, layers
         return
     longest = int(block.lengths.max())
     records = [block.records[i] for i in np.argsort(-block.lengths, kind="stable")[:TRIALS]]
-    places = [len(record) - 1 - number % max(len(record) // 3, 1) for number, record in enumerate(records)]
+    positions = [len(record) - 1 - number % max(len(record) // 3, 1) for number, record in enumerate(records)]
     short = records[0][: max(longest // 2, 1)]
     shortened = _attempt(extract, [short, short])
     trials = None
@@ -144,34 +144,34 @@ def require_symbol_positions(extract: Callable[[Any], Any], block: Block, layers
         if width == longest and np.shape(shortened.get(layer, ()))[1:2] == (len(short),):
             continue
         if trials is None:
-            changed = _replaced(records, places, block.records)
+            changed = _replaced(records, positions, block.records)
             trials = [_attempt(extract, each) for each in (records, records, changed)]
-        verdict = _responds_in_place([each.get(layer) for each in trials], places)
-        if verdict is False or (verdict is None and width != longest):
+        responds = _responds_in_place([each.get(layer) for each in trials], positions)
+        if responds is False or (responds is None and width != longest):
             symbols = "characters" if isinstance(records[0], str) else "elements"
             raise WrongShape(
                 f"the model {name!r}, layer {layer!r}, returned {width} positions for records of up to {longest} "
-                f"{symbols}, and they do not appear to be those {symbols}. Say what they are: tokenizer=<the model's "
+                f"{symbols}, and they do not appear to be those {symbols}. Specify tokenizer=<the model's "
                 "tokenizer>, or tokenizer='characters', in Model(), torch_model() or onnx_model()"
             )
 
 
 def _attempt(extract: Callable[[Any], Any], records: list[Any]) -> Mapping[Any, Any]:
     try:
-        answer = extract(records)
+        output = extract(records)
     except Exception:  # noqa: BLE001 - a model may reject records that are not the user's; that is no evidence
         return {}
-    return answer if isinstance(answer, Mapping) else {"": answer}
+    return output if isinstance(output, Mapping) else {"": output}
 
 
-def _replaced(records: list[Any], places: list[int], donors: Sequence[Any]) -> list[Any]:
-    """Copies of the records, each with the symbol at its place replaced by another symbol of the data."""
-    draw = np.random.default_rng(0)
+def _replaced(records: list[Any], positions: list[int], donors: Sequence[Any]) -> list[Any]:
+    """Return copies of the records, each with the symbol at its position replaced by another from the data."""
+    rng = np.random.default_rng(0)
     found = []
-    for record, place in zip(records, places, strict=True):
+    for record, place in zip(records, positions, strict=True):
         symbol = record[place : place + 1]
-        for donor in (donors[i] for i in draw.integers(len(donors), size=TRIALS)):
-            at = int(draw.integers(len(donor)))
+        for donor in (donors[i] for i in rng.integers(len(donors), size=TRIALS)):
+            at = int(rng.integers(len(donor)))
             if repr(donor[at : at + 1]) != repr(symbol) and type(donor) is type(record):
                 symbol = donor[at : at + 1]
                 break
@@ -179,17 +179,17 @@ def _replaced(records: list[Any], places: list[int], donors: Sequence[Any]) -> l
     return found
 
 
-def _responds_in_place(outputs: list[Any], places: list[int]) -> bool | None:
+def _responds_in_place(outputs: list[Any], positions: list[int]) -> bool | None:
     """Return whether the output changed most at the replaced symbols, or None if the trials cannot tell."""
     if any(each is None for each in outputs):
         return None
     before, again, after = (np.asarray(each, float) for each in outputs)
-    if before.shape != after.shape or before.shape[1] <= max(places):
+    if before.shape != after.shape or before.shape[1] <= max(positions):
         return False
     change = np.abs(after - before).sum(axis=2)
     # Only a change well above the model's own randomness is a response.
     responded = change.max(axis=1) > 3 * np.abs(again - before).sum(axis=2).max(axis=1)
     if responded.sum() < TRIALS_MIN:
         return None
-    in_place = change[np.arange(len(places)), places] >= 0.5 * change.max(axis=1)
+    in_place = change[np.arange(len(positions)), positions] >= 0.5 * change.max(axis=1)
     return bool(in_place[responded].mean() >= AGREEMENT)

@@ -1,9 +1,8 @@
-"""Where activations and labels lie between two looks at them: in memory, in temporary files, or in a cache.
+"""Storage for activations and labels between passes: in memory, in temporary files, or in a persistent cache.
 
-A cache answers the next question over the same blocks. What is kept there is found by the versions of the data and of
-the model or hypothesis, never by a time or a name alone. Files appear whole or not at all, and are mapped into memory,
-so a matrix that does not fit there can be read again and again. When a cache grows past its bound, what was not read
-for the longest time goes first.
+Cache entries are keyed by the versions of the data and of the model or hypothesis, never by time or name alone. Files
+are written atomically and memory-mapped, so a matrix larger than memory can be read repeatedly. When the cache exceeds
+its size limit, the least recently used files are evicted.
 """
 
 from __future__ import annotations
@@ -20,21 +19,21 @@ from replica.datasets.inspection.records import Array
 from replica.datasets.lru_directory import LruDirectory
 
 CACHE_BYTES_MAX: Final = 16 << 30
-"""What a cache keeps unless it is told otherwise."""
+"""Default size limit."""
 
 
 class ArrayStore(Protocol):
-    """Arrays by name."""
+    """Stores arrays by name."""
 
     def put(self, name: str, array: Array) -> Array:
-        """Keep an array; answers what `get` will."""
+        """Store an array and return the stored copy."""
 
     def get(self, name: str) -> Array | None:
-        """The array, or None if it is not there."""
+        """Return the array, or None if it is absent."""
 
 
 class MemoryStore:
-    """A shelf that is gone with the process."""
+    """Holds arrays in process memory."""
 
     def __init__(self) -> None:
         self._arrays: dict[str, Array] = {}
@@ -50,7 +49,7 @@ class MemoryStore:
 
 
 class TemporaryFileStore:
-    """A shelf of files without a name: memory can leave them to the disk, and they are gone with the process."""
+    """Holds arrays in anonymous memory-mapped files, which can be paged out and vanish with the process."""
 
     def put(self, name: str, array: Array) -> Array:
         """See `ArrayStore`."""
@@ -60,12 +59,12 @@ class TemporaryFileStore:
         return mapped
 
     def get(self, name: str) -> Array | None:
-        """See `ArrayStore`. There is nothing that another inspection could find."""
+        """Return None: anonymous files cannot be looked up."""
         return None
 
 
 class Cache:
-    """A shelf in a folder; several processes may share it."""
+    """A persistent cache of activations and labels in a directory. Several processes may share it."""
 
     def __init__(self, folder: str | os.PathLike[str], *, bytes_max: int = CACHE_BYTES_MAX) -> None:
         self.folder = Path(folder)
@@ -73,22 +72,24 @@ class Cache:
         self._files = LruDirectory(self.folder, bytes_max=bytes_max)
 
     def put(self, name: str, array: Array) -> Array:
-        """See `ArrayStore`. An array that does not fit within the bound is answered and not kept."""
-        if not self._files.write(_place(name), array.nbytes, lambda file: np.save(file, array, allow_pickle=False)):
+        """Store an array and return the stored copy. An array that exceeds the size limit is returned uncached."""
+        if not self._files.write(
+            _relative_path(name), array.nbytes, lambda file: np.save(file, array, allow_pickle=False)
+        ):
             return array
         found = self.get(name)
         return array if found is None else found
 
     def get(self, name: str) -> Array | None:
-        """See `ArrayStore`. A file that is not whole is as good as none."""
+        """Return the array, or None if it is absent or its file is truncated."""
         try:
-            found: Array = np.load(self._files.find(_place(name)), mmap_mode="r", allow_pickle=False)
+            found: Array = np.load(self._files.find(_relative_path(name)), mmap_mode="r", allow_pickle=False)
         except (FileNotFoundError, ValueError, EOFError):
             return None
         return found
 
 
-def _place(name: str) -> str:
-    # Names hold what users called things: only their digest becomes a path.
-    coded = hashlib.sha256(name.encode("utf-8", "surrogatepass")).hexdigest()
-    return f"{coded[:2]}/{coded[2:]}.npy"
+def _relative_path(name: str) -> str:
+    # Names contain user input, so only their digest is used in a path.
+    digest = hashlib.sha256(name.encode("utf-8", "surrogatepass")).hexdigest()
+    return f"{digest[:2]}/{digest[2:]}.npy"

@@ -1,4 +1,4 @@
-"""What can go wrong in an inspection. Nothing has been recorded when one of these is raised."""
+"""Exceptions of model inspection. No findings have been recorded when one is raised."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ class InspectionError(Exception):
 
 
 class WrongShape(InspectionError, ValueError):
-    """Data, activations or labels do not fit each other; the text says which, and what would."""
+    """The shapes of the data, activations or labels are incompatible."""
 
 
 class WrongLabels(InspectionError, ValueError):
@@ -18,7 +18,7 @@ class WrongLabels(InspectionError, ValueError):
 
 
 class UnknownLayer(InspectionError, LookupError):
-    """A model has no layer of that name. The text lists the closest names, and ``available`` all of them."""
+    """A model has no such layer. The message lists the closest names, and ``available`` all of them."""
 
     def __init__(self, message: str = "", available: Sequence[str] = ()) -> None:
         super().__init__(message)
@@ -26,4 +26,4 @@ class UnknownLayer(InspectionError, LookupError):
 
 
 class MissingLibrary(InspectionError, ImportError):
-    """A library is needed that is not installed; the text says how to install it."""
+    """An optional library is not installed. The message gives the install command."""

@@ -1,4 +1,4 @@
-"""What an inspection found: a table, its strongest lines, and a file that it can be kept in."""
+"""Results of an inspection: the table of scores, ranking, and the JSON Lines file format."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ from replica.datasets.inspection.score_matrix import Finding, Sheet
 from replica.datasets.inspection.top_examples import Example
 
 FORMAT: Final = 1
-"""Of the file; it changes when an older reader would misread one."""
+"""File format version. It changes when an older reader would misread a file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Findings:
-    """All scores of an inspection. Iterating gives the lines of the table."""
+    """All scores of an inspection. Iterating yields one `Finding` per unit, hypothesis and measure."""
 
     hypotheses: tuple[str, ...]
     sheets: tuple[Sheet, ...]
     records: int
-    """Records that were read before all intervals were narrow enough."""
+    """Records read before all confidence intervals were narrow enough."""
     records_all: int
     confidence: float
     coefficients: dict[tuple[str, str, str, str], Array] = field(default_factory=dict)
-    """Of probes: (units of the group, hypotheses), by model, layer, measure and group."""
+    """Probe coefficients, (units of the group, hypotheses), by model, layer, measure and group."""
     unconverged: int = 0
-    """Probes whose training did not come to an end within the limit of passes."""
+    """Number of probes that did not converge within the limit on passes."""
     execution: Any = None
     """The execution in the metadata store."""
     examples: dict[Finding, tuple[Example, ...]] = field(default_factory=dict)
@@ -51,11 +51,11 @@ class Findings:
 
     @property
     def measures(self) -> tuple[str, ...]:
-        """Their names, without those of guesses."""
+        """The names of the measures, excluding baselines."""
         return tuple(dict.fromkeys(sheet.measure for sheet in self.sheets if not sheet.guess))
 
     def strongest(self, count: int = 20, measure: str | None = None, *, believed: bool = True) -> list[Finding]:
-        """The strongest pairs, by `Sheet.strength`; only those to believe, unless told otherwise."""
+        """Return the top findings by `Sheet.strength`; by default only the statistically significant ones."""
         found: list[tuple[float, int, int, int]] = []
         for number, sheet in enumerate(self.sheets):
             if sheet.guess or measure not in {None, sheet.measure}:
@@ -77,7 +77,7 @@ class Findings:
         model: str | None = None,
         layer: str | None = None,
     ) -> list[Finding]:
-        """Return the believed units of one layer that follow a hypothesis best, for example to `verify` them.
+        """Return the significant units of one layer that best match a hypothesis, for example to `verify` them.
 
         The default measure is the first that scores single units.
         """
@@ -109,27 +109,27 @@ class Findings:
         return list(found.values())
 
     def sheet(self, measure: str, *, model: str | None = None, layer: str | None = None) -> Sheet:
-        """The scores of a measure as arrays; where there are several models or layers, say which."""
+        """Return the scores of a measure as arrays. Specify the model and layer if there are several."""
         found = [
             each
             for each in self.sheets
             if each.measure == measure and model in {None, each.model} and layer in {None, each.layer}
         ]
         if len(found) != 1:
-            there = [(each.model, each.layer, each.measure) for each in self.sheets]
-            raise InspectionError(f"{len(found)} of the sheets are that one; there are {there}")
+            available = [(each.model, each.layer, each.measure) for each in self.sheets]
+            raise InspectionError(f"{len(found)} of the sheets match, expected 1; available: {available}")
         return found[0]
 
     def to_pandas(self) -> Any:
-        """The table as a data frame."""
+        """Return the findings as a data frame."""
         import pandas as pd
 
         return pd.DataFrame([msgspec.structs.asdict(each) for each in self], columns=Finding.__struct_fields__)
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Write the table as JSON Lines: first what the inspection was, then a line for each finding."""
+        """Write the findings as JSON Lines: a header, then one line per finding."""
         encoder = msgspec.json.Encoder()
-        first = {
+        header = {
             "format": FORMAT,
             "records": self.records,
             "records_all": self.records_all,
@@ -138,13 +138,13 @@ class Findings:
         }
         temporary = Path(f"{os.fspath(path)}.part")
         with temporary.open("wb") as file:
-            file.write(encoder.encode(first) + b"\n")
+            file.write(encoder.encode(header) + b"\n")
             for each in self:
                 file.write(encoder.encode(each) + b"\n")
         temporary.replace(path)
 
     def page(self, title: str = "Inspection") -> str:
-        """A page for the browser: the strongest pairs, their top examples, probes, and a heat map of each layer."""
+        """Return an HTML report: the strongest findings, their top examples, probes, and a heat map per layer."""
         read = f"{self.records:,} of {self.records_all:,} records were read"
         strongest = {each: self.strongest(LINES, each) for each in self.measures}
         return render_report(
@@ -153,12 +153,12 @@ class Findings:
 
 
 def read(path: str | os.PathLike[str]) -> tuple[dict[str, Any], list[Finding]]:
-    """What `Findings.save` has written: what the inspection was, and its lines."""
+    """Read a file written by `Findings.save`; return its header and findings."""
     try:
         lines = Path(path).read_bytes().splitlines()
-        first = msgspec.json.decode(lines[0])
-        if first["format"] != FORMAT:
-            raise InspectionError(f"{path} has format {first['format']}, and this version reads {FORMAT}")
-        return first, msgspec.json.Decoder(list[Finding]).decode(b"[" + b",".join(lines[1:]) + b"]")
+        header = msgspec.json.decode(lines[0])
+        if header["format"] != FORMAT:
+            raise InspectionError(f"{path} has format {header['format']}, and this version reads {FORMAT}")
+        return header, msgspec.json.Decoder(list[Finding]).decode(b"[" + b",".join(lines[1:]) + b"]")
     except (msgspec.MsgspecError, LookupError, TypeError) as error:
-        raise InspectionError(f"{path} holds no findings: {error}") from error
+        raise InspectionError(f"{path} is not a valid findings file: {error}") from error

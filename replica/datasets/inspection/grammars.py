@@ -1,7 +1,7 @@
-"""Hypotheses from a grammar: which characters of a text were made by which rule.
+"""Hypotheses derived from a lark grammar: which characters of a text each rule produced.
 
-The grammar is written for lark, and each record is parsed once for all its rules. A character belongs to a rule if any
-part of the text that the rule made holds it, however deep that part lies within others.
+Each record is parsed once for all rules. A character belongs to a rule if any parse tree node of that rule covers it,
+at any depth.
 """
 
 from __future__ import annotations
@@ -24,11 +24,14 @@ def rules(
     parser: Literal["lalr", "earley"] = "earley",
     edges: bool = False,
 ) -> Hypotheses:
-    """A hypothesis for each rule of the grammar, or for those that are wanted.
+    """Create a hypothesis for each rule of a grammar.
 
     Args:
-        parser: ``earley`` takes every grammar; ``lalr`` is many times quicker for those that it takes.
-        edges: also which characters begin a part that a rule made, and which end one.
+        grammar: The grammar in lark's notation.
+        wanted: The rules to use. Defaults to all.
+        start: The start rule.
+        parser: ``earley`` accepts any grammar; ``lalr`` is much faster on those that it accepts.
+        edges: Also create hypotheses for the first and the last character of each match.
     """
     try:
         import lark
@@ -37,17 +40,19 @@ def rules(
     try:
         parse = lark.Lark(grammar, start=start, parser=parser, propagate_positions=True, maybe_placeholders=False)
     except lark.exceptions.LarkError as error:
-        raise InspectionError(f"lark does not take this grammar: {error}") from error
-    there = list(dict.fromkeys(str(rule.origin.name) for rule in parse.rules if not rule.origin.name.startswith("_")))
-    chosen = there if wanted is None else list(wanted)
-    if unknown := [name for name in chosen if name not in there]:
-        raise InspectionError(f"the grammar has no rules {unknown}; it has {there}")
+        raise InspectionError(f"lark rejected the grammar: {error}") from error
+    available = list(
+        dict.fromkeys(str(rule.origin.name) for rule in parse.rules if not rule.origin.name.startswith("_"))
+    )
+    chosen = available if wanted is None else list(wanted)
+    if unknown := [name for name in chosen if name not in available]:
+        raise InspectionError(f"the grammar has no rules {unknown}; it has {available}")
     kinds = ("", " begins", " ends") if edges else ("",)
     numbers = {name: number * len(kinds) for number, name in enumerate(chosen)}
 
     def labelled(text: Any) -> Array:
         if not isinstance(text, str):
-            raise WrongShape(f"a grammar is about texts, and a record is {type(text).__name__}")
+            raise WrongShape(f"a grammar requires text records, got {type(text).__name__}")
         found = np.zeros((len(text), len(chosen) * len(kinds)), np.uint8)
         try:
             tree = parse.parse(text)

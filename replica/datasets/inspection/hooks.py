@@ -1,4 +1,4 @@
-"""Running a PyTorch module with forward hooks that capture, differentiate or ablate its layers."""
+"""Runs a PyTorch module with forward hooks that capture, differentiate or ablate its layers."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class HookedModule:
         self.layers = resolve(layers, modules, type(module).__name__)
         self._hooked = {layer: modules[name] for layer, name in self.layers.items()}
 
-    def activations(self, given: Any) -> dict[str, Array]:
+    def activations(self, model_input: Any) -> dict[str, Array]:
         """Return the output of each layer, with the units last."""
         seen: dict[tuple[str, int], Array] = {}
 
@@ -40,10 +40,10 @@ class HookedModule:
             seen[layer, call] = self._array(layer, output, _tensor(output))
 
         with self._torch.no_grad():
-            self._run(given, visit)
+            self._run(model_input, visit)
         return _by_name(seen)
 
-    def gradients(self, given: Any, behaviour: Behaviour, target: Target) -> dict[str, Array]:
+    def gradients(self, model_input: Any, behaviour: Behaviour, target: Target) -> dict[str, Array]:
         """Return the gradient of the target with respect to the output of each layer."""
         seen: dict[tuple[str, int], tuple[Any, Any]] = {}
 
@@ -56,7 +56,7 @@ class HookedModule:
 
         # cuDNN has no backward pass for recurrent layers in evaluation mode.
         with self._torch.enable_grad(), self._torch.backends.cudnn.flags(enabled=False):
-            objective = _objective(self._run(given, visit), target)
+            objective = _objective(self._run(model_input, visit), target)
             if not getattr(objective, "requires_grad", False):
                 raise InspectionError("the target is not differentiable: compute it with PyTorch from the output")
             tensors = [tensor for _, tensor in seen.values()]
@@ -69,7 +69,7 @@ class HookedModule:
             found[layer, call] = self._array(layer, output, values.abs() if behaviour == "saliency" else values)
         return _by_name(found)
 
-    def ablated(self, given: Any, name: str, units: Array, values: Array) -> Array:
+    def ablated(self, model_input: Any, name: str, units: Array, values: Array) -> Array:
         """Return the module's output while ``units`` of a layer are held at ``values``."""
 
         def visit(layer: str, call: int, output: Any) -> Any:
@@ -81,9 +81,9 @@ class HookedModule:
             return _replace(output, tensor)
 
         with self._torch.no_grad():
-            return _numpy(_prediction(self._run(given, visit)))
+            return _numpy(_prediction(self._run(model_input, visit)))
 
-    def _run(self, given: Any, visit: Visit) -> Any:
+    def _run(self, model_input: Any, visit: Visit) -> Any:
         calls = Counter[str]()
 
         def hook(layer: str, _module: Any, _inputs: Any, output: Any) -> Any:
@@ -94,17 +94,19 @@ class HookedModule:
         training = [inner for inner in self._module.modules() if inner.training]
         try:
             self._module.eval()
-            if isinstance(given, Mapping) and _takes_keywords(self._module, given):
-                output = self._module(**given)
+            if isinstance(model_input, Mapping) and _takes_keywords(self._module, model_input):
+                output = self._module(**model_input)
             else:
-                output = self._module(*given) if isinstance(given, tuple) else self._module(given)
+                output = self._module(*model_input) if isinstance(model_input, tuple) else self._module(model_input)
         finally:
             for inner in training:
                 inner.training = True
             for each in hooks:
                 each.remove()
         if missing := [layer for layer in self.layers if not calls[layer]]:
-            raise UnknownLayer(f"these layers took no part in the answer of {type(self._module).__name__}: {missing}")
+            raise UnknownLayer(
+                f"these layers were not called in the forward pass of {type(self._module).__name__}: {missing}"
+            )
         return output
 
     def _array(self, layer: str, output: Any, tensor: Any) -> Array:
@@ -120,7 +122,7 @@ class HookedModule:
 
 
 def _channels_first(module: Any, dimensions: int) -> bool:
-    """Images have their channels first, and so has whatever lies between convolutions: norms, activations, pools."""
+    """Return True for the layout of convolutions, and of the norms, activations and pools between them."""
     return dimensions == 4 or (dimensions == 3 and type(module).__name__.endswith("1d"))
 
 
@@ -170,15 +172,19 @@ def _objective(output: Any, target: Target) -> Any:
     return scores.max(dim=1).values if target is None else scores[:, target]
 
 
-def _takes_keywords(module: Any, given: Mapping[Any, Any]) -> bool:
+def _takes_keywords(module: Any, model_input: Mapping[Any, Any]) -> bool:
     """Return False for a module that takes the whole mapping as its first argument."""
     try:
         parameters = list(inspect.signature(module.forward).parameters.values())
     except ValueError:  # TorchScript
         return True
-    if not parameters or parameters[0].name in given or parameters[0].kind is not parameters[0].POSITIONAL_OR_KEYWORD:
+    if (
+        not parameters
+        or parameters[0].name in model_input
+        or parameters[0].kind is not parameters[0].POSITIONAL_OR_KEYWORD
+    ):
         return True
-    return any(each.name in given for each in parameters) and parameters[0].default is not parameters[0].empty
+    return any(each.name in model_input for each in parameters) and parameters[0].default is not parameters[0].empty
 
 
 def _by_name(seen: Mapping[tuple[str, int], Array]) -> dict[str, Array]:

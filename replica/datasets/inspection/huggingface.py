@@ -1,4 +1,4 @@
-"""Text models of the Hugging Face Hub, loaded by name with their tokenizers. Code in a repository is never run."""
+"""Loads text models and their tokenizers from the Hugging Face Hub. Code in a repository is never run."""
 
 from __future__ import annotations
 
@@ -40,14 +40,20 @@ def huggingface_model(
     """Load a text model from the Hub, or from a directory with the same layout.
 
     Args:
-        layers: transformer blocks by number (from 0; -1 is the last), which findings call ``layer 0`` and so on; or
-            names of PyTorch modules or ONNX values. Of an encoder-decoder model, the encoder is inspected.
-        backend: the default is PyTorch if it is installed and the repository has weights for it, and else ONNX.
-        pool, overlap, max_tokens: see `Tokenizer`.
-        behaviour, target: see `torch_model`. Gradients need PyTorch.
+        name: The repository or directory.
+        layers: Transformer blocks by number (from 0; -1 is the last), reported as ``layer 0`` and so on; or names of
+        PyTorch modules or ONNX values. For an encoder-decoder model, the encoder is inspected.
+        backend: Defaults to PyTorch if it is installed and the repository has weights for it, otherwise ONNX.
+        revision: The repository's branch, tag or commit.
+        pool: See `Tokenizer`.
+        overlap: See `Tokenizer`.
+        max_tokens: See `Tokenizer`.
+        behaviour: See `torch_model`. Gradients require PyTorch.
+        target: See `torch_model`.
+        artifact: See `Model`.
     """
     if backend not in {None, "torch", "onnx"}:
-        raise InspectionError(f"backend is 'torch' or 'onnx', not {backend!r}")
+        raise InspectionError(f"backend must be 'torch' or 'onnx', not {backend!r}")
     repository = _Repository(os.fspath(name), revision)
     wanted = [layers] if isinstance(layers, int | str) else list(layers)
     config = repository.json("config.json")
@@ -64,7 +70,7 @@ def huggingface_model(
         module, source = _load_torch(repository)
         return torch_model(
             module,
-            _named(wanted, _torch_blocks(module), repository.name),
+            _resolve_blocks(wanted, _torch_blocks(module), repository.name),
             tokenizer=Tokenizer(source, **options),
             behaviour=behaviour,
             target=target,
@@ -82,7 +88,7 @@ def huggingface_model(
     source = import_library("tokenizers").Tokenizer.from_file(str(vocabulary))
     # The file may carry a truncation from training, which would drop the ends of texts silently.
     source.no_truncation()
-    named = _named(wanted, _onnx_blocks(path), repository.name)
+    named = _resolve_blocks(wanted, _onnx_blocks(path), repository.name)
     return onnx_model(path, named, tokenizer=Tokenizer(source, **options), name=repository.name, artifact=artifact)
 
 
@@ -143,7 +149,7 @@ def _onnx_blocks(path: Path) -> list[str]:
     return [last[number] for number in sorted(last)]
 
 
-def _named(wanted: list[int | str], blocks: list[str], source_name: str) -> dict[str, str]:
+def _resolve_blocks(wanted: list[int | str], blocks: list[str], source_name: str) -> dict[str, str]:
     found = {}
     for layer in wanted:
         if isinstance(layer, str):

@@ -1,12 +1,11 @@
-"""Hypotheses: functions that label each record, or each of its symbols, with yes or no, a class, or a number.
+"""Hypotheses: functions that give each record, or each of its symbols, a binary, categorical or numeric label.
 
-A hypothesis is a name and a function from a block's records to labels, shaped as the data are: (records,), (records,
-symbols), (records, height, width), or a list with the labels of each record. Several that are found at one go, as the
-rules of a grammar are, share a function that answers them in the last dimension.
+A hypothesis is a name and a function from a block's records to labels, shaped like the data: (records,), (records,
+symbols), (records, height, width), or a list with the labels of each record. Hypotheses that are computed together,
+such as the rules of a grammar, share one function and occupy its last dimension.
 
-The helpers make the usual ones: `words`, `ngrams`, `patterns`, `masks`, `annotated`; `grammars.rules` those of a
-grammar. Labels are kept under the version of the data and the ``key`` of the hypothesis. The helpers' keys say all that
-their labels depend on; a function of your own has none, and is asked again, unless you give it one.
+Labels are cached under the data version and the hypothesis's ``key``. The keys of the built-in hypotheses cover
+everything that their labels depend on. A user-defined function is not cached unless it is given a key.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from replica.datasets.inspection.records import Array, Block, Grid, digest, rows
 Kind: TypeAlias = Literal["binary", "categorical", "numeric"]
 
 CLASSES_MAX: Final = 1000
-"""Of a categorical hypothesis; each class has a probe of its own."""
+"""Maximum number of classes of a categorical hypothesis; each class has its own probe."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,12 +33,12 @@ class Hypotheses:
 
     names: tuple[str, ...]
     function: Callable[[Block], Any]
-    """From a block to labels; where there are several names, they are the last dimension."""
+    """Maps a block to labels. With several names, the last dimension indexes them."""
     key: str | None = None
     single: bool = True
-    """The function answers one hypothesis, without a dimension for it."""
+    """True if the function returns one hypothesis, without a dimension for it."""
     kind: Kind = "binary"
-    """Of a categorical hypothesis, the first name is its own and the others are those of its classes."""
+    """For a categorical hypothesis, the first name is its own and the others are its classes'."""
     classes: tuple[Any, ...] = ()
 
     def labels(self, block: Block, *, tokenized: bool = False) -> tuple[Array, Grid]:
@@ -48,29 +47,29 @@ class Hypotheses:
         Args:
             tokenized: a model has a tokenizer, so labels that are padded to some other width may be meant per token.
         """
-        answer = self.function(block)
+        output = self.function(block)
         source_name = f"the hypothesis {self.names[0]!r}"
         if self.single:
-            ragged = isinstance(answer, list | tuple) and bool(answer) and np.ndim(answer[0]) > 0
-            answer = [np.asarray(each)[..., None] for each in answer] if ragged else np.asarray(answer)[..., None]
-        rows, grid = rows_of(answer, block, source_name)
-        padded = tokenized and getattr(answer, "ndim", 0) == 3 and block.lengths is not None
-        if padded and answer.shape[1] not in {max(map(len, block.records)), block.longest}:
+            ragged = isinstance(output, list | tuple) and bool(output) and np.ndim(output[0]) > 0
+            output = [np.asarray(each)[..., None] for each in output] if ragged else np.asarray(output)[..., None]
+        rows, grid = rows_of(output, block, source_name)
+        padded = tokenized and getattr(output, "ndim", 0) == 3 and block.lengths is not None
+        if padded and output.shape[1] not in {max(map(len, block.records)), block.longest}:
             raise WrongShape(
-                f"{source_name} returned {answer.shape[1]} labels per record, which may be meant per token or per "
+                f"{source_name} returned {output.shape[1]} labels per record, which may be meant per token or per "
                 "character: return a list with one label per character (or per word of a list) for each record"
             )
         if self.kind == "categorical":
             return self._one_hot(rows[:, 0], source_name), grid
         if rows.shape[1] != len(self.names):
-            raise WrongShape(f"{source_name} answered {rows.shape[1]} labels for {len(self.names)} names")
+            raise WrongShape(f"{source_name} returned {rows.shape[1]} labels for {len(self.names)} names")
         if self.kind == "numeric":
             if rows.dtype.kind not in "biuf" or not np.isfinite(rows).all():
                 raise WrongLabels(f"{source_name} returned labels that are not finite numbers; leave such records out")
             return rows.astype(float), grid
         if rows.dtype != np.bool_ and not ((rows == 0) | (rows == 1)).all():
             raise WrongLabels(
-                f"{source_name} answered labels other than 0 and 1; use categorical() or numeric() for it"
+                f"{source_name} returned labels other than 0 and 1; use categorical() or numeric() for it"
             )
         return rows.astype(np.uint8), grid
 
@@ -110,12 +109,13 @@ class Columns:
 
 
 def categorical(name: str, labels: Any, classes: Iterable[Any] | None = None, *, key: str | None = None) -> Hypotheses:
-    """A multi-class hypothesis. Units are scored against each class (``name=class``); probes also predict the class.
+    """Create a multi-class hypothesis. Units are scored per class (``name=class``); probes also predict the class.
 
     Args:
-        labels: a function from a block's records to classes, or existing labels for all the data, as in `annotated`.
-        classes: required with a function; otherwise they are taken from the labels.
-        key: see `hypothesis`.
+        name: The hypothesis's name.
+        labels: A function from a block's records to classes, or existing labels for all the data, as in `annotated`.
+        classes: Required with a function; otherwise taken from the labels.
+        key: See `hypothesis`.
     """
     if classes is None:
         if callable(labels):
@@ -126,24 +126,24 @@ def categorical(name: str, labels: Any, classes: Iterable[Any] | None = None, *,
         raise WrongLabels(f"{name!r} has missing labels: leave those records out, or give them a class")
     if not 2 <= len(known) <= CLASSES_MAX:
         raise WrongLabels(f"{name!r} has {len(known)} classes; a categorical hypothesis has 2 to {CLASSES_MAX}")
-    base = hypothesis(name, labels, key=key) if callable(labels) else _given(name, labels)
+    base = hypothesis(name, labels, key=key) if callable(labels) else _from_labels(name, labels)
     names = (name, *(f"{name}={each}" for each in known))
     return Hypotheses(names, base.function, base.key and f"{base.key} {known!r}", kind="categorical", classes=known)
 
 
 def numeric(name: str, labels: Any, *, key: str | None = None) -> Hypotheses:
-    """A hypothesis whose labels are numbers, such as a depth or a position; the arguments are as in `categorical`."""
-    base = hypothesis(name, labels, key=key) if callable(labels) else _given(name, labels)
+    """Create a hypothesis with numeric labels, such as a depth. The arguments are as in `categorical`."""
+    base = hypothesis(name, labels, key=key) if callable(labels) else _from_labels(name, labels)
     return Hypotheses((name,), base.function, base.key and f"{base.key} numeric", kind="numeric")
 
 
 def hypothesis(name: str, function: Callable[[Any], Any], *, key: str | None = None) -> Hypotheses:
-    """A hypothesis of your own: ``function`` gets a block's records. Change ``key`` whenever the function changes."""
+    """Create a hypothesis from a function of a block's records. Change ``key`` whenever the function changes."""
     return Hypotheses((name,), lambda block: function(block.records), None if key is None else f"own {name!r} {key}")
 
 
 def as_hypotheses(given: Any) -> list[Hypotheses]:
-    """As users give them: one, several, lists of lists, or a mapping of names to functions."""
+    """Normalize a hypothesis, nested lists of them, or a mapping of names to functions, to a list."""
     if isinstance(given, Hypotheses):
         return [given]
     if isinstance(given, Mapping):
@@ -152,25 +152,25 @@ def as_hypotheses(given: Any) -> list[Hypotheses]:
         return [each for some in given for each in as_hypotheses(some)]
     if callable(given):
         return [hypothesis(getattr(given, "__name__", repr(given)), given)]
-    raise InspectionError(f"{given!r} is no hypothesis: give a function from records to labels, or use the helpers")
+    raise InspectionError(f"{given!r} is not a hypothesis: pass a function from records to labels, or use the helpers")
 
 
 def patterns(expressions: Mapping[str, str | re.Pattern[str]]) -> list[Hypotheses]:
-    """Which characters belong to a match of a regular expression; names map to expressions."""
+    """Label the characters that match a regular expression, given a mapping of names to expressions."""
     return [
-        _texts(
+        _from_pattern(
             name, re.compile(expression), f"pattern {re.compile(expression).flags} {re.compile(expression).pattern!r}"
         )
         for name, expression in expressions.items()
     ]
 
 
-def _texts(name: str, expression: re.Pattern[str], key: str) -> Hypotheses:
+def _from_pattern(name: str, expression: re.Pattern[str], key: str) -> Hypotheses:
     def function(block: Block) -> list[Array]:
         found = []
         for text in block.records:
             if not isinstance(text, str):
-                raise WrongShape(f"the hypothesis {name!r} is about texts, and a record is {type(text).__name__}")
+                raise WrongShape(f"the hypothesis {name!r} requires text records, got {type(text).__name__}")
             labels = np.zeros(len(text), np.uint8)
             for match in expression.finditer(text):
                 labels[match.start() : match.end()] = 1
@@ -181,23 +181,25 @@ def _texts(name: str, expression: re.Pattern[str], key: str) -> Hypotheses:
 
 
 def words(*wanted: str) -> list[Hypotheses]:
-    """Which characters belong to a word, where it stands by itself; of records that are lists, which elements."""
-    return [_sequence(f"word {word}", word, (word,), whole=True) for word in wanted]
+    """Label the characters of each whole-word occurrence, or the matching elements of a list record."""
+    return [_from_sequence(f"word {word}", word, (word,), whole=True) for word in wanted]
 
 
 def ngrams(*wanted: str | Sequence[Any]) -> list[Hypotheses]:
-    """Which symbols belong to a run of symbols: characters of a text, elements of a list."""
+    """Label the symbols (characters or list elements) of each occurrence of an n-gram."""
     return [
-        _sequence(f"{len(gram)}-gram {gram if isinstance(gram, str) else ' '.join(map(str, gram))}", gram, tuple(gram))
+        _from_sequence(
+            f"{len(gram)}-gram {gram if isinstance(gram, str) else ' '.join(map(str, gram))}", gram, tuple(gram)
+        )
         for gram in wanted
     ]
 
 
-def _sequence(name: str, text: str | Sequence[Any], parts: tuple[Any, ...], *, whole: bool = False) -> Hypotheses:
+def _from_sequence(name: str, text: str | Sequence[Any], parts: tuple[Any, ...], *, whole: bool = False) -> Hypotheses:
     if not len(text):
-        raise InspectionError("an n-gram or a word has at least one symbol")
+        raise InspectionError("an n-gram or a word must have at least one symbol")
     as_text = text if isinstance(text, str) else "".join(map(str, text))
-    # Occurrences may overlap, so what is looked for is where one begins.
+    # Occurrences may overlap, so search with a lookahead.
     begins = re.compile(rf"(?<!\w){re.escape(as_text)}(?!\w)" if whole else f"(?={re.escape(as_text)})")
 
     def function(block: Block) -> list[Array]:
@@ -218,37 +220,35 @@ def _sequence(name: str, text: str | Sequence[Any], parts: tuple[Any, ...], *, w
 
 
 def frequent_ngrams(records: Iterable[Sequence[Any]], length: int, count: int) -> list[Hypotheses]:
-    """The n-grams that most records have, the most frequent first."""
+    """Create hypotheses for the n-grams that occur in the most records, most frequent first."""
     seen: Counter[Any] = Counter()
     for record in records:
-        seen.update({_plain(record[place : place + length]) for place in range(len(record) - length + 1)})
-    # Those that are equally frequent come in the order of their text, so that the choice is the same each time.
+        seen.update({_hashable(record[place : place + length]) for place in range(len(record) - length + 1)})
+    # Break ties by text, so that the choice is deterministic.
     return ngrams(*(gram for gram, _ in sorted(seen.items(), key=lambda item: (-item[1], repr(item[0])))[:count]))
 
 
-def _plain(gram: Sequence[Any]) -> Any:
+def _hashable(gram: Sequence[Any]) -> Any:
     return gram if isinstance(gram, str) else tuple(gram)
 
 
 def annotated(given: Mapping[str, Any]) -> list[Hypotheses]:
-    """Labels that exist already, for all the data and in their order: one a record, or one a symbol."""
-    return [_given(name, values) for name, values in given.items()]
+    """Create hypotheses from existing labels for all the data, in order: one per record or one per symbol."""
+    return [_from_labels(name, values) for name, values in given.items()]
 
 
 def masks(given: Mapping[str, Any]) -> list[Hypotheses]:
-    """Image masks, (records, height, width), for all the data and in their order.
+    """Create hypotheses from image masks, (records, height, width), for all the data in order.
 
-    A layer's activations may be fewer than the mask's pixels: then the mask is read at the middle of each cell.
+    If a layer has a lower resolution, the mask is sampled at the centre of each cell.
     """
     for name, values in given.items():
         if np.ndim(values) != 3:
-            raise WrongShape(
-                f"the mask {name!r} has the shape {np.shape(values)}; it is to be (records, height, width)"
-            )
+            raise WrongShape(f"the mask {name!r} has the shape {np.shape(values)}; expected (records, height, width)")
     return annotated(given)
 
 
-def _given(name: str, values: Any) -> Hypotheses:
+def _from_labels(name: str, values: Any) -> Hypotheses:
     if getattr(values, "dtype", None) == object and np.ndim(values) == 1:  # noqa: E721 - a dtype
         values = list(values)  # a pandas column of lists
     ragged = isinstance(values, list | tuple) and bool(values) and np.ndim(values[0]) > 0

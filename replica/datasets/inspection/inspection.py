@@ -1,16 +1,13 @@
-"""The inspection itself: which unit, or group of units, follows which hypothesis?
+"""The `inspect` entry point: streams records through models and scores their units against hypotheses.
 
-    findings = inspect(torch_model(net, ["rnn"]), texts, [words("SELECT", "WHERE"), rules(grammar)])
-    for each in findings.strongest(10):
-        print(each.unit, each.hypothesis, each.score)
+The design follows DeepBase (Sellam et al., SIGMOD 2019), with three optimizations. Each can be disabled to measure its
+benefit, and none changes the meaning of a score.
 
-The idea is that of DeepBase (Sellam and others, SIGMOD 2019): what one asks of a network is a query, and three things
-make its answer quick. Each can be switched off, to see what it is worth, and none changes what a score means.
-
-- *Merged*: the probes of all hypotheses are trained as one (`regression`).
-- *Early*: a score is done when its interval is narrow enough, and so is the reading when all are (`resampling`).
-- *Streaming*: activations are extracted block by block, as they are needed, and never lie in memory together. Probes
-  read them several times; meanwhile they are in files (`shelf`).
+- *Model merging*: the probes of all hypotheses are trained together (`regression`).
+- *Early stopping*: a score is final once its confidence interval is narrow enough, and reading stops once all are
+  (`resampling`).
+- *Streaming*: activations are extracted block by block and are never all in memory. Probes make several passes, so
+  their activations are spooled to files (`cache`).
 """
 
 from __future__ import annotations
@@ -40,19 +37,19 @@ from replica.datasets.inspection.scoring import AnyMeasure, LayerScores, applies
 from replica.datasets.inspection.top_examples import TopRecords
 
 BLOCK_RECORDS: Final = 512
-"""Records that go through a model together."""
+"""Default number of records per model call."""
 
 FIRST_BLOCKS: Final = 2
-"""Blocks before the first look."""
+"""Blocks read before the first interim analysis."""
 
 NO_UNIT: Final = "none"
-"""In the table, what a guess looks at."""
+"""The unit name of a baseline."""
 
 CACHE_FORMAT: Final = 2
 """Part of the key of cached activations. Those of format 1 may be misaligned or overwritten, and are not reused."""
 
 Layers: TypeAlias = dict[str, tuple[Array, Grid]]
-"""Activations as rows, and how they lie, by layer."""
+"""Activation rows and their grid, by layer."""
 
 
 def inspect(
@@ -75,37 +72,40 @@ def inspect(
     """Score units, and groups of units, against hypotheses.
 
     Args:
-        models: a `Model`, a function from records to activations, several of them, or a mapping of names to them.
-        data: texts, sequences, an array, or `Records`.
-        hypotheses: functions from records to labels, by name, or what the helpers make.
+        models: A `Model`, a function from records to activations, or a sequence or name mapping of these.
+        data: Texts, sequences, an array, or `Records`.
+        hypotheses: `Hypotheses` objects, or functions from records to labels, optionally in a mapping by name.
         measures: ``correlation``, ``difference of means``, ``mutual information``, ``jaccard``, ``logistic l1``,
-            ``logistic l2``, ``linear``, or their classes, which take a precision and more. The default is
-            ``correlation``, with ``logistic l2`` for labels and classes and ``linear`` for numbers.
-        confidence: of each interval; and of the pairs that are ``believed`` no more than the rest of it is false.
-        merged, early, streaming: see the module's text.
-        cache: a folder in which activations and labels are kept for the next question.
-        block_records: how many records a model is given at once.
-        seed: of the order in which records are read.
-        metadata: a metadata store, in which the inspection becomes an execution, its inputs the artifacts of data and
-            models, its output the findings.
-        output: where the findings are written; needed with ``metadata``.
-        context: the experiment that the execution belongs to.
+        ``logistic l2``, ``linear``, or instances of their classes, which take options. The default is ``correlation``,
+        plus ``logistic l2`` for binary and categorical labels and ``linear`` for numeric ones.
+        confidence: The confidence level of each interval. The false discovery rate of ``believed`` findings is at most
+        ``1 - confidence``.
+        merged: Train the probes of all hypotheses together.
+        early: Stop reading once all confidence intervals are narrow enough.
+        streaming: Extract activations block by block instead of holding them all in memory.
+        cache: A directory or `Cache` that keeps activations and labels for later inspections.
+        block_records: The number of records per model call.
+        seed: Seeds the order in which records are read.
+        metadata: A metadata store in which to record the inspection as an execution, with the artifacts of the data and
+        models as inputs and the findings as output.
+        output: The file to write the findings to. Required with ``metadata``.
+        context: The experiment that the execution belongs to.
 
     Raises:
-        InspectionError: something does not fit; the text says what. Nothing was recorded, except a failed execution.
+        InspectionError: An argument is invalid, or shapes do not match. At most a failed execution was recorded.
     """
     if not 0 < confidence < 1 or block_records < 2:
-        raise InspectionError("confidence lies between 0 and 1, and a block has at least 2 records")
-    records, given, asked = Records.of(data), as_models(models), as_hypotheses(hypotheses)
-    names = [name for each in asked for name in each.names]
+        raise InspectionError("confidence must be between 0 and 1, and block_records at least 2")
+    records, given, hypothesis_list = Records.of(data), as_models(models), as_hypotheses(hypotheses)
+    names = [name for each in hypothesis_list for name in each.names]
     if not names or len(set(names)) < len(names):
-        twice = sorted({name for name in names if names.count(name) > 1})
-        raise InspectionError(f"give at least one hypothesis, each with a name of its own; twice there: {twice}")
-    columns = Columns.of(asked)
+        duplicates = sorted({name for name in names if names.count(name) > 1})
+        raise InspectionError(f"give at least one hypothesis, each with a unique name; duplicates: {duplicates}")
+    columns = Columns.of(hypothesis_list)
     inspection = _Inspection(
         records=records,
         models=given,
-        hypotheses=asked,
+        hypotheses=hypothesis_list,
         measures=_measures(measures, columns),
         confidence=confidence,
         merged=merged,
@@ -115,9 +115,9 @@ def inspect(
     )
 
     def run() -> Findings:
-        kept = Cache(cache) if isinstance(cache, str | os.PathLike) else cache
+        disk_cache = Cache(cache) if isinstance(cache, str | os.PathLike) else cache
         spool: ArrayStore = TemporaryFileStore() if streaming else MemoryStore()
-        return inspection.run(_Source(inspection, kept, spool, streaming=streaming), early=early)
+        return inspection.run(_BlockSource(inspection, disk_cache, spool, streaming=streaming), early=early)
 
     if metadata is None:
         findings = run()
@@ -127,7 +127,7 @@ def inspect(
     from replica.datasets.inspection.lineage import run_as_execution
 
     if output is None:
-        raise InspectionError("the store keeps where findings are, not their bytes: say where to write them (output=)")
+        raise InspectionError("metadata= requires output=: the store records only the location of the findings")
     return run_as_execution(run, metadata, records, given, output=output, context=context)
 
 
@@ -148,7 +148,7 @@ def _measures(given: Any, columns: Columns) -> list[AnyMeasure]:
         else:
             raise InspectionError(f"there is no measure {each!r}; there are {[*MEASURES, *probes]}")
     if not found or len({each.name for each in found}) < len(found):
-        raise InspectionError("give at least one measure, and none twice")
+        raise InspectionError("give at least one measure, without duplicates")
     scored = np.logical_or.reduce([applies(each, columns) for each in found])
     if (unscored := np.flatnonzero(~scored & (columns.kinds != "categorical"))).size:
         raise InspectionError(
@@ -158,11 +158,11 @@ def _measures(given: Any, columns: Columns) -> list[AnyMeasure]:
     return found
 
 
-class _Source:
-    """Where labels and activations of a block come from: the cache, or else the hypotheses and models."""
+class _BlockSource:
+    """Provides each block's labels and activations, from the cache or by computing them."""
 
     def __init__(self, inspection: _Inspection, cache: Cache | None, spool: ArrayStore, *, streaming: bool) -> None:
-        self._of = inspection
+        self._inspection = inspection
         self._cache = cache
         self._spool = spool
         self._streaming = streaming
@@ -171,54 +171,54 @@ class _Source:
         )
 
     def blocks(self) -> Iterator[tuple[Block, list[Layers]]]:
-        """Each block with the activations of each model."""
+        """Return the blocks, each with the activations of every model."""
         stream = (
-            (block, [self._activations(number, model, block) for number, model in enumerate(self._of.models)])
-            for block in self._of.records.blocks(self._of.block_records, self._of.seed)
+            (block, [self._activations(number, model, block) for number, model in enumerate(self._inspection.models)])
+            for block in self._inspection.records.blocks(self._inspection.block_records, self._inspection.seed)
         )
-        # Without streaming everything is extracted before the first score is.
+        # Without streaming, extract everything before scoring starts.
         return stream if self._streaming else iter(list(stream))
 
     def labels(self, hypotheses: Hypotheses, block: Block) -> tuple[Array, Grid]:
-        """Those of a block."""
-        shelf = self._cache if hypotheses.key is not None else None
-        tokenized = any(model.tokenizer is not None for model in self._of.models)
+        """Return the labels of a block."""
+        store = self._cache if hypotheses.key is not None else None
+        tokenized = any(model.tokenizer is not None for model in self._inspection.models)
         name = f"labels {self._order} {block.number} {hypotheses.key}{' tokenized' * tokenized}"
-        return self._kept(shelf, name, lambda: {"": hypotheses.labels(block, tokenized=tokenized)})[""]
+        return self._get_or_compute(store, name, lambda: {"": hypotheses.labels(block, tokenized=tokenized)})[""]
 
-    def keep(self, name: str, array: Array) -> Array:
-        """The array, from where it can be read again without being held in memory."""
-        return self._spool.put(name, array) if self._of.reads_again else array
+    def spool(self, name: str, array: Array) -> Array:
+        """Spool the array if a measure will read it again."""
+        return self._spool.put(name, array) if self._inspection.multi_pass else array
 
     def _activations(self, number: int, model: Model, block: Block) -> Layers:
         if self._cache is not None and model.version is not None:
             how = f"{model.behaviour} {model.tokenizer and model.tokenizer.key}"
             name = f"activations {CACHE_FORMAT} {self._order} {block.number} {model.version} {how}"
-            return self._kept(self._cache, name, lambda: model.activations(block))
-        shelf = self._spool if self._of.reads_again else None
-        return self._kept(shelf, f"{number} {block.number}", lambda: model.activations(block))
+            return self._get_or_compute(self._cache, name, lambda: model.activations(block))
+        store = self._spool if self._inspection.multi_pass else None
+        return self._get_or_compute(store, f"{number} {block.number}", lambda: model.activations(block))
 
     @staticmethod
-    def _kept(shelf: ArrayStore | None, name: str, make: Any) -> Layers:
-        """What is on the shelf, or is made and put there: a table of contents last, so that it stands for all."""
-        if shelf is not None and (contents := shelf.get(name)) is not None:
+    def _get_or_compute(store: ArrayStore | None, name: str, compute: Any) -> Layers:
+        """Load layers from the store, or compute and store them. The index is written last, as a commit marker."""
+        if store is not None and (contents := store.get(name)) is not None:
             listed = json.loads(contents.tobytes())
-            arrays = {layer: (shelf.get(f"{name} {layer}"), tuple(grid)) for layer, grid in listed}
-            there = {layer: (array, grid) for layer, (array, grid) in arrays.items() if array is not None}
-            if len(there) == len(listed):
-                return there
-        made: Layers = make()
-        if shelf is None:
-            return made
-        found = {layer: (shelf.put(f"{name} {layer}", array), grid) for layer, (array, grid) in made.items()}
+            arrays = {layer: (store.get(f"{name} {layer}"), tuple(grid)) for layer, grid in listed}
+            cached = {layer: (array, grid) for layer, (array, grid) in arrays.items() if array is not None}
+            if len(cached) == len(listed):
+                return cached
+        computed: Layers = compute()
+        if store is None:
+            return computed
+        found = {layer: (store.put(f"{name} {layer}", array), grid) for layer, (array, grid) in computed.items()}
         listed = json.dumps([(layer, grid) for layer, (_, grid) in found.items()])
-        shelf.put(name, np.frombuffer(listed.encode(), np.uint8))
+        store.put(name, np.frombuffer(listed.encode(), np.uint8))
         return found
 
 
 @dataclass(kw_only=True, slots=True)
 class _Inspection:
-    """What is asked, and the loop that answers it."""
+    """The arguments, state and main loop of one inspection."""
 
     records: Records
     models: list[Model]
@@ -235,30 +235,30 @@ class _Inspection:
     """Centre and scale of each numeric hypothesis, from the first block."""
 
     @property
-    def reads_again(self) -> bool:
-        """Some measure reads the activations more than once."""
+    def multi_pass(self) -> bool:
+        """True if a measure reads the activations more than once."""
         return any(isinstance(each, LogisticProbe | LinearProbe) for each in self.measures)
 
-    def run(self, source: _Source, *, early: bool) -> Findings:
-        """Read until every score is sure enough, or everything is read."""
+    def run(self, source: _BlockSource, *, early: bool) -> Findings:
+        """Read blocks until every confidence interval is narrow enough or the data is exhausted."""
         blocks = -(-len(self.records) // self.block_records)
         schedule = AnalysisSchedule.doubling(blocks, FIRST_BLOCKS if early else blocks, self.confidence)
         read = 0
         for block, activations in source.blocks():
             self._add(source, block, activations)
             read += len(block)
-            if block.number + 1 in schedule.after:
+            if block.number + 1 in schedule.block_counts:
                 for layer in self.layers.values():
-                    layer.look(schedule, read, len(self.records))
+                    layer.update_scores(schedule, read, len(self.records))
                 if all(layer.done for layer in self.layers.values()):
                     break
         findings = self._findings(read)
         examples = {each: self.top[each.model, each.layer].examples(each) for each in findings.strong_units()}
         return dataclasses.replace(findings, examples=examples)
 
-    def _add(self, source: _Source, block: Block, activations: list[Layers]) -> None:
+    def _add(self, source: _BlockSource, block: Block, activations: list[Layers]) -> None:
         if block.lengths is not None and not block.lengths.all():
-            raise InspectionError("a record is empty: it has no symbol to say anything about; leave such records out")
+            raise InspectionError("a record is empty: remove empty records from the data")
         labels = [self._standardised(each, *source.labels(each, block)) for each in self.hypotheses]
         by_grid: dict[tuple[str, Grid], tuple[Array, Array]] = {}
         for model, layers in zip(self.models, activations, strict=True):
@@ -268,7 +268,7 @@ class _Inspection:
                 key = model.name if grid == (TOKENS,) else "", grid
                 if key not in by_grid:
                     values, lengths = aligned_labels(self.hypotheses, labels, model.tokenizer, grid, block)
-                    by_grid[key] = source.keep(f"labels {key} {block.number}", values), lengths
+                    by_grid[key] = source.spool(f"labels {key} {block.number}", values), lengths
                 if (model.name, name) not in self.layers:
                     self.layers[model.name, name] = LayerScores(
                         self.columns, self.measures, rows.shape[1], merged=self.merged
@@ -277,7 +277,7 @@ class _Inspection:
                 layer = self.layers[model.name, name]
                 if rows.shape[1] != layer.units:
                     raise InspectionError(
-                        f"layer {name!r} of {model.name!r} answered {layer.units} units, then {rows.shape[1]}"
+                        f"layer {name!r} of {model.name!r} returned {layer.units} units, then {rows.shape[1]}"
                     )
                 layer.add(rows, *by_grid[key])
                 self.top[model.name, name].add(rows, by_grid[key][1], block.places)
@@ -293,51 +293,51 @@ class _Inspection:
         return ((labels - centre) / scale).astype(np.float32), grid
 
     def _findings(self, read: int) -> Findings:
-        believed = self._believed()
+        believed = self._significant()
         sheets: dict[tuple[str, str, str, str], Sheet] = {}
         coefficients, unconverged = {}, 0
         names = self.columns.names
         scales = np.array([self.scales[name][1][0] if name in self.scales else 1.0 for name in names])
         for (model, name), layer in self.layers.items():
-            for each in layer.asked:
+            for each in layer.measures:
                 if not each.sheets:
                     continue
                 strength = each.strength
                 for measure, scores in each.sheets.items():
-                    # What is guessed without looking at activations is the same for every group of units.
+                    # A baseline ignores the activations, so it is the same for every group of units.
                     guess = measure != each.measure.name
                     group = NO_UNIT if guess else each.group
-                    units: tuple[int | str, ...] = tuple(range(layer.units)) if each.probing is None else (group,)
-                    mine = np.zeros(scores.score.shape, np.bool_) if guess else believed[id(scores)]
+                    units: tuple[int | str, ...] = tuple(range(layer.units)) if each.trainer is None else (group,)
+                    significant = np.zeros(scores.score.shape, np.bool_) if guess else believed[id(scores)]
                     sheets[model, name, measure, group] = Sheet(
-                        *(model, name, measure, units, scores.score, scores.low, scores.high, mine, strength),
+                        *(model, name, measure, units, scores.score, scores.low, scores.high, significant, strength),
                         guess=guess,
                         metric=getattr(each.measure, "judgement", ""),
                         baselines=() if guess else tuple(each.sheets)[1:],
                     )
-                if each.probing is not None:
-                    coefficients[model, name, each.measure.name, each.group] = each.probing.coefficients * scales
-                    unconverged += int((~each.probing.converged).sum())
+                if each.trainer is not None:
+                    coefficients[model, name, each.measure.name, each.group] = each.trainer.coefficients * scales
+                    unconverged += int((~each.trainer.converged).sum())
         return Findings(
             names, tuple(sheets.values()), read, len(self.records), self.confidence, coefficients, unconverged
         )
 
-    def _believed(self) -> dict[int, Array]:
-        """Which scores to believe: all of one measure are judged together, whatever their model and layer."""
+    def _significant(self) -> dict[int, Array]:
+        """Control the false discovery rate per measure, jointly over all models and layers."""
         found: dict[int, Array] = {}
         for measure in self.measures:
             scores = [
                 each.sheets[measure.name]
                 for layer in self.layers.values()
-                for each in layer.asked
+                for each in layer.measures
                 if each.measure is measure and each.sheets
             ]
             if not scores:
                 continue
-            chosen = discoveries(np.concatenate([each.chance.ravel() for each in scores]), 1 - self.confidence)
+            chosen = discoveries(np.concatenate([each.p_value.ravel() for each in scores]), 1 - self.confidence)
             for each in scores:
                 found[id(each)], chosen = (
-                    chosen[: each.chance.size].reshape(each.chance.shape),
-                    chosen[each.chance.size :],
+                    chosen[: each.p_value.size].reshape(each.p_value.shape),
+                    chosen[each.p_value.size :],
                 )
         return found

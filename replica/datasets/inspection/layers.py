@@ -1,4 +1,4 @@
-"""Layer names: checking them, and loading the library that a model needs."""
+"""Helpers for model adapters: layer name resolution and imports of optional libraries."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ NAMES_SHOWN: Final = 8
 """Layer names in an error message."""
 
 
-def resolve(layers: Iterable[str] | Mapping[str, str], there: Iterable[str], source_name: str) -> dict[str, str]:
+def resolve(layers: Iterable[str] | Mapping[str, str], available: Iterable[str], source_name: str) -> dict[str, str]:
     """Map the names that findings use to the model's own names; they are the same unless ``layers`` is a mapping.
 
     Raises:
-        UnknownLayer: with the closest names in its text, and all of them in ``available``.
+        UnknownLayer: With the closest names in its message, and all of them in ``available``.
     """
     given = [layers] if isinstance(layers, str) else layers
     wanted = dict(given) if isinstance(given, Mapping) else {layer: layer for layer in given}
-    names = [name for name in there if name]
+    names = [name for name in available if name]
     unknown = [str(layer) for layer in wanted.values() if layer not in names]
     if wanted and not unknown:
         return wanted
@@ -37,7 +37,7 @@ def resolve(layers: Iterable[str] | Mapping[str, str], there: Iterable[str], sou
 
 
 def import_library(module: str, what: str | None = None) -> Any:
-    """Import an optional library, or say how to install it."""
+    """Import an optional library, or raise `MissingLibrary` with the install command."""
     try:
         return importlib.import_module(module)
     except ImportError as error:

@@ -1,7 +1,7 @@
-"""An inspection in the metadata store: an execution between what it read and what it found.
+"""Records an inspection in the metadata store, as an execution that outputs a findings artifact.
 
-Data and models are inputs where they have artifacts; what exactly they were is said by their versions either way. The
-findings' bytes are in a file, and the store has its place and digest, how many pairs are believed, and the strongest.
+Data and models are inputs if they have artifacts; their versions are recorded either way. The findings are written to a
+file. The store keeps its URI and digest, the number of significant findings, and the strongest ones.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from replica.datasets.interfaces import Metadata
 
 INSPECTION: Final = "Inspection"
 FINDINGS: Final = "Findings"
-"""The types of the execution and of what it makes."""
+"""The type names of the execution and of its output."""
 
 STRONGEST: Final = 10
-"""Pairs of a measure that the store itself keeps."""
+"""Findings per measure that are stored in the artifact."""
 
 
 def run_as_execution(

@@ -19,7 +19,7 @@ from replica.datasets.inspection.records import Array
 from replica.datasets.inspection.resampling import BUCKETS, AnalysisSchedule, bucket_edges, jackknife
 
 UNITS_MAX: Final = 8192
-"""Of one group: its covariance matrix is held in memory and factorised."""
+"""Maximum group size: the covariance matrix is held in memory and factorized."""
 
 
 @dataclass(frozen=True)
@@ -35,7 +35,7 @@ class LinearProbe:
 
     def __post_init__(self) -> None:
         if not (self.alpha > 0 and self.precision > 0):
-            raise InspectionError("a linear probe's alpha and precision are above 0")
+            raise InspectionError("a linear probe's alpha and precision must be above 0")
 
 
 class LinearProbeTrainer:
@@ -43,14 +43,14 @@ class LinearProbeTrainer:
 
     def __init__(self, probe: LinearProbe, units: Array, hypotheses: int) -> None:
         if len(units) > UNITS_MAX:
-            raise InspectionError(f"a linear probe takes {UNITS_MAX} units, not {len(units)}: give it groups")
+            raise InspectionError(f"a linear probe takes at most {UNITS_MAX} units, not {len(units)}: give it groups")
         self.probe, self.units = probe, units
         self.coefficients = np.zeros((len(units), hypotheses))
         self.converged = np.ones(hypotheses, np.bool_)
         self._centre, self._means = np.zeros(len(units)), np.zeros(hypotheses)
 
-    def learn(self, parts: Sequence[BlockData], pending: Array, share: float) -> None:
-        """Fit on the training records of each block; ``share`` says how much of all the data has been read."""
+    def fit(self, parts: Sequence[BlockData], pending: Array, share: float) -> None:
+        """Fit on the training records of each block. ``share`` is the fraction of the data read so far."""
         cuts = [int(lengths[: training_records(len(lengths))].sum()) for _, _, lengths in parts]
         training = [(rows[:cut], labels[:cut]) for cut, (rows, labels, _) in zip(cuts, parts, strict=True)]
         self._centre = np.sum([x.sum(axis=0, dtype=float) for x, _ in training], axis=0)[self.units] / sum(cuts)
@@ -63,36 +63,40 @@ class LinearProbeTrainer:
             moments += centred.T @ (labels[:, pending] - self._means[pending])
         self.coefficients[:, pending] = np.linalg.lstsq(gram, moments, rcond=1e-14)[0]
 
-    def judge(
+    def evaluate(
         self, parts: Sequence[BlockData], pending: Array, schedule: AnalysisSchedule, *, complete: bool
     ) -> dict[str, Scores]:
         """Return the scores of the probe and of its baseline, (1, hypotheses) each."""
         # For training and held-out records: rows, labels, squared labels and squared errors, by bucket.
-        seen, new = np.zeros((2, 4, BUCKETS, len(pending)))
+        training_sums, held_out_sums = np.zeros((2, 4, BUCKETS, len(pending)))
         for rows, labels, lengths in parts:
             wanted = labels[:, pending] - self._means[pending]
             errors = wanted - (rows[:, self.units] - self._centre) @ self.coefficients[:, pending]
             terms = np.stack([np.ones_like(wanted), wanted, wanted**2, errors**2])
             split = training_records(len(lengths))
             for sums, borders in (
-                (seen, bucket_edges(lengths[:split])),
-                (new, bucket_edges(lengths[split:]) + sum(lengths[:split])),
+                (training_sums, bucket_edges(lengths[:split])),
+                (held_out_sums, bucket_edges(lengths[split:]) + sum(lengths[:split])),
             ):
                 for bucket, (begin, end) in enumerate(itertools.pairwise(borders.astype(int))):
                     sums[:, bucket] += terms[:, begin:end].sum(axis=1)
-        filled = new[0, :, 0] > 0
+        filled = held_out_sums[0, :, 0] > 0
         found = {}
-        for name, errors in ((self.probe.name, new[3]), ("mean", new[2])):
-            estimate = jackknife(_r2, filled, *new[:3], errors)
-            half = np.nan_to_num(estimate.half(schedule.error), nan=np.inf, posinf=np.inf)
+        for name, errors in ((self.probe.name, held_out_sums[3]), ("mean", held_out_sums[2])):
+            estimate = jackknife(_r2, filled, *held_out_sums[:3], errors)
+            half = np.nan_to_num(estimate.half_width(schedule.error), nan=np.inf, posinf=np.inf)
             values = (estimate.score, estimate.score - half, np.fmin(estimate.score + half, 1), np.ones_like(half))
             found[name] = Scores(*(each[None] for each in values))
-        mine = found[self.probe.name]
+        probe_scores = found[self.probe.name]
         if not complete:
-            # More records cannot make the probe better on new records than it is on its own.
-            mine.high[:] = np.fmin(mine.high + np.fmax(_r2(*seen.sum(axis=1)) - mine.score, 0), 1)
-        ahead = jackknife(np.subtract, filled, new[2], new[3])
-        mine.chance[:] = np.fmin(np.where(ahead.score > 0, ahead.chance() / 2, 1.0) * len(schedule.after), 1.0)
+            # More data cannot raise the held-out score above the current training score.
+            probe_scores.high[:] = np.fmin(
+                probe_scores.high + np.fmax(_r2(*training_sums.sum(axis=1)) - probe_scores.score, 0), 1
+            )
+        advantage = jackknife(np.subtract, filled, held_out_sums[2], held_out_sums[3])
+        probe_scores.p_value[:] = np.fmin(
+            np.where(advantage.score > 0, advantage.p_value() / 2, 1.0) * len(schedule.block_counts), 1.0
+        )
         return found
 
 

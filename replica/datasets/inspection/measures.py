@@ -1,11 +1,10 @@
-"""How much one unit has to do with one hypothesis.
+"""Single-unit measures: correlation, difference of means, Jaccard index and mutual information.
 
-Every measure here is a function of the same few sums: how often a label is given, how large something about a unit is,
-and how large it is where the label is given, which is one matrix product a block. What that something is (a `View`) is
-the measure's choice: the activation itself, whether it is among the largest, which part of its range it is in. Measures
-with the same view share the sums.
+Every measure is a function of the same sufficient statistics: sums of the labels, of a unit feature, and of their
+product, which takes one matrix multiplication per block. The measure chooses the feature (a `View`): the activation
+itself, a threshold indicator, or a quantile bin. Measures with the same view share the sums.
 
-Thresholds and ranges are quantiles of the first block, which is a random sample of the records, and stay as they are.
+Thresholds and bins are fixed at the quantiles of the first block, which is a random sample of the records.
 """
 
 from __future__ import annotations
@@ -23,31 +22,31 @@ from replica.datasets.inspection.records import Array
 from replica.datasets.inspection.resampling import BUCKETS, RECORDS_MIN, AnalysisSchedule, bucket_edges, jackknife
 
 COLUMNS_AT_ONCE: Final = 16
-"""Hypotheses whose scores are computed together: their buckets times units are held several times over."""
+"""Hypotheses scored per chunk, to bound the (buckets, units, hypotheses) temporaries."""
 
 SUMS_BYTES_MAX: Final = 4 << 30
-"""Of one layer and view."""
+"""Memory limit per layer and view."""
 
 SINGLE_RANGE: Final = 1e9
 """Units that vary by more than this, or by less than its inverse, are rescaled and summed in double precision."""
 
 Transform: TypeAlias = Callable[[Array], Array]
-"""From activations (rows, units) to (rows, units × columns a unit)."""
+"""Maps activations (rows, units) to features (rows, units × columns per unit)."""
 
 
 class View(Protocol):
-    """What about an activation is summed; equal views are summed once."""
+    """The feature of an activation that a measure sums. Equal views share their sums."""
 
     def columns(self) -> int:
-        """How many numbers a unit."""
+        """Return the number of features per unit."""
 
     def learn(self, sample: Array) -> Transform:
-        """What to do with activations, given those of the first block."""
+        """Fit the transform on the activations of the first block."""
 
 
 @dataclass(frozen=True, slots=True)
 class Activation:
-    """The activation, less the mean of the first block: sums of small numbers lose little."""
+    """The activation, centred on the first block's mean to limit rounding error."""
 
     def columns(self) -> int:
         """See `View`."""
@@ -83,7 +82,7 @@ class QuantileThreshold:
 
 @dataclass(frozen=True, slots=True)
 class QuantileBins:
-    """In which of so many equally frequent parts of its unit's range the activation is."""
+    """The one-hot encoding of the activation among ``count`` equal-frequency bins."""
 
     count: int
 
@@ -95,25 +94,25 @@ class QuantileBins:
         """See `View`."""
         borders = np.quantile(sample, np.arange(1, self.count) / self.count, axis=0).astype(sample.dtype)
 
-        def see(rows: Array) -> Array:
+        def transform(rows: Array) -> Array:
             part = (rows[:, :, None] > borders.T).sum(axis=2)
             found: Array = (part[:, :, None] == np.arange(self.count)).reshape(len(rows), -1).astype(np.float32)
             return found
 
-        return see
+        return transform
 
 
 class Totals(NamedTuple):
-    """Sums, each (…, units, columns, hypotheses) or with ones in their place."""
+    """Sufficient statistics, each broadcastable to (…, units, columns, hypotheses)."""
 
     rows: Array
-    """How many there are."""
+    """The number of rows."""
     unit: Array
     square: Array
-    """What is seen of the unit, and its square."""
+    """The sum of squares of the unit feature; ``unit`` is its plain sum."""
     label: Array
     both: Array
-    """How often the label is given, and what is seen of the unit there."""
+    """The sum of the product of label and unit feature."""
     label_square: Array
     """The same as ``label``, except for numeric hypotheses."""
 
@@ -126,43 +125,43 @@ class Measure(Protocol):
 
     @property
     def name(self) -> str:
-        """What the table calls it."""
+        """The name used in findings."""
 
     @property
     def precision(self) -> float:
-        """An interval is narrow enough when it reaches no further than this from its middle."""
+        """The half-width of the confidence interval at which scoring stops."""
 
     @property
     def view(self) -> View:
-        """What it needs summed."""
+        """The unit feature to sum."""
 
     @property
     def range(self) -> tuple[float, float]:
-        """The least and the largest score that there can be."""
+        """The minimum and maximum possible scores."""
 
     @property
     def from_none(self) -> bool:
-        """The least score means that unit and label are independent, and no other does."""
+        """True if the score is at its minimum exactly when unit and label are independent."""
 
-    def score(self, of: Totals) -> Array:
-        """From sums to scores (…, units, hypotheses)."""
+    def score(self, totals: Totals) -> Array:
+        """Compute scores (…, units, hypotheses) from the sums."""
 
     def straight(self, score: Array) -> Array:
-        """The score on a scale on which its error hardly depends on it."""
+        """Apply a variance-stabilizing transformation to the score."""
 
     def back(self, straight: Array) -> Array:
         """The inverse of `straight`."""
 
 
-def _vary(of: Totals) -> Array:
-    """Neither the unit nor the label is always the same; a difference in the last digits is none."""
-    unit = of.square - of.unit**2 / of.rows > 1e-9 * of.square
-    found: Array = unit & (of.label_square - of.label**2 / of.rows > 1e-9 * of.label_square)
+def _both_vary(totals: Totals) -> Array:
+    """Return where neither the unit nor the label is constant, ignoring rounding error."""
+    unit = totals.square - totals.unit**2 / totals.rows > 1e-9 * totals.square
+    found: Array = unit & (totals.label_square - totals.label**2 / totals.rows > 1e-9 * totals.label_square)
     return found
 
 
-class _Plain:
-    """A measure whose own scale is as good as any."""
+class _IdentityScale:
+    """Mixin for measures that need no variance-stabilizing transformation."""
 
     from_none = False
 
@@ -186,12 +185,12 @@ class Correlation:
     from_none: bool = False
     kinds: ClassVar[tuple[str, ...]] = ("binary", "numeric")
 
-    def score(self, of: Totals) -> Array:
+    def score(self, totals: Totals) -> Array:
         """See `Measure`."""
-        shared = of.both - of.unit * of.label / of.rows
-        spread = (of.square - of.unit**2 / of.rows) * (of.label_square - of.label**2 / of.rows)
+        shared = totals.both - totals.unit * totals.label / totals.rows
+        spread = (totals.square - totals.unit**2 / totals.rows) * (totals.label_square - totals.label**2 / totals.rows)
         with np.errstate(divide="ignore", invalid="ignore"):
-            found: Array = np.where(_vary(of), shared / np.sqrt(spread), np.nan)
+            found: Array = np.where(_both_vary(totals), shared / np.sqrt(spread), np.nan)
         return found[..., 0, :]
 
     def straight(self, score: Array) -> Array:
@@ -205,27 +204,31 @@ class Correlation:
 
 
 @dataclass(frozen=True)
-class MeanDifference(_Plain):
-    """How much larger the activation is where the label is given, in standard deviations of the unit."""
+class MeanDifference(_IdentityScale):
+    """The difference in mean activation between positive and negative labels, in standard deviations."""
 
     precision: float = 0.1
     name: str = "difference of means"
     view: View = Activation()
     range: tuple[float, float] = (-np.inf, np.inf)
 
-    def score(self, of: Totals) -> Array:
+    def score(self, totals: Totals) -> Array:
         """See `Measure`."""
         with np.errstate(divide="ignore", invalid="ignore"):
-            found: Array = of.both / of.label - (of.unit - of.both) / (of.rows - of.label)
-            found = np.where(_vary(of), found / np.sqrt(of.square / of.rows - (of.unit / of.rows) ** 2), np.nan)
+            found: Array = totals.both / totals.label - (totals.unit - totals.both) / (totals.rows - totals.label)
+            found = np.where(
+                _both_vary(totals),
+                found / np.sqrt(totals.square / totals.rows - (totals.unit / totals.rows) ** 2),
+                np.nan,
+            )
         return found[..., 0, :]
 
 
 @dataclass(frozen=True)
-class Jaccard(_Plain):
-    """Of the symbols where the unit is among its most active or the label is given, the share where both hold.
+class Jaccard(_IdentityScale):
+    """The intersection over union of a unit's top activations and the positive labels.
 
-    Network dissection (Bau and others, 2017) asks this of convolutions and image masks.
+    Network dissection (Bau et al., 2017) applies this to convolutions and image masks.
     """
 
     precision: float = 0.05
@@ -238,16 +241,16 @@ class Jaccard(_Plain):
         """See `Measure`."""
         return QuantileThreshold(self.quantile)
 
-    def score(self, of: Totals) -> Array:
+    def score(self, totals: Totals) -> Array:
         """See `Measure`."""
         with np.errstate(divide="ignore", invalid="ignore"):
-            found: Array = of.both / (of.unit + of.label - of.both)
+            found: Array = totals.both / (totals.unit + totals.label - totals.both)
         return found[..., 0, :]
 
 
 @dataclass(frozen=True)
 class MutualInformation:
-    """How many bits an activation, as one of some equally frequent parts of its range, tells about the label."""
+    """The mutual information in bits between the label and the activation, in ``parts`` quantile bins."""
 
     precision: float = 0.05
     parts: int = 8
@@ -260,18 +263,18 @@ class MutualInformation:
         """See `Measure`."""
         return QuantileBins(self.parts)
 
-    def score(self, of: Totals) -> Array:
+    def score(self, totals: Totals) -> Array:
         """See `Measure`."""
         found: Array = np.zeros(())
         # With the label, and without it.
-        for cell, column in ((of.both, of.label), (of.unit - of.both, of.rows - of.label)):
+        for cell, column in ((totals.both, totals.label), (totals.unit - totals.both, totals.rows - totals.label)):
             with np.errstate(divide="ignore", invalid="ignore"):
-                term = cell / of.rows * np.log2(cell * of.rows / (of.unit * column))
+                term = cell / totals.rows * np.log2(cell * totals.rows / (totals.unit * column))
             found = found + np.where(cell > 0, term, 0.0).sum(axis=-2)
         return np.maximum(found, 0.0)
 
     def straight(self, score: Array) -> Array:
-        """Near none, information grows with the square of the dependence."""
+        """Take the square root: near zero, mutual information is quadratic in the dependence."""
         return np.sqrt(score)
 
     def back(self, straight: Array) -> Array:
@@ -281,27 +284,27 @@ class MutualInformation:
 
 @dataclass(frozen=True, slots=True)
 class Scores:
-    """What a look found: arrays (units or groups, hypotheses). ``chance``: of such a score without dependence."""
+    """Scores with confidence intervals and p-values against independence: (units or groups, hypotheses)."""
 
     score: Array
     low: Array
     high: Array
-    chance: Array
+    p_value: Array
 
 
 class Sums:
-    """What measures of one view need to know of one layer, in buckets of records."""
+    """The sufficient statistics of one layer and view, per bucket of records."""
 
     def __init__(self, view: View, units: int, hypotheses: int) -> None:
         self.view = view
         self.units = units
-        self._see: Transform | None = None
+        self._transform: Transform | None = None
         columns = units * view.columns()
         needed = 8 * BUCKETS * columns * hypotheses
         if needed > SUMS_BYTES_MAX:
             raise InspectionError(
                 f"{units} units and {hypotheses} hypotheses need {needed >> 20} MiB of sums; the limit is "
-                f"{SUMS_BYTES_MAX >> 20}: ask about fewer hypotheses or layers at a time"
+                f"{SUMS_BYTES_MAX >> 20}: inspect fewer hypotheses or layers at a time"
             )
         self.rows = np.zeros(BUCKETS)
         self.unit = np.zeros((BUCKETS, columns))
@@ -311,36 +314,36 @@ class Sums:
         self.both = np.zeros((BUCKETS, columns, hypotheses))
 
     def add(self, activations: Array, labels: Array, lengths: Array, pending: Array) -> None:
-        """The rows of another block; ``lengths`` are its records', ``pending`` the hypotheses to go on with."""
-        if self._see is None:
-            self._see = self.view.learn(activations)
+        """Add a block. ``lengths`` are its rows per record; ``pending`` indexes the hypotheses still being scored."""
+        if self._transform is None:
+            self._transform = self.view.learn(activations)
         every = len(pending) == self.label.shape[1]
         borders = bucket_edges(lengths)
         for bucket, (begin, end) in enumerate(itertools.pairwise(borders)):
             if begin == end:
                 continue
-            seen = self._see(activations[begin:end])
+            features = self._transform(activations[begin:end])
             given = labels[begin:end].astype(np.float32)
             self.rows[bucket] += end - begin
-            self.unit[bucket] += seen.sum(axis=0)
-            self.square[bucket] += np.einsum("ij,ij->j", seen, seen)
+            self.unit[bucket] += features.sum(axis=0)
+            self.square[bucket] += np.einsum("ij,ij->j", features, features)
             self.label_square[bucket, pending] += np.einsum("ij,ij->j", given, given)
             if every:
                 self.label[bucket] += given.sum(axis=0)
-                self.both[bucket] += seen.T @ given
+                self.both[bucket] += features.T @ given
             else:
                 self.label[bucket, pending] += given.sum(axis=0)
-                self.both[bucket][:, pending] += seen.T @ given
+                self.both[bucket][:, pending] += features.T @ given
 
-    def scores(self, measure: Measure, schedule: AnalysisSchedule, seldom: Array, chosen: Array) -> Scores:
-        """The scores of the chosen hypotheses; of those that are ``is_rare`` given the interval is all that can be."""
+    def scores(self, measure: Measure, schedule: AnalysisSchedule, rare: Array, chosen: Array) -> Scores:
+        """Score the chosen hypotheses. The interval of a ``rare`` one is the measure's whole range."""
         found = [
-            self._some(measure, schedule, seldom[some], some)
-            for some in np.array_split(chosen, max(1, -(-len(chosen) // COLUMNS_AT_ONCE)))
+            self._score_chunk(measure, schedule, rare[chunk], chunk)
+            for chunk in np.array_split(chosen, max(1, -(-len(chosen) // COLUMNS_AT_ONCE)))
         ]
         return Scores(*(np.concatenate([getattr(each, name) for each in found], axis=1) for name in Scores.__slots__))
 
-    def _some(self, measure: Measure, schedule: AnalysisSchedule, seldom: Array, chosen: Array) -> Scores:
+    def _score_chunk(self, measure: Measure, schedule: AnalysisSchedule, rare: Array, chosen: Array) -> Scores:
         columns = self.view.columns()
         shape = (BUCKETS, self.units, columns)
         filled = self.rows > 0
@@ -355,59 +358,59 @@ class Sums:
         estimate = jackknife(lambda *each: measure.straight(measure.score(Totals(*each))), filled, *sums)
         whole = Totals(*(each.sum(axis=0) for each in sums))
         score = measure.score(whole)
-        half = estimate.half(schedule.error)
+        half = estimate.half_width(schedule.error)
         least, most = measure.range
-        # Without any dependence, unit and label vary together by nothing, whatever else the measure looks at.
-        together = jackknife(_together, filled, *sums)
-        together = dataclasses.replace(together, error=np.fmax(together.error, _error_apart(sums)))
-        chance = np.minimum(1.0, together.chance().min(axis=1) * columns * len(schedule.after))
-        # What may be chance is no surer on the measure's scale: its distance from independence is as many errors long.
-        apart = measure.straight(measure.score(whole._replace(both=whole.unit * whole.label / whole.rows)))
+        # Test the covariance: it is zero under independence, whatever the measure.
+        covariance = jackknife(_covariance, filled, *sums)
+        covariance = dataclasses.replace(covariance, error=np.fmax(covariance.error, _null_standard_error(sums)))
+        p_value = np.minimum(1.0, covariance.p_value().min(axis=1) * columns * len(schedule.block_counts))
+        # If not significant, widen the interval so that the score is as many errors from the null as the covariance.
+        null_score = measure.straight(measure.score(whole._replace(both=whole.unit * whole.label / whole.rows)))
         with np.errstate(divide="ignore", invalid="ignore"):
-            errors = np.abs(together.score / together.error).max(axis=1)
-            least_half = np.abs(estimate.score - apart) / errors * estimate.reach(schedule.error)
-        half = np.where(chance > 1 - schedule.confidence, np.fmax(half, least_half), half)
+            errors = np.abs(covariance.score / covariance.error).max(axis=1)
+            least_half = np.abs(estimate.score - null_score) / errors * estimate.critical_value(schedule.error)
+        half = np.where(p_value > 1 - schedule.confidence, np.fmax(half, least_half), half)
         low = measure.back(estimate.score - estimate.bias - half)
         high = measure.back(estimate.score - estimate.bias + half)
         if measure.from_none:
-            low = np.where(chance > 1 - schedule.confidence, least, low)
-        # The correction of the bias may push an interval beyond the score itself.
+            low = np.where(p_value > 1 - schedule.confidence, least, low)
+        # Bias correction may move the interval past the score itself.
         low, high = np.fmax(np.fmin(low, score), least), np.fmin(np.fmax(high, score), most)
-        low, high = np.where(seldom, least, low), np.where(seldom, most, high)
-        return Scores(score, low, high, np.where(seldom | np.isnan(score), 1.0, chance))
+        low, high = np.where(rare, least, low), np.where(rare, most, high)
+        return Scores(score, low, high, np.where(rare | np.isnan(score), 1.0, p_value))
 
 
-def _together(*sums: Array) -> Array:
-    """The covariance of what is seen of the unit and the label."""
-    of = Totals(*sums)
-    return of.both / of.rows - of.unit / of.rows * (of.label / of.rows)
+def _covariance(*sums: Array) -> Array:
+    """Return the covariance of the unit feature and the label."""
+    totals = Totals(*sums)
+    return totals.both / totals.rows - totals.unit / totals.rows * (totals.label / totals.rows)
 
 
-def _error_apart(of: Totals) -> Array:
-    """The standard error of `_together` if unit and label have nothing to do with each other.
+def _null_standard_error(totals: Totals) -> Array:
+    """Return the standard error of `_covariance` if unit and label are independent.
 
-    A unit that is rarely active and a rare label may never have met. Then no bucket differs from another, and the
-    jackknife takes for certain what is chance. What both are by themselves says how often they would meet, and how much
-    the symbols of a record are alike: of two that are independent, together no more than the less alike of them.
+    A rarely active unit and a rare label may never co-occur. All buckets then agree, and the jackknife underestimates
+    the error. This estimate uses the marginal variances instead, and the smaller of the two design effects of
+    within-record correlation, which bounds that of the product of independent variables.
     """
-    rows, unit, square, label = (each.sum(axis=0) for each in of[:4])
+    rows, unit, square, label = (each.sum(axis=0) for each in totals[:4])
     found = []
     for sums, total, spread in (
-        (of.unit, unit, square - unit**2 / rows),
-        (of.label, label, of.label_square.sum(axis=0) - label**2 / rows),
+        (totals.unit, unit, square - unit**2 / rows),
+        (totals.label, label, totals.label_square.sum(axis=0) - label**2 / rows),
     ):
-        between = ((sums - total / rows * of.rows) ** 2).sum(axis=0)
+        between = ((sums - total / rows * totals.rows) ** 2).sum(axis=0)
         with np.errstate(divide="ignore", invalid="ignore"):
             found.append((spread / rows, np.fmax(between / spread, 1.0)))
-    (units, alike), (labels, also) = found
+    (units, unit_design_effect), (labels, label_design_effect) = found
     with np.errstate(invalid="ignore"):  # neither ever changes
-        error: Array = np.sqrt(np.fmax(units * labels, 0) * np.fmin(alike, also) / rows)
+        error: Array = np.sqrt(np.fmax(units * labels, 0) * np.fmin(unit_design_effect, label_design_effect) / rows)
     return error
 
 
-def is_rare(given: Array, spared: Array) -> Array:
-    """Which hypotheses hold, or do not hold, in too few records to tell an interval."""
-    return np.minimum(given, spared) < RECORDS_MIN
+def is_rare(positives: Array, negatives: Array) -> Array:
+    """Return which hypotheses have too few positive or negative records for a confidence interval."""
+    return np.minimum(positives, negatives) < RECORDS_MIN
 
 
 MEASURES: Final[dict[str, Callable[[], Measure]]] = {
@@ -416,4 +419,4 @@ MEASURES: Final[dict[str, Callable[[], Measure]]] = {
     "mutual information": MutualInformation,
     "jaccard": Jaccard,
 }
-"""By the names that the table has."""
+"""The measures by name."""

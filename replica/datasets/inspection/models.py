@@ -1,12 +1,12 @@
-"""What is inspected: anything that answers activations for a block, and adapters for three libraries.
+"""The `Model` interface for inspection, and adapters for PyTorch, ONNX and scikit-learn. A model is one of:
 
 - a function from records to activations, or to a mapping of layers to activations;
 - `torch_model`: a PyTorch module, by the names of its layers;
 - `onnx_model`: an ONNX file, by the names of the values in its graph;
 - `sklearn_model`: the layers of scikit-learn's multi-layer perceptrons.
 
-None of the libraries is imported unless its adapter is called. Units come last: (records, units), (records, symbols,
-units) or (records, height, width, units); the adapters turn what their library answers.
+A library is imported only when its adapter is called. Adapters move the units to the last dimension: (records, units),
+(records, symbols, units) or (records, height, width, units).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from replica.datasets.inspection.tokens import Pool, Tokenizer, Tokens
 Extract: TypeAlias = Callable[[Any], Any]
 
 Ablate: TypeAlias = Callable[[Any, str, Array, Array], Any]
-"""From records, a layer, some of its units and a value for each, to the model's output with those units so held."""
+"""Takes records, a layer, unit indices and their values; returns the output with those units held constant."""
 
 BATCH_TOKENS: Final = 2048
 """Padded tokens in one call of a transformer: attention and vocabulary logits for a whole block take gigabytes."""
@@ -68,9 +68,9 @@ class Model:
     def activations(self, block: Block) -> dict[str, tuple[Array, Grid]]:
         """Return the rows of each layer for a block."""
         parts: dict[str, list[tuple[Array, Grid]]] = {}
-        for some, tokens in self.batches(block):
-            answer = self.extract(block.records[some])
-            layers = answer if isinstance(answer, Mapping) else {"": answer}
+        for batch, tokens in self.batches(block):
+            output = self.extract(block.records[batch])
+            layers = output if isinstance(output, Mapping) else {"": output}
             if parts and list(parts) != list(map(str, layers)):
                 raise WrongShape(f"the model {self.name!r} returned different layers for different records")
             for layer, values in layers.items():
@@ -88,7 +88,7 @@ class Model:
             values = batches[0][0] if len(batches) == 1 else np.concatenate([each for each, _ in batches])
             if not np.isfinite(values).all():
                 raise InspectionError(
-                    f"the model {self.name!r} answered activations that are not finite, layer {layer!r}"
+                    f"the model {self.name!r} returned activations that are not finite in layer {layer!r}"
                 )
             found[layer] = _compact(values), batches[0][1]
         return found
@@ -124,28 +124,28 @@ def _compact(rows: Array) -> Array:
 
 
 def as_models(models: Any) -> list[Model]:
-    """One model or several, as users give them: models, functions, or a mapping of names to either."""
+    """Normalize a model or function, or a sequence or name mapping of them, to a list of models."""
     if isinstance(models, Mapping):
-        given = [_named(model, str(name)) for name, model in models.items()]
+        given = [_as_model(model, str(name)) for name, model in models.items()]
     elif isinstance(models, Sequence):
-        given = [_named(model, None) for model in models]
+        given = [_as_model(model, None) for model in models]
     else:
-        given = [_named(models, None)]
+        given = [_as_model(models, None)]
     names = [model.name for model in given]
     if not given or len(set(names)) < len(names):
-        raise InspectionError(f"give at least one model, each with a name of its own; these are {names}")
+        raise InspectionError(f"give at least one model, each with a unique name; got {names}")
     return given
 
 
-def _named(model: Any, name: str | None) -> Model:
+def _as_model(model: Any, name: str | None) -> Model:
     if isinstance(model, Model):
         return model if name is None else dataclasses.replace(model, name=name)
     if hasattr(model, "named_modules"):
         raise InspectionError("this is a PyTorch module: name its layers with torch_model(module, [...])")
     if not callable(model):
         raise InspectionError(
-            f"{type(model).__name__} is no model: give a function from records to activations, or what "
-            "torch_model, onnx_model or sklearn_model make of yours"
+            f"{type(model).__name__} is not a model: pass a function from records to activations, or use "
+            "torch_model, onnx_model or sklearn_model"
         )
     return Model(name or getattr(model, "__name__", type(model).__name__), model)
 
@@ -163,29 +163,33 @@ def torch_model(
     name: str | None = None,
     artifact: Any = None,
 ) -> Model:
-    """A PyTorch module, inspected at the layers of these names (those of ``module.named_modules()``).
+    """Wrap a PyTorch module for inspection.
 
     Args:
-        layers: a mapping gives them other names. A layer that runs several times is reported per call: ``relu#1``.
-        encode: builds the module's input from a block's records. A tuple is passed as positional arguments, a mapping
-            as keyword arguments. Without it the tokenizer builds the input, or an array becomes a tensor.
-        tokenizer, pool: see `Tokenizer`.
-        behaviour: what is measured of a unit: its ``activation``, the ``gradient`` of the target with respect to it,
-            the gradient's magnitude (``saliency``), or ``gradient x activation``.
-        target: what is differentiated: a class number, or a function from the module's output to one number per
-            record. The default is the score of the predicted class.
-        version: identifies the weights, ``encode`` and ``target`` together, for the cache. It is computed if neither
-            of them is a function.
+        module: The module.
+        layers: Names from ``module.named_modules()``, or a mapping of display names to them. A layer that runs several
+        times is reported per call: ``relu#1``.
+        encode: Builds the module's input from a block's records. A tuple is passed as positional arguments, a mapping
+        as keyword arguments. By default the tokenizer builds the input, or an array is converted to a tensor.
+        tokenizer: See `Tokenizer`.
+        pool: See `Tokenizer`.
+        behaviour: The quantity to score: the ``activation``, the ``gradient`` of the target with respect to it, the
+        gradient's magnitude (``saliency``), or ``gradient x activation``.
+        target: What to differentiate: a class index, or a function from the module's output to one number per record.
+        Defaults to the score of the predicted class.
+        version: The cache key for the weights, ``encode`` and ``target`` together. Computed unless one is a function.
+        name: The name used in findings. Defaults to the module's class name.
+        artifact: See `Model`.
     """
     if behaviour not in get_args(Behaviour):
-        raise InspectionError(f"behaviour is one of {get_args(Behaviour)}, not {behaviour!r}")
+        raise InspectionError(f"behaviour must be one of {get_args(Behaviour)}, not {behaviour!r}")
     if behaviour == "activation" and target is not None:
-        raise InspectionError("a target is what gradients are taken of: also give behaviour='gradient'")
+        raise InspectionError("target= only applies to gradients: also pass behaviour='gradient'")
     torch = import_library("torch", "PyTorch")
     hooked, tokens = HookedModule(module, layers), Tokenizer.of(tokenizer, pool)
     state = hashlib.sha256(repr(module).encode())
     for key, tensor in module.state_dict().items():
-        # numpy knows fewer kinds of short numbers; as long ones they are the same.
+        # NumPy lacks some low-precision types; converting them to double is exact.
         held = tensor.detach().cpu()
         held = held.double() if held.is_floating_point() else held
         state.update(f"{key} {tensor.dtype}".encode() + held.numpy().tobytes())
@@ -206,11 +210,11 @@ def torch_model(
             return hooked.activations(inputs(records))
         return hooked.gradients(inputs(records), behaviour, target)
 
-    own = _version(state, hooked.layers, target if callable(target) else encode, target)
+    computed_version = _version(state, hooked.layers, target if callable(target) else encode, target)
     return Model(
         name or type(module).__name__,
         extract,
-        version or own,
+        version or computed_version,
         artifact,
         tokenizer=tokens,
         ablate=lambda records, *ablation: hooked.ablated(inputs(records), *ablation),
@@ -227,7 +231,7 @@ def _encoded(encode: Callable[[Any], Any], tokenizer: Tokenizer | None, records:
 
 
 def _tensor(torch: Any, module: Any, records: Any) -> Any:
-    """Records as the module's weights are: where they are, and as precise."""
+    """Convert records to a tensor with the device and floating-point type of the module's weights."""
     given = torch.as_tensor(records)
     weight = next(iter(module.parameters()), given)
     return given.to(weight.device, weight.dtype if given.is_floating_point() else given.dtype)
@@ -245,12 +249,18 @@ def onnx_model(
     name: str | None = None,
     artifact: Any = None,
 ) -> Model:
-    """An ONNX file, inspected at the values of these names in its graph.
+    """Wrap an ONNX file for inspection.
 
     Args:
-        encode: makes the graph's inputs of a block's records: a mapping of names, or an array for its only input.
-        units_first: the units are the second dimension, as in images; not said, so where there are four dimensions.
-        tokenizer, pool, version: see `torch_model`.
+        path: The ONNX file.
+        layers: Names of values in the graph, or a mapping of display names to them.
+        encode: Builds the graph's inputs from a block's records: a mapping by name, or an array for its only input.
+        tokenizer: See `Tokenizer`.
+        pool: See `Tokenizer`.
+        units_first: Whether the units are the second dimension, as in images. By default, only for four dimensions.
+        version: See `torch_model`.
+        name: The name used in findings. Defaults to the file's stem.
+        artifact: See `Model`.
     """
     content = Path(path).read_bytes()
     graph, tokens = Graph(content, layers, os.fspath(path), units_first=units_first), Tokenizer.of(tokenizer, pool)
@@ -277,7 +287,7 @@ ACTIVATIONS: dict[str, Callable[[Array], Array]] = {
     "tanh": np.tanh,
     "logistic": lambda values: 0.5 * (np.tanh(0.5 * values) + 1),
 }
-"""Those of scikit-learn's networks."""
+"""The activation functions of scikit-learn's networks."""
 
 
 def sklearn_model(
@@ -288,14 +298,17 @@ def sklearn_model(
     name: str | None = None,
     artifact: Any = None,
 ) -> Model:
-    """A trained ``MLPClassifier`` or ``MLPRegressor``; its hidden layers are ``hidden 1``, ``hidden 2`` …
+    """Wrap a fitted ``MLPClassifier`` or ``MLPRegressor``. Its layers are ``hidden 1``, ``hidden 2`` and so on.
 
     Args:
-        encode: makes the network's input of a block's records.
-        version: see `torch_model`.
+        network: The fitted estimator.
+        encode: Builds the network's input from a block's records.
+        version: See `torch_model`.
+        name: The name used in findings. Defaults to the estimator's class name.
+        artifact: See `Model`.
     """
     if not hasattr(network, "coefs_"):
-        raise InspectionError(f"{type(network).__name__} has no layers: give a multi-layer perceptron that was fitted")
+        raise InspectionError(f"{type(network).__name__} has no layers: pass a fitted multi-layer perceptron")
     weights = list(zip(network.coefs_[:-1], network.intercepts_[:-1], strict=True))
     activate = ACTIVATIONS[network.activation]
     state = hashlib.sha256(network.activation.encode())
@@ -316,8 +329,8 @@ def sklearn_model(
         *_, last = forward(records, (layer, units, values)).values()
         return last @ network.coefs_[-1] + network.intercepts_[-1]
 
-    own = _version(state, {}, encode)
-    return Model(name or type(network).__name__, forward, version or own, artifact, ablate=ablate)
+    computed_version = _version(state, {}, encode)
+    return Model(name or type(network).__name__, forward, version or computed_version, artifact, ablate=ablate)
 
 
 def _version(state: Any, layers: Mapping[str, str], function: Any, option: Any = None) -> str | None:

@@ -1,4 +1,4 @@
-"""Running an ONNX graph with its intermediate values exposed or ablated."""
+"""Runs an ONNX graph with its intermediate values exposed or ablated."""
 
 from __future__ import annotations
 
@@ -45,17 +45,17 @@ class Graph:
             raise InspectionError(f"a tokenizer cannot supply the graph's inputs {unknown[:5]}: give encode=")
         return {each.name: known[each.name].astype(np.int32 if "int32" in each.type else np.int64) for each in inputs}
 
-    def activations(self, given: Any) -> dict[str, Array]:
+    def activations(self, model_input: Any) -> dict[str, Array]:
         """Return the value of each layer, with the units last."""
-        answers = self._session.run(list(self.layers.values()), self._feed(given))
+        outputs = self._session.run(list(self.layers.values()), self._feed(model_input))
         return {
-            layer: np.moveaxis(answer, self._unit_axis(answer), -1)
-            for layer, answer in zip(self.layers, answers, strict=True)
+            layer: np.moveaxis(output, self._unit_axis(output), -1)
+            for layer, output in zip(self.layers, outputs, strict=True)
         }
 
-    def ablated(self, given: Any, layer: str, units: Array, values: Array) -> Array:
+    def ablated(self, model_input: Any, layer: str, units: Array, values: Array) -> Array:
         """Return the graph's output while ``units`` of a layer are held at ``values``."""
-        feed = self._feed(given)
+        feed = self._feed(model_input)
         if layer not in self._ablations:
             (sample,) = self._session.run([self.layers[layer]], feed)
             shape = [1] * sample.ndim
@@ -81,8 +81,10 @@ class Graph:
     def _start(self, model: Any) -> Any:
         return self._runtime.InferenceSession(model.SerializeToString(), providers=list(PROVIDERS))
 
-    def _feed(self, given: Any) -> dict[str, Any]:
-        return dict(given) if isinstance(given, Mapping) else {self._session.get_inputs()[0].name: given}
+    def _feed(self, model_input: Any) -> dict[str, Any]:
+        return (
+            dict(model_input) if isinstance(model_input, Mapping) else {self._session.get_inputs()[0].name: model_input}
+        )
 
-    def _unit_axis(self, answer: Array) -> int:
-        return 1 if (answer.ndim == 4 if self._units_first is None else self._units_first) else -1
+    def _unit_axis(self, output: Array) -> int:
+        return 1 if (output.ndim == 4 if self._units_first is None else self._units_first) else -1

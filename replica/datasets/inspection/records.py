@@ -1,12 +1,11 @@
-"""The data of an inspection: records, read in blocks in a random order, and how symbols become rows.
+"""Input data of an inspection: records, read in shuffled blocks, and their flattening into rows.
 
-A record is a text, an image, a row of a table: whatever a model takes one of. Its symbols are the characters of a text,
-the elements of a sequence, the places of a grid. Models answer a number a unit, hypotheses a label, either one a record
-or one a symbol. Here both become rows: all symbols of a block, a record after the other, so that a row of activations
-and the label beside it speak about the same symbol.
+A record is one model input, such as a text, an image or a table row. Its symbols are the characters of a text, the
+elements of a sequence or the cells of a grid. Activations and labels are given per record or per symbol. Both are
+flattened to rows, record by record, so that corresponding rows refer to the same symbol.
 
-The order is random and the same for the same seed. So the first blocks are a fair sample of all of them, which is what
-lets an inspection end early, and a second one over the same data finds the same blocks.
+The order is random but fixed by the seed. The first blocks are thus an unbiased sample, which permits early stopping,
+and a second inspection sees the same blocks, which permits caching.
 """
 
 from __future__ import annotations
@@ -29,20 +28,20 @@ TOKENS: Final = -2
 """A dimension of a grid that has one row per token of a record, or per word if pieces are pooled."""
 
 Grid: TypeAlias = tuple[int, ...]
-"""How a record's symbols lie: ``()`` it is one row, ``(n,)`` a sequence, ``(RAGGED,)`` a text, ``(height, width)``."""
+"""The layout of a record's symbols: ``()`` one row, ``(n,)`` a sequence, ``(RAGGED,)`` a text, ``(height, width)``."""
 
 _HINT: Final = ". Labels are per character, or per word of a list; a model that works on tokens needs tokenizer="
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Some records, as they came: a list, or a part of an array."""
+    """A batch of records in their original form: a list or an array."""
 
     records: Any
     places: Array
-    """Where they are in the data."""
+    """The indices of the records in the data."""
     lengths: Array | None
-    """How many symbols each has; None: all the same."""
+    """The number of symbols in each record; None for array data."""
     number: int = 0
     longest: int = 0
     """The length of the longest record in all the data."""
@@ -55,10 +54,9 @@ class Records:
     """Data to inspect a model with.
 
     Args:
-        values: texts or other sequences, or an array whose first dimension is the records.
-        version: what names exactly these data. Labels and activations are kept under it. Without one it is the digest
-            of the content.
-        artifact: the version in the metadata store that these data are, an input of the inspection.
+        values: Texts or other sequences, or an array whose first dimension is the records.
+        version: Identifies this data in cache keys. Defaults to a digest of the content.
+        artifact: The dataset version in the metadata store, recorded as an input of the inspection.
     """
 
     def __init__(self, values: Any, *, version: str | None = None, artifact: Any = None) -> None:
@@ -82,21 +80,21 @@ class Records:
         if not isinstance(values, np.ndarray):
             if not all(isinstance(each, Sequence) for each in values):
                 raise WrongShape(
-                    "records are texts or sequences; give numbers as an array whose first dimension is records"
+                    "records must be texts or sequences; pass numbers as an array whose first dimension is records"
                 )
             self.lengths = np.fromiter(map(len, values), np.intp, len(values))
         self.version = version if version is not None else digest(values)
 
     @classmethod
     def of(cls, values: Any) -> Records:
-        """The data as `Records`, if they are not already."""
+        """Wrap ``values`` unless it is already a `Records`."""
         return values if isinstance(values, cls) else cls(values)
 
     def __len__(self) -> int:
         return len(self.values)
 
     def blocks(self, size: int, seed: int) -> Iterator[Block]:
-        """All records once, in the order of the seed."""
+        """Yield all records once, shuffled by ``seed``."""
         order = np.random.default_rng(seed).permutation(len(self))
         longest = 0 if self.lengths is None else int(self.lengths.max())
         for number, start in enumerate(range(0, len(order), size)):
@@ -106,7 +104,7 @@ class Records:
 
 
 def digest(values: Any) -> str:
-    """The SHA-256 of texts, sequences or an array."""
+    """Return the SHA-256 of texts, sequences or an array."""
     found = hashlib.sha256()
     if isinstance(values, np.ndarray) and values.dtype != object:
         found.update(f"{values.dtype.str}{values.shape}".encode())
@@ -118,66 +116,67 @@ def digest(values: Any) -> str:
     return found.hexdigest()
 
 
-def rows_of(answer: Any, block: Block, source_name: str) -> tuple[Array, Grid]:
-    """What a function answered for a block as (rows, columns), and how the rows of a record lie.
+def rows_of(output: Any, block: Block, source_name: str) -> tuple[Array, Grid]:
+    """Flatten a function's output for a block to (rows, columns); also return the grid of each record's rows.
 
-    ``answer`` is (records, columns), (records, symbols, columns), (records, height, width, columns), or a list with an
-    array (symbols, columns) for each record. Behind the end of a text, what was answered is left out.
+    ``output`` is (records, columns), (records, symbols, columns), (records, height, width, columns), or a list with an
+    array (symbols, columns) for each record. Padding past the end of a text is dropped.
     """
-    if isinstance(answer, list | tuple):
-        parts = [np.asarray(each) for each in answer]
+    if isinstance(output, list | tuple):
+        parts = [np.asarray(each) for each in output]
         if block.lengths is None and len({part.shape for part in parts}) == 1:
             return rows_of(np.stack(parts), block, source_name)
         found = [len(part) if part.ndim == 2 else -1 for part in parts]
         if block.lengths is None or found != block.lengths.tolist():
             raise WrongShape(
-                f"{source_name} answered a list that is not one array (symbols, …) for each record, symbol by symbol{_HINT}"
+                f"{source_name} returned a list that does not have one array per record with one row per symbol{_HINT}"
             )
         return np.concatenate(parts), (RAGGED,)
-    values = np.asarray(answer)
+    values = np.asarray(output)
     if not 2 <= values.ndim <= 4 or len(values) != len(block):
         raise WrongShape(
-            f"{source_name} answered an array of shape {values.shape} for {len(block)} records; "
-            "its first dimension is to be the records, and at most two are to be their symbols"
+            f"{source_name} returned an array of shape {values.shape} for {len(block)} records; "
+            "the first dimension must be the records, followed by at most two symbol dimensions"
         )
     if values.ndim == 3 and block.lengths is not None:
         longest = int(block.lengths.max())
         if values.shape[1] < longest:
-            raise WrongShape(f"{source_name} answered for {values.shape[1]} symbols, and a record has {longest}{_HINT}")
+            raise WrongShape(f"{source_name} returned {values.shape[1]} symbols, but a record has {longest}{_HINT}")
         return values[np.arange(values.shape[1]) < block.lengths[:, None]], (RAGGED,)
     return values.reshape(-1, values.shape[-1]), values.shape[1:-1]
 
 
 def rows_per_record(block: Block, grid: Grid) -> Array:
-    """How many rows each record of the block has."""
+    """Return the number of rows of each record of the block."""
     if grid == (RAGGED,):
         assert block.lengths is not None
         return block.lengths
     return np.full(len(block), int(np.prod(grid, dtype=np.intp)), np.intp)
 
 
-def align_to_grid(labels: Array, theirs: Grid, wanted: Grid, block: Block) -> Array:
-    """Rows of labels, laid as the rows of a layer are.
+def align_to_grid(labels: Array, label_grid: Grid, layer_grid: Grid, block: Block) -> Array:
+    """Resample label rows to a layer's grid.
 
-    The label of a record holds for each of its symbols. A mask is read at the middle of each of the layer's cells.
+    A per-record label is repeated for each symbol. A mask is sampled at the centre of each of the layer's cells.
     """
-    if theirs == wanted:
+    if label_grid == layer_grid:
         return labels
-    if theirs == ():
-        return np.repeat(labels, rows_per_record(block, wanted), axis=0)
-    if len(theirs) == len(wanted) == 2:
+    if label_grid == ():
+        return np.repeat(labels, rows_per_record(block, layer_grid), axis=0)
+    if len(label_grid) == len(layer_grid) == 2:
         down, across = (
-            ((np.arange(new) + 0.5) * old / new).astype(np.intp) for old, new in zip(theirs, wanted, strict=True)
+            ((np.arange(new) + 0.5) * old / new).astype(np.intp)
+            for old, new in zip(label_grid, layer_grid, strict=True)
         )
-        return labels.reshape(len(block), *theirs, -1)[:, down][:, :, across].reshape(-1, labels.shape[1])
+        return labels.reshape(len(block), *label_grid, -1)[:, down][:, :, across].reshape(-1, labels.shape[1])
     raise WrongShape(
-        f"the labels lie as {describe_grid(theirs)} and the layer's activations as {describe_grid(wanted)}: "
-        "give labels one a record, or inspect a layer that answers for each symbol"
+        f"the labels are {describe_grid(label_grid)} but the activations are {describe_grid(layer_grid)}: "
+        "pass one label per record, or inspect a layer with an output per symbol"
     )
 
 
 def describe_grid(grid: Grid) -> str:
-    """For people."""
+    """Describe a grid for an error message."""
     if grid == ():
-        return "one a record"
-    return " × ".join("one a symbol" if size == RAGGED else str(size) for size in grid)
+        return "one per record"
+    return " × ".join("one per symbol" if size == RAGGED else str(size) for size in grid)

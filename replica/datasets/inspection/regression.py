@@ -1,15 +1,15 @@
-"""Logistic regressions on the same rows, trained as one.
+"""Batched L-BFGS training of many logistic regressions that share the same activations.
 
-A regression reads all activations for each step of its training, and multiplying them is what takes the time. Hundreds
-of regressions on the same activations can read them once: their weights lie side by side in a matrix, and a step of all
-of them is two matrix products, which a processor does many times quicker than as many products with a vector.
+Training time is dominated by multiplying the activations at every step. With the weights of all regressions as the
+columns of one matrix, a step reads the activations once and takes two matrix products, which is many times faster than
+one matrix-vector product per regression.
 
-Each column is minimised by itself, with steps of its own, by the quasi-Newton method L-BFGS (Liu and Nocedal, 1989),
-and for an L1 penalty by its variant that keeps to an orthant (OWL-QN, Andrew and Gao, 2007). All begin with the same
-picture of how the activations vary together, so that units that mostly say the same do not slow the training down.
+Each column is minimized independently, with its own step size, by L-BFGS (Liu and Nocedal, 1989) or, for an L1 penalty,
+OWL-QN (Andrew and Gao, 2007). All columns share a preconditioner built from the second moments of the activations, so
+that correlated units do not slow convergence.
 
-The penalties and the tolerance mean what they mean in scikit-learn: ``C`` divides the penalty of the summed losses, the
-intercept is free, and a column has converged when no slope of its mean loss is steeper than the tolerance.
+The penalty and tolerance follow scikit-learn: ``C`` divides the penalty on the summed loss, the intercept is not
+penalized, and a column has converged when no component of its mean loss gradient exceeds the tolerance.
 """
 
 from __future__ import annotations
@@ -26,34 +26,33 @@ from replica.datasets.inspection.records import Array
 Penalty: TypeAlias = Literal["l1", "l2"]
 
 Rows: TypeAlias = Callable[[], Iterable[tuple[Array, Array]]]
-"""Goes through the data: activations (rows, units) and labels (rows, hypotheses), part by part."""
+"""Makes one pass over the data, yielding activations (rows, units) and labels (rows, hypotheses) per block."""
 
 MEMORY: Final = 12
-"""Steps that a column remembers."""
+"""L-BFGS history length."""
 
 PASSES_MAX: Final = 400
-"""Times that the data are read at most; a column that needs more is told as it is."""
+"""Maximum passes over the data; a column that needs more is reported as not converged."""
 
 SAMPLE_ROWS: Final = 20_000
-"""Rows that show how the activations vary together."""
+"""Sample size for the preconditioner."""
 
 DAMPING: Final = 0.05
-"""Of the largest variance, added to all: what hardly varies would be learnt first, and is mostly noise."""
+"""Fraction of the largest variance added to all, so that noisy low-variance directions are not fitted first."""
 
 UNITS_EXACT_MAX: Final = 2048
-"""Above so many units only their own variances are looked at: the time for more grows with the cube."""
+"""With more units the preconditioner is diagonal, since an eigendecomposition takes cubic time."""
 
 PRECISION: Final = 1e-6
-"""Of a loss, which is a sum of numbers of single precision."""
+"""Relative precision of a loss, which is summed from single-precision terms."""
 
 OVERSHOOT: Final = 0.8
-"""How steep a step may end upwards, as a share of how steep it began downwards."""
+"""Maximum upward slope at the end of a step, relative to its initial downward slope."""
 
-PROGRESS: Final = 1e-4
+ARMIJO: Final = 1e-4
 SHRINK: Final = 0.25
-STRIDE_MIN: Final = 1e-8
-"""The share of the progress that its slope promises which a step has to make; what becomes of one that does not, and
-when it is given up."""
+STEP_SIZE_MIN: Final = 1e-8
+"""Line search: a step that misses the `ARMIJO` decrease is scaled by `SHRINK`, and abandoned below this size."""
 
 
 @dataclass(slots=True)
@@ -64,11 +63,11 @@ class Weights:
     intercepts: Array
     converged: Array
     passes: int = 0
-    """How often the data were read."""
+    """The number of passes over the data."""
 
 
-class _Scale:
-    """How the activations vary together: an approximation of the curvature that all columns share."""
+class _Preconditioner:
+    """An approximate Hessian, shared by all columns, from the second moments of the activations."""
 
     def __init__(self, rows: Rows, exact: bool) -> None:
         seen, parts = 0, []
@@ -85,19 +84,19 @@ class _Scale:
             values = np.einsum("ij,ij->j", sample, sample, dtype=float) / seen
         self.values = np.maximum(values, 0)[:, None]
 
-    def divide(self, slopes: Array, spread: Array, penalty: float) -> Array:
-        """The slopes by the curvature; ``spread`` is how uncertain each column's answers are."""
-        curvature = (self.values + DAMPING * float(self.values.max())) * spread + penalty
+    def solve(self, gradients: Array, variance: Array, penalty: float) -> Array:
+        """Apply the inverse Hessian. ``variance`` is each column's mean p(1 - p)."""
+        curvature = (self.values + DAMPING * float(self.values.max())) * variance + penalty
         if self.vectors is None:
-            plain: Array = slopes / curvature
+            plain: Array = gradients / curvature
             return plain
-        turned: Array = self.vectors @ ((self.vectors.T @ slopes) / curvature)
-        return turned
+        next_direction: Array = self.vectors @ ((self.vectors.T @ gradients) / curvature)
+        return next_direction
 
 
 @dataclass(frozen=True, slots=True)
-class _Losses:
-    """What is minimised."""
+class _Objective:
+    """The penalized logistic loss."""
 
     rows: Rows
     wanted: Array
@@ -106,10 +105,10 @@ class _Losses:
     lasso: float
 
     def __call__(self, point: Array, columns: Array) -> tuple[Array, Array, Array]:
-        """Mean loss with its penalty, its slopes without that of L1, and how uncertain the answers are."""
+        """Return the penalized mean loss, its gradient without the L1 term, and the mean p(1 - p)."""
         coefficients, intercepts = point[:-1].astype(np.float32), point[-1].astype(np.float32)
-        loss, spread = np.zeros(len(columns)), np.zeros(len(columns))
-        slope = np.zeros(point.shape)
+        loss, variance = np.zeros(len(columns)), np.zeros(len(columns))
+        gradient = np.zeros(point.shape)
         wanted = self.wanted[columns]
         for activations, labels in self.rows():
             sign = labels[:, wanted].astype(np.float32)
@@ -124,60 +123,62 @@ class _Losses:
             total = 1 + wrong
             loss += np.log(total).sum(axis=0, dtype=float)
             wrong /= total
-            spread += (wrong * (1 - wrong)).sum(axis=0, dtype=float)
+            variance += (wrong * (1 - wrong)).sum(axis=0, dtype=float)
             wrong *= sign
-            slope[:-1] -= activations.T @ wrong
-            slope[-1] -= wrong.sum(axis=0, dtype=float)
-        slope /= self.count
-        slope[:-1] += self.ridge * point[:-1]
+            gradient[:-1] -= activations.T @ wrong
+            gradient[-1] -= wrong.sum(axis=0, dtype=float)
+        gradient /= self.count
+        gradient[:-1] += self.ridge * point[:-1]
         loss /= self.count
         loss += 0.5 * self.ridge * (point[:-1] ** 2).sum(axis=0) + self.lasso * np.abs(point[:-1]).sum(axis=0)
-        return loss, slope, np.maximum(spread / self.count, 1e-4)
+        return loss, gradient, np.maximum(variance / self.count, 1e-4)
 
-    def steepest(self, point: Array, slope: Array) -> Array:
-        """The slope, and where the L1 penalty has a corner, the least steep of those around it."""
+    def pseudo_gradient(self, point: Array, gradient: Array) -> Array:
+        """Return the gradient, or the minimum-norm subgradient where the L1 penalty is not differentiable."""
         if not self.lasso:
-            return slope
-        steep = slope.copy()
-        inner, at = slope[:-1], point[:-1]
+            return gradient
+        pseudo = gradient.copy()
+        inner, at = gradient[:-1], point[:-1]
         corner = np.sign(inner) * np.maximum(np.abs(inner) - self.lasso, 0)
-        steep[:-1] = np.where(at != 0, inner + self.lasso * np.sign(at), corner)
-        return steep
+        pseudo[:-1] = np.where(at != 0, inner + self.lasso * np.sign(at), corner)
+        return pseudo
 
 
-class _Past:
-    """The last steps of each column, and how its slopes changed with them."""
+class _History:
+    """The L-BFGS history of each column: recent steps and gradient changes."""
 
     def __init__(self, size: int, columns: int) -> None:
         self.steps = np.zeros((MEMORY, size, columns))
-        self.bends = np.zeros((MEMORY, size, columns))
+        self.gradient_changes = np.zeros((MEMORY, size, columns))
         self.inverse = np.zeros((MEMORY, columns))
 
-    def remember(self, moved: Array, bend: Array, better: Array) -> None:
-        """The steps of those columns that got better, where the slope grew on the way."""
-        curved = (moved * bend).sum(axis=0)
-        learnt = better & (curved > 1e-12 * (moved**2).sum(axis=0))
-        for held, latest in ((self.steps, moved), (self.bends, bend)):
-            held[:-1, :, learnt] = held[1:, :, learnt]
-            held[-1][:, learnt] = latest[:, learnt]
-        self.inverse[:-1, learnt] = self.inverse[1:, learnt]
-        self.inverse[-1, learnt] = 1 / curved[learnt]
+    def update(self, moved: Array, gradient_change: Array, improved: Array) -> None:
+        """Record the steps of the columns that improved and satisfy the curvature condition."""
+        curved = (moved * gradient_change).sum(axis=0)
+        accepted = improved & (curved > 1e-12 * (moved**2).sum(axis=0))
+        for held, latest in ((self.steps, moved), (self.gradient_changes, gradient_change)):
+            held[:-1, :, accepted] = held[1:, :, accepted]
+            held[-1][:, accepted] = latest[:, accepted]
+        self.inverse[:-1, accepted] = self.inverse[1:, accepted]
+        self.inverse[-1, accepted] = 1 / curved[accepted]
 
     def keep(self, columns: Array) -> None:
-        """Forget the others."""
-        self.steps, self.bends = self.steps[:, :, columns], self.bends[:, :, columns]
+        """Drop all other columns."""
+        self.steps, self.gradient_changes = self.steps[:, :, columns], self.gradient_changes[:, :, columns]
         self.inverse = self.inverse[:, columns]
 
-    def direction(self, steep: Array, divide: Callable[[Array], Array]) -> Array:
-        """Where L-BFGS goes from here: the two loops over what is remembered, for all columns at once."""
-        vector = steep.copy()
-        shares = np.zeros(self.inverse.shape)
+    def direction(self, pseudo: Array, solve: Callable[[Array], Array]) -> Array:
+        """Return the search direction of every column, by the two-loop recursion."""
+        vector = pseudo.copy()
+        alphas = np.zeros(self.inverse.shape)
         for age in reversed(range(MEMORY)):
-            shares[age] = self.inverse[age] * (self.steps[age] * vector).sum(axis=0)
-            vector -= shares[age] * self.bends[age]
-        vector = divide(vector)
+            alphas[age] = self.inverse[age] * (self.steps[age] * vector).sum(axis=0)
+            vector -= alphas[age] * self.gradient_changes[age]
+        vector = solve(vector)
         for age in range(MEMORY):
-            vector += (shares[age] - self.inverse[age] * (self.bends[age] * vector).sum(axis=0)) * self.steps[age]
+            vector += (
+                alphas[age] - self.inverse[age] * (self.gradient_changes[age] * vector).sum(axis=0)
+            ) * self.steps[age]
         return -vector
 
 
@@ -186,65 +187,75 @@ def train(
 ) -> Weights:
     """Train until every column has converged.
 
-    All weights begin at zero, also where fewer rows have been learnt before: what was learnt from those is too sure of
-    itself, and takes longer to put right than to learn anew.
+    Weights always start at zero. Those fitted on fewer rows are overconfident, so a warm start converges more slowly.
 
     Args:
-        wanted: which of the labels' columns to learn.
-        count: how many rows there are.
-        strength: of the penalty of the mean loss, ``1 / (C rows)``.
+        rows: The training data.
+        units: The number of features.
+        wanted: The label columns to fit.
+        count: The number of rows.
+        penalty: ``l1`` or ``l2``.
+        strength: The weight of the penalty on the mean loss, ``1 / (C rows)``.
+        tolerance: The largest gradient component at convergence.
     """
-    scale = _Scale(rows, exact=penalty == "l2")
+    preconditioner = _Preconditioner(rows, exact=penalty == "l2")
     ridge, lasso = (0.0, strength) if penalty == "l1" else (strength, 0.0)
-    losses = _Losses(rows, wanted, count, ridge, lasso)
+    objective = _Objective(rows, wanted, count, ridge, lasso)
     point = np.zeros((units + 1, len(wanted)))
     converged = np.zeros(len(wanted), np.bool_)
-    # What follows is about the columns that are still on their way, in their order.
+    # The arrays below cover only the pending columns, in order.
     pending = np.arange(len(wanted))
-    here = point.copy()
-    past = _Past(*here.shape)
-    loss, slope, spread = losses(here, pending)
-    steep = losses.steepest(here, slope)
-    direction = -scale.divide(steep, spread, ridge)
-    stride = np.ones(len(pending))
+    current = point.copy()
+    history = _History(*current.shape)
+    loss, gradient, variance = objective(current, pending)
+    pseudo = objective.pseudo_gradient(current, gradient)
+    direction = -preconditioner.solve(pseudo, variance, ridge)
+    step_size = np.ones(len(pending))
     passes = 1
     while True:
-        done = np.abs(steep).max(axis=0) <= tolerance
-        # A stride that has become nothing: the numbers are not precise enough to get any further.
-        stuck = stride < STRIDE_MIN
+        done = np.abs(pseudo).max(axis=0) <= tolerance
+        # A vanishing step size means that rounding error prevents further progress.
+        stuck = step_size < STEP_SIZE_MIN
         if (done | stuck).any():
-            point[:, pending] = here
+            point[:, pending] = current
             converged[pending[done]] = True
             kept = ~(done | stuck)
-            pending, loss, spread, stride = pending[kept], loss[kept], spread[kept], stride[kept]
-            here, slope, steep, direction = here[:, kept], slope[:, kept], steep[:, kept], direction[:, kept]
-            past.keep(kept)
+            pending, loss, variance, step_size = pending[kept], loss[kept], variance[kept], step_size[kept]
+            current, gradient, pseudo, direction = (
+                current[:, kept],
+                gradient[:, kept],
+                pseudo[:, kept],
+                direction[:, kept],
+            )
+            history.keep(kept)
         if not len(pending) or passes >= PASSES_MAX:
             break
         if lasso:
-            # Only weights that the penalty lets go move, and one that would change its sign stops at zero.
-            direction = np.where(direction * steep < 0, direction, 0.0)
-        trial = here + stride * direction
+            # Stay in the orthant: a weight that would change its sign stops at zero.
+            direction = np.where(direction * pseudo < 0, direction, 0.0)
+        trial = current + step_size * direction
         if lasso:
-            sign = np.where(here[:-1] != 0, np.sign(here[:-1]), -np.sign(steep[:-1]))
+            sign = np.where(current[:-1] != 0, np.sign(current[:-1]), -np.sign(pseudo[:-1]))
             trial[:-1] = np.where(np.sign(trial[:-1]) == sign, trial[:-1], 0.0)
-        moved = trial - here
-        found, new, uncertain = losses(trial, pending)
+        moved = trial - current
+        trial_loss, trial_gradient, trial_variance = objective(trial, pending)
         passes += 1
-        promised = (steep * moved).sum(axis=0)
-        # Near the end the losses' digits no longer tell which is smaller; the slope at the end of the step still does
-        # (Hager and Zhang, 2005).
-        beyond = (losses.steepest(trial, new) * moved).sum(axis=0)
-        better = (found <= loss + PROGRESS * promised) | (
-            (found <= loss + PRECISION * np.abs(loss)) & (beyond <= -OVERSHOOT * promised)
+        expected_change = (pseudo * moved).sum(axis=0)
+        # Near the optimum, rounding hides the decrease in loss, so test the slope at the end of the step instead (Hager
+        # and Zhang, 2005).
+        end_slope = (objective.pseudo_gradient(trial, trial_gradient) * moved).sum(axis=0)
+        improved = (trial_loss <= loss + ARMIJO * expected_change) | (
+            (trial_loss <= loss + PRECISION * np.abs(loss)) & (end_slope <= -OVERSHOOT * expected_change)
         )
-        past.remember(moved, new - slope, better)
-        stride = np.where(better, 1.0, stride * SHRINK)
-        here[:, better], slope[:, better] = trial[:, better], new[:, better]
-        loss, spread = np.where(better, found, loss), np.where(better, uncertain, spread)
-        steep = losses.steepest(here, slope)
-        # A column whose step was too long tries a shorter one the same way, while the others go on.
-        turned = past.direction(steep, functools.partial(scale.divide, spread=spread, penalty=ridge))
-        direction = np.where(better, turned, direction)
-    point[:, pending] = here
+        history.update(moved, trial_gradient - gradient, improved)
+        step_size = np.where(improved, 1.0, step_size * SHRINK)
+        current[:, improved], gradient[:, improved] = trial[:, improved], trial_gradient[:, improved]
+        loss, variance = np.where(improved, trial_loss, loss), np.where(improved, trial_variance, variance)
+        pseudo = objective.pseudo_gradient(current, gradient)
+        # A column whose step failed backtracks along the same direction, while the others advance.
+        next_direction = history.direction(
+            pseudo, functools.partial(preconditioner.solve, variance=variance, penalty=ridge)
+        )
+        direction = np.where(improved, next_direction, direction)
+    point[:, pending] = current
     return Weights(point[:-1], point[-1], converged, passes)

@@ -1,6 +1,6 @@
-"""Findings as a page that needs nothing beside itself: the strongest pairs, and units by hypotheses as pictures.
+"""Self-contained HTML report of an inspection: the strongest findings, top examples and heat maps.
 
-Everything that a user named is escaped, in the page and in its pictures, and there is no script in it.
+All user-provided names are escaped, and the report contains no scripts.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from replica.datasets.inspection.top_examples import Example
 from replica.output import html_text
 
 LINES: Final = 20
-"""Pairs in a table of the strongest."""
+"""Findings per table of the strongest."""
 
 ROWS_MAX: Final = 200
-"""Hypotheses in a picture: those with the strongest scores."""
+"""Maximum number of hypotheses in a heat map."""
 
 NAME_CHARACTERS_MAX: Final = 60
-"""Of a hypothesis beside its row; the whole name shows under the pointer."""
+"""Longer row labels are truncated; the tooltip has the full name."""
 
 LEFT, ROW, WIDTH = 330, 14, 1024
-"""Of a picture, in pixels: the names' column, a hypothesis, all units."""
+"""Heat map dimensions in pixels: label column width, row height and plot width."""
 
 AXIS: Final = 44
 """Pixels below a heat map for the unit axis and the colour scale."""
@@ -55,12 +55,12 @@ def render_report(
     examples: Mapping[Finding, Sequence[Example]] | None = None,
     confidence: float,
 ) -> str:
-    """The whole page. ``read`` says how much was; ``strongest`` has the pairs to be listed, by measure."""
+    """Return the HTML. ``read`` states how many records were read; ``strongest`` has the findings per measure."""
     parts = [
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>",
         f"<title>{html_text(title)}</title><style>{STYLE}</style><h1>{html_text(title)}</h1>",
         f"<p>{read}. Intervals hold with {confidence:.0%} confidence.",
-        f"Of the pairs listed no more than {1 - confidence:.0%} are false on average.</p>",
+        f"The false discovery rate of the listed pairs is at most {1 - confidence:.0%}.</p>",
     ]
     by_name = {(sheet.model, sheet.layer, sheet.measure): sheet for sheet in sheets}
     for measure, lines in strongest.items():
@@ -69,7 +69,7 @@ def render_report(
         parts.append(_table(heading, lines, by_name, hypotheses))
     if examples:
         parts.append(_examples(examples))
-    parts += [_picture(sheet, hypotheses) for sheet in sheets if not sheet.metric]
+    parts += [_heat_map(sheet, hypotheses) for sheet in sheets if not sheet.metric]
     for measure in strongest:
         lines = [
             sheet.line(hypotheses, 0, column)
@@ -89,9 +89,9 @@ def _number(value: float | None) -> str:
 def _table(
     heading: str, lines: list[Finding], sheets: Mapping[tuple[str, str, str], Sheet], hypotheses: tuple[str, ...]
 ) -> str:
-    """Findings of one measure. A probe's score is named, and stands beside its baselines."""
+    """Render the findings of one measure. A probe's score is shown beside its baselines."""
     if not lines:
-        return f"<h2>{html_text(heading)}</h2><p>None can be believed.</p>"
+        return f"<h2>{html_text(heading)}</h2><p>No significant findings.</p>"
     first = sheets[lines[0].model, lines[0].layer, lines[0].measure]
     names = ["model", "layer", "units" if first.metric else "unit", "hypothesis", first.metric or first.measure]
     names += ["interval", *(f"baseline: {each}" for each in first.baselines)]
@@ -141,8 +141,8 @@ def _examples(examples: Mapping[Finding, Sequence[Example]]) -> str:
     return "".join(parts)
 
 
-def _picture(sheet: Sheet, hypotheses: tuple[str, ...]) -> str:
-    """Units from left to right, hypotheses from top to bottom; the stronger the pair, the darker."""
+def _heat_map(sheet: Sheet, hypotheses: tuple[str, ...]) -> str:
+    """Render units (columns) by hypotheses (rows); stronger scores are darker."""
     scores = np.nan_to_num(sheet.score.T, posinf=0.0, neginf=0.0)
     strongest = np.abs(scores).max(axis=1)
     scored = np.flatnonzero(np.isfinite(sheet.score).any(axis=0))
@@ -203,7 +203,7 @@ def _short(name: str) -> str:
 
 
 def _colours(scores: Array) -> Array:
-    """From -1 (blue) over 0 (white) to 1 (red), as bytes."""
+    """Map scores from -1 (blue) through 0 (white) to 1 (red) to RGB bytes."""
     strength = np.abs(scores)[..., None]
     full = np.where(scores[..., None] < 0, np.array([5, 48, 97]), np.array([140, 10, 30]))
     found: Array = (255 + strength * (full - 255)).astype(np.uint8)
@@ -211,7 +211,7 @@ def _colours(scores: Array) -> Array:
 
 
 def _png(pixels: Array) -> bytes:
-    """An image of (height, width, 3) bytes in the format of PNG (ISO/IEC 15948): three chunks are all that it needs."""
+    """Encode (height, width, 3) bytes as a minimal PNG (ISO/IEC 15948)."""
     height, width, _ = pixels.shape
     lines = np.zeros((height, 1 + 3 * width), np.uint8)
     lines[:, 1:] = pixels.reshape(height, -1)

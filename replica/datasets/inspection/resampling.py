@@ -1,12 +1,12 @@
-"""How sure a score is, when symbols depend on each other and somebody looks again and again.
+"""Confidence intervals and multiple-testing corrections for inspection scores.
 
-Symbols of a record are no independent observations: records are. So what is summed is summed in buckets of whole
-records, and the interval of any score of such sums comes from leaving out one bucket after the other (the jackknife of
-Quenouille and Tukey, with groups deleted). It holds for every smooth score, whatever the dependence within a record.
+Records are independent, but the symbols within one are not. Statistics are therefore summed in buckets of whole
+records, and intervals come from the delete-a-group jackknife (Quenouille, Tukey). This is valid for any smooth score,
+whatever the dependence within a record.
 
-An inspection that ends as soon as an interval is narrow looks at it several times, and each look is a chance to be
-wrong. How many there can be is known beforehand, and each gets its share of the permitted error (Bonferroni), so that
-with the stated confidence *all* intervals of a score hold, the last one whichever look that was.
+Early stopping examines an interval several times. The number of interim analyses is known in advance, and the error
+rate is split among them (Bonferroni), so that *all* intervals of a score hold jointly at the stated confidence,
+whichever is the last.
 """
 
 from __future__ import annotations
@@ -21,110 +21,107 @@ from scipy import special, stats
 from replica.datasets.inspection.records import Array
 
 BUCKETS: Final = 64
-"""Parts that records are summed in: enough to know how much they differ, few enough to hold a sum a pair of each."""
+"""Jackknife groups: enough to estimate the variance, few enough to keep a sum per unit and hypothesis in each."""
 
 RECORDS_MIN: Final = 30
-"""Of fewer records with a label, or without it, no interval is told: it is everything that is possible."""
+"""With fewer positive or negative records, the interval is the score's whole range."""
 
 
 @dataclass(frozen=True, slots=True)
 class AnalysisSchedule:
-    """After how many blocks the scores are looked at, and how sure each look has to be."""
+    """The block counts after which scores are computed, and the overall confidence level."""
 
-    after: tuple[int, ...]
+    block_counts: tuple[int, ...]
     confidence: float
 
     @classmethod
     def doubling(cls, blocks: int, first: int, confidence: float) -> AnalysisSchedule:
-        """After ``first`` blocks, twice as many, and so on until all."""
-        after = []
+        """Schedule analyses after ``first`` blocks, at every doubling, and at the end."""
+        block_counts = []
         count = first
         while count < blocks:
-            after.append(count)
+            block_counts.append(count)
             count *= 2
-        return cls((*after, blocks), confidence)
+        return cls((*block_counts, blocks), confidence)
 
     @property
     def error(self) -> float:
-        """How often an interval of one look may be wrong."""
-        return (1 - self.confidence) / len(self.after)
+        """The significance level of one analysis."""
+        return (1 - self.confidence) / len(self.block_counts)
 
 
 def bucket_edges(lengths: Array, buckets: int = BUCKETS) -> Array:
-    """Where the rows of each bucket begin, and where the last ones end: whole records, as evenly as they go."""
+    """Return the row offsets that split whole records evenly into buckets."""
     records = np.arange(buckets + 1) * len(lengths) // buckets
     borders: Array = np.concatenate([[0], np.cumsum(lengths)])[records]
     return borders
 
 
-def without_each(sums: Array) -> Array:
-    """The sum over all buckets but one, for each that holds anything."""
+def leave_one_out(sums: Array) -> Array:
+    """Return, for each bucket, the sum over all other buckets."""
     rest: Array = sums.sum(axis=0) - sums
     return rest
 
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """Scores with what is known about them: ``error`` is the standard error, and ``freedom`` how well that is known."""
+    """Scores with their jackknife standard error and bias."""
 
     score: Array
     error: Array
     bias: Array
-    freedom: int
+    degrees_of_freedom: int
 
-    def reach(self, error_allowed: float) -> float:
-        """How many standard errors an interval reaches to either side that is wrong so often."""
-        return float(special.stdtrit(self.freedom, 1 - error_allowed / 2))
+    def critical_value(self, alpha: float) -> float:
+        """Return the two-sided critical value of Student's t distribution."""
+        return float(special.stdtrit(self.degrees_of_freedom, 1 - alpha / 2))
 
-    def half(self, error_allowed: float) -> Array:
-        """The same as half the width of the interval."""
-        return self.reach(error_allowed) * self.error
+    def half_width(self, alpha: float) -> Array:
+        """Return the half-width of the confidence interval."""
+        return self.critical_value(alpha) * self.error
 
-    def chance(self, of: float = 0.0) -> Array:
-        """How probable a score this far from a value, on either side, would be if that were the truth."""
+    def p_value(self, null_value: float = 0.0) -> Array:
+        """Return the two-sided p-value for the hypothesis that the true score is ``null_value``."""
         with np.errstate(divide="ignore", invalid="ignore"):
-            distance = np.abs(self.score - of) / self.error
-        # No difference and no error: nothing speaks against that value.
+            distance = np.abs(self.score - null_value) / self.error
+        # 0 / 0 is no evidence against the null value.
         distance = np.where(np.isnan(distance), 0.0, distance)
-        chance: Array = 2 * special.stdtr(self.freedom, -distance)
-        return chance
+        p_value: Array = 2 * special.stdtr(self.degrees_of_freedom, -distance)
+        return p_value
 
 
 def jackknife(score: Callable[..., Array], filled: Array, *sums: Array) -> Estimate:
-    """The score of the whole sums, and how much it moves when a bucket is left out.
+    """Estimate a score with its standard error and bias, by leaving out one bucket at a time.
 
     Args:
-        score: of sums, with any dimensions before those of a score.
-        filled: which buckets hold anything.
-        sums: arrays whose first dimension is the buckets.
+        score: A function of the sums that broadcasts over leading dimensions.
+        filled: Boolean mask of the non-empty buckets.
+        sums: Arrays whose first dimension is the buckets.
     """
     count = int(filled.sum())
     whole = score(*(each.sum(axis=0) for each in sums))
     if count < 2:
         return Estimate(whole, np.full(whole.shape, np.inf), np.zeros(whole.shape), 1)
-    parts = score(*(without_each(each[filled]) for each in sums))
+    parts = score(*(leave_one_out(each[filled]) for each in sums))
     mean = parts.mean(axis=0)
     error = np.sqrt((count - 1) / count * ((parts - mean) ** 2).sum(axis=0))
     return Estimate(whole, error, (count - 1) * (mean - whole), count - 1)
 
 
-def discoveries(chances: Array, rate: float) -> Array:
-    """Which of many findings to believe, so that of those no more than ``rate`` are false on average.
+def discoveries(p_values: Array, rate: float) -> Array:
+    """Return which p-values are significant at a false discovery rate of ``rate``.
 
-    That of Benjamini and Yekutieli (2001), which holds however scores depend on each other: those of one network do.
+    Uses Benjamini and Yekutieli (2001), which is valid under any dependence, as between the scores of one network.
     """
-    found = np.zeros(chances.shape, np.bool_)
-    known = ~np.isnan(chances)
+    found = np.zeros(p_values.shape, np.bool_)
+    known = ~np.isnan(p_values)
     if known.any():
-        found[known] = stats.false_discovery_control(np.clip(chances[known], 0, 1), method="by") <= rate
+        found[known] = stats.false_discovery_control(np.clip(p_values[known], 0, 1), method="by") <= rate
     return found
 
 
-def too_rare_to_wait_for(records: Array, read: int, all_: int, error: float) -> Array:
-    """Of what was seen in so few records that all of them will hardly have `RECORDS_MIN`: waiting for it is in vain.
-
-    How many there may be is the upper bound of Poisson's distribution for how many there were.
-    """
+def too_rare_to_wait_for(records: Array, read: int, total: int, error: float) -> Array:
+    """Return which labels are unlikely to reach `RECORDS_MIN` in the whole data, by a Poisson upper bound."""
     most: Array = special.chdtri(2 * (records + 1), error) / 2
-    found: Array = (records < RECORDS_MIN) & (most * all_ / read < RECORDS_MIN)
+    found: Array = (records < RECORDS_MIN) & (most * total / read < RECORDS_MIN)
     return found

@@ -1,4 +1,4 @@
-"""The scores of one measure on one layer, and a line of the table that they are read as."""
+"""Inspection result types: `Sheet`, the score matrix of one measure on one layer, and `Finding`, one entry of it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from replica.datasets.inspection.records import Array
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """A line of the table."""
+    """The score of one unit, or group of units, for one hypothesis and measure."""
 
     model: str
     layer: str
@@ -21,12 +21,12 @@ class Finding(msgspec.Struct, frozen=True):
     hypothesis: str
     measure: str
     score: float | None
-    """None where there is none: a unit that never changes, a label that is never given."""
+    """None if undefined, as for a constant unit or label."""
     low: float | None
     high: float | None
-    """The interval of the score; None where it has no end."""
+    """The bounds of the confidence interval; None if unbounded."""
     believed: bool
-    """It is among those of which no more than the stated share is false."""
+    """True if the finding is statistically significant, with the false discovery rate controlled."""
 
 
 def _finite(number: Any) -> float | None:
@@ -46,16 +46,16 @@ class Sheet:
     high: Array
     believed: Array
     strength: Array
-    """What the strongest are found by: of a unit its score, of a probe the share of a guess's errors that it avoids."""
+    """The ranking key: a unit's score, or the fraction of the best baseline's errors that a probe avoids."""
     guess: bool = False
-    """A baseline: what it says is about the labels alone."""
+    """True for a baseline, which depends on the labels alone."""
     metric: str = ""
-    """What a probe's score is, such as ``accuracy``; empty for the measures of single units."""
+    """A probe's metric, such as ``accuracy``; empty for single-unit measures."""
     baselines: tuple[str, ...] = ()
     """The measures of the sheets that a probe has to beat."""
 
     def line(self, hypotheses: tuple[str, ...], unit: int, column: int) -> Finding:
-        """One of its pairs."""
+        """Return the finding for one unit and hypothesis."""
         return Finding(
             self.model,
             self.layer,

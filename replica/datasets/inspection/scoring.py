@@ -25,40 +25,40 @@ def applies(measure: AnyMeasure, columns: Columns) -> Array:
 
 @dataclass(slots=True)
 class MeasureScores:
-    """A measure on a layer: its scores so far, by the name of a sheet, and the hypotheses that are still open."""
+    """The scores so far of one measure on one layer, by sheet name, and the mask of pending hypotheses."""
 
     measure: AnyMeasure
     group: str
     pending: Array
     view: View | None = None
-    probing: LogisticProbeTrainer | LinearProbeTrainer | None = None
+    trainer: LogisticProbeTrainer | LinearProbeTrainer | None = None
     sheets: dict[str, Scores] = field(default_factory=dict)
 
     @property
     def strength(self) -> Array:
         """See `Sheet.strength`."""
-        mine, *guesses = (scores.score for scores in self.sheets.values())
-        if not guesses:
-            return mine
-        best = np.fmax.reduce(guesses)
+        score, *baselines = (scores.score for scores in self.sheets.values())
+        if not baselines:
+            return score
+        best = np.fmax.reduce(baselines)
         with np.errstate(divide="ignore", invalid="ignore"):
-            found: Array = np.clip((mine - best) / (1 - best), 0, 1)
+            found: Array = np.clip((score - best) / (1 - best), 0, 1)
         return found
 
-    def take(self, found: Mapping[str, Scores], chosen: Array, precision: float, rare: Array) -> None:
-        """New scores of the chosen hypotheses; those whose intervals are narrow are done."""
+    def update(self, found: Mapping[str, Scores], chosen: Array, precision: float, rare: Array) -> None:
+        """Store new scores for the chosen hypotheses, and finish those whose intervals are narrow enough."""
         for name, scores in found.items():
             whole = self.sheets.setdefault(
                 name, Scores(*(np.full((len(scores.score), len(self.pending)), np.nan) for _ in Scores.__slots__))
             )
             for each in Scores.__slots__:
                 getattr(whole, each)[:, chosen] = getattr(scores, each)
-        # The guesses know the labels alone, and are as narrow as they get when the measure itself is.
+        # Only the measure's own interval counts; the baselines depend on the labels alone.
         scores = next(iter(found.values()))
         narrow = scores.high - scores.low <= 2 * precision
-        # A unit that never changes has no score, and more records are not what it lacks.
-        still = np.isnan(scores.score) & ~rare[chosen]
-        self.pending[chosen[(narrow | still).all(axis=0)]] = False
+        # A constant unit has no score, and more records would not help.
+        constant = np.isnan(scores.score) & ~rare[chosen]
+        self.pending[chosen[(narrow | constant).all(axis=0)]] = False
 
 
 class LayerScores:
@@ -69,58 +69,60 @@ class LayerScores:
         self.columns = columns
         self.units = units
         self.sums: dict[View, Sums] = {}
-        self.asked: list[MeasureScores] = []
+        self.measures: list[MeasureScores] = []
         self.parts: list[BlockData] = []
-        self.given, self.spared = np.zeros(count), np.zeros(count)
+        self.positive_records, self.negative_records = np.zeros(count), np.zeros(count)
         for measure in measures:
             if isinstance(measure, LogisticProbe | LinearProbe):
                 for group, chosen in group_columns(measure.groups, units).items():
-                    probing = (
+                    trainer = (
                         LogisticProbeTrainer(measure, chosen, units, columns, merged=merged)
                         if isinstance(measure, LogisticProbe)
                         else LinearProbeTrainer(measure, chosen, count)
                     )
-                    self.asked.append(MeasureScores(measure, group, applies(measure, columns), probing=probing))
+                    self.measures.append(MeasureScores(measure, group, applies(measure, columns), trainer=trainer))
             else:
                 self.sums.setdefault(measure.view, Sums(measure.view, units, count))
-                self.asked.append(MeasureScores(measure, "", applies(measure, columns), view=measure.view))
+                self.measures.append(MeasureScores(measure, "", applies(measure, columns), view=measure.view))
 
     def add(self, activations: Array, labels: Array, lengths: Array) -> None:
         """Add the rows of another block."""
         begins = np.cumsum(lengths) - lengths
-        self.given += np.logical_or.reduceat(labels, begins).sum(axis=0)
-        self.spared += np.logical_or.reduceat(labels == 0, begins).sum(axis=0)
+        self.positive_records += np.logical_or.reduceat(labels, begins).sum(axis=0)
+        self.negative_records += np.logical_or.reduceat(labels == 0, begins).sum(axis=0)
         # Numeric labels are centred on their median: they are rare if few records differ from it.
-        self.spared = np.where(self.columns.kinds == "numeric", self.given, self.spared)
+        self.negative_records = np.where(self.columns.kinds == "numeric", self.positive_records, self.negative_records)
         for column, classes in self.columns.classes.items():
-            self.given[column] = self.spared[column] = np.sort(self.given[classes])[-2]
+            self.positive_records[column] = self.negative_records[column] = np.sort(self.positive_records[classes])[-2]
         for view, sums in self.sums.items():
-            wanted = [each.pending for each in self.asked if each.view == view]
+            wanted = [each.pending for each in self.measures if each.view == view]
             if (pending := np.flatnonzero(np.logical_or.reduce(wanted))).size:
                 sums.add(
                     activations, labels if len(pending) == labels.shape[1] else labels[:, pending], lengths, pending
                 )
-        if any(each.probing is not None and each.pending.any() for each in self.asked):
+        if any(each.trainer is not None and each.pending.any() for each in self.measures):
             self.parts.append((activations, labels, lengths))
 
-    def look(self, schedule: AnalysisSchedule, read: int, every: int) -> None:
-        """Score what is open."""
-        rare = is_rare(self.given, self.spared)
-        lost = too_rare_to_wait_for(np.minimum(self.given, self.spared), read, every, schedule.error)
-        for each in self.asked:
+    def update_scores(self, schedule: AnalysisSchedule, read: int, total: int) -> None:
+        """Score the pending hypotheses after ``read`` of ``total`` records."""
+        rare = is_rare(self.positive_records, self.negative_records)
+        abandoned = too_rare_to_wait_for(
+            np.minimum(self.positive_records, self.negative_records), read, total, schedule.error
+        )
+        for each in self.measures:
             if not (chosen := np.flatnonzero(each.pending)).size:
                 continue
             measure = each.measure
-            if each.probing is not None:
-                each.probing.learn(self.parts, chosen, read / every)
-                found = each.probing.judge(self.parts, chosen, schedule, complete=read == every)
+            if each.trainer is not None:
+                each.trainer.fit(self.parts, chosen, read / total)
+                found = each.trainer.evaluate(self.parts, chosen, schedule, complete=read == total)
             else:
                 assert not isinstance(measure, LogisticProbe | LinearProbe)
                 found = {measure.name: self.sums[measure.view].scores(measure, schedule, rare, chosen)}
-            each.take(found, chosen, measure.precision, rare)
-            each.pending &= ~lost
+            each.update(found, chosen, measure.precision, rare)
+            each.pending &= ~abandoned
 
     @property
     def done(self) -> bool:
-        """Every interval is narrow enough."""
-        return not any(each.pending.any() for each in self.asked)
+        """True if no hypothesis is pending."""
+        return not any(each.pending.any() for each in self.measures)

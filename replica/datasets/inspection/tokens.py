@@ -1,4 +1,4 @@
-"""Tokenizers: which characters of a text each position of a model's output stands for.
+"""Tokenizer adapter: maps each position of a model's output to the characters that it covers.
 
 A transformer has one position per token, plus special tokens and padding. Hypotheses label characters (or the elements
 of a list of words). The tokenizer's offsets connect the two. Positions that cover no character are masked.
@@ -46,9 +46,9 @@ class Tokenizer:
             text to its tokens, as ``(start, end)`` offsets (None for a special token) or as substrings.
         pool: combine the pieces of each word into one row.
         overlap: when a yes/no hypothesis holds for a token: if it holds for ``any`` of its characters, for ``all``, or
-            for the ``first``. ``exact`` refuses a token whose characters disagree.
+            for the ``first``. ``exact`` rejects a token whose characters disagree.
         max_tokens: truncate longer texts. The default is the truncation that a ``tokenizers.Tokenizer`` has enabled.
-        limit: refuse texts that have more tokens than this.
+        limit: reject texts that have more tokens than this.
         padding_side: where the model's own code pads. The default is the tokenizer's setting, or else ``right``.
     """
 
@@ -68,9 +68,9 @@ class Tokenizer:
             ("padding_side", padding_side, (None, "left", "right")),
         ):
             if value not in allowed:
-                raise InspectionError(f"{name} is one of {allowed}, not {value!r}")
+                raise InspectionError(f"{name} must be one of {allowed}, not {value!r}")
         if max_tokens is not None and max_tokens < 1:
-            raise InspectionError(f"max_tokens is at least 1, not {max_tokens}")
+            raise InspectionError(f"max_tokens must be at least 1, not {max_tokens}")
         self.pool, self.overlap, self._max_tokens, self._limit = pool, overlap, max_tokens, limit
         self._source = source
         self._backend: Any = None
@@ -136,7 +136,7 @@ class Tokenizer:
         return {"input_ids": ids, "attention_mask": mask.astype(np.int64)}
 
     def check(self, records: Sequence[Any], encoded: Any) -> None:
-        """Refuse token ids, made by the caller's ``encode``, that are not this tokenizer's."""
+        """Reject token ids, made by the caller's ``encode``, that are not this tokenizer's."""
         ids = encoded.get("input_ids") if hasattr(encoded, "get") else None
         if ids is None or self._backend is None:
             return
@@ -175,7 +175,7 @@ class Tokenizer:
                     )
                 span = start, (end := start + len(piece))
             elif piece is not None and not (np.shape(piece) == (2,) and 0 <= piece[0] <= piece[1] <= len(record)):
-                raise WrongShape(f"the tokenizer returned {piece!r:.40}, which is no (start, end) of {record!r:.80}")
+                raise WrongShape(f"the tokenizer returned {piece!r:.40}, not a (start, end) span of {record!r:.80}")
             spans.append(span)
         spans = spans[: self._max_tokens]
         # Words are separated by white space.

@@ -18,7 +18,7 @@ CONTEXT: Final = 24
 """Rows kept on either side of the peak."""
 
 EXCERPT_CHARACTERS_MAX: Final = 200
-"""Of a record that a layer has a single row for."""
+"""Excerpt length for a layer with one row per record."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Verification of a finding by ablation: does the model use these units more than it uses random ones?
+"""Verifies a finding by ablation, comparing the effect of its units with that of random units.
 
 A high score shows that units carry information, not that the output depends on them. `verify` holds the units at a
 constant, measures the effect on the output, and repeats that with random sets of as many other units of the layer.
@@ -68,8 +68,10 @@ def verify(
     """Ablate units, and compare the effect with that of random units.
 
     Args:
+        model: a model that supports ablation.
+        data: the records to sample from.
         units: findings of one layer, such as `Findings.top_units` returns, or unit numbers.
-        hypotheses: those that were inspected. The effect is then how much of the findings' hypothesis leaves the
+        hypotheses: those that were inspected. The effect is then how much of the hypothesis is removed from the
             output: the drop in the distance between the mean outputs where it holds and where it does not (for a
             numeric hypothesis, in the length of the output's slope).
         layer: needed with unit numbers, if the model has several layers.
@@ -79,6 +81,7 @@ def verify(
         replacement: the constant that an ablated unit is held at: its mean over the sample, or zero.
         draws: the number of random sets, all different. A small layer may have fewer.
         sample: the number of records, drawn at random. The model runs ``draws + 3`` times on them.
+        seed: seeds the sample and the random sets.
     """
     ablate = getattr(model, "ablate", None)
     if ablate is None:
@@ -87,7 +90,7 @@ def verify(
             "or give Model(..., ablate=function)"
         )
     if replacement not in get_args(Replacement) or draws < 1 or sample < 1:
-        raise InspectionError("replacement is 'mean' or 'zero', and draws and sample are at least 1")
+        raise InspectionError("replacement must be 'mean' or 'zero', and draws and sample at least 1")
     if replacement == "mean" and model.behaviour != "activation":
         raise InspectionError("the mean of a unit needs a model with behaviour='activation'; or use replacement='zero'")
     if metric is not None and hypotheses is not None:
@@ -98,7 +101,7 @@ def verify(
     layers = model.activations(block)
     named = {each.layer for each in findings} | ({layer} if layer is not None else set()) or set(layers)
     if len(named) != 1:
-        raise InspectionError(f"the units are to be of one layer, not of {sorted(named)!r:.400}: choose with layer=")
+        raise InspectionError(f"the units must be in one layer, not in {sorted(named)!r:.400}: choose with layer=")
     (name,) = named
     if name not in layers:
         resolve([name], layers, model.name)
@@ -108,13 +111,13 @@ def verify(
     batches = list(model.batches(block))
 
     def outputs(ablated: Array) -> Iterable[Array]:
-        return (np.asarray(ablate(block.records[some], name, ablated, values[ablated])) for some, _ in batches)
+        return (np.asarray(ablate(block.records[batch], name, ablated, values[ablated])) for batch, _ in batches)
 
     if metric is not None:
 
         def score(ablated: Array) -> float:
             pairs = zip(outputs(ablated), batches, strict=True)
-            scores = [np.ravel(metric(output, block.places[some])) for output, (some, _) in pairs]
+            scores = [np.ravel(metric(output, block.places[batch])) for output, (batch, _) in pairs]
             return float(np.concatenate(scores).mean())
 
         baseline = score(chosen[:0])
@@ -172,27 +175,27 @@ def _unit_numbers(given: list[Any], width: int) -> Array:
 def _random_sets(others: Array, size: int, draws: int, seed: int) -> list[Array]:
     if math.comb(len(others), size) <= draws:
         return [np.array(each) for each in itertools.combinations(others, size)]
-    draw = np.random.default_rng(seed)
+    rng = np.random.default_rng(seed)
     found: dict[bytes, Array] = {}
     while len(found) < draws:
-        units = np.sort(draw.choice(others, size, replace=False))
+        units = np.sort(rng.choice(others, size, replace=False))
         found[units.tobytes()] = units
     return list(found.values())
 
 
 def _contrast(hypotheses: Any, wanted: set[str], model: Model, grid: Grid, block: Block) -> Array:
     """Return the weights (rows, hypotheses) whose product with the output is its regression slope on each label."""
-    asked = [each for each in as_hypotheses(hypotheses) if not wanted or wanted & set(each.names)]
-    if not asked:
+    selected = [each for each in as_hypotheses(hypotheses) if not wanted or wanted & set(each.names)]
+    if not selected:
         raise WrongShape(f"the hypotheses do not include those of the findings, {sorted(wanted)}")
     found = []
-    for each in asked:
-        labels, theirs = each.labels(block, tokenized=grid == (TOKENS,))
-        if grid == () and theirs != ():
+    for each in selected:
+        labels, label_grid = each.labels(block, tokenized=grid == (TOKENS,))
+        if grid == () and label_grid != ():
             # The output is per record: it counts if the hypothesis holds anywhere in the record.
-            lengths = rows_per_record(block, theirs)
-            labels, theirs = np.maximum.reduceat(labels, np.cumsum(lengths) - lengths), ()
-        rows, _ = aligned_labels([each], [(labels, theirs)], model.tokenizer, grid, block)
+            lengths = rows_per_record(block, label_grid)
+            labels, label_grid = np.maximum.reduceat(labels, np.cumsum(lengths) - lengths), ()
+        rows, _ = aligned_labels([each], [(labels, label_grid)], model.tokenizer, grid, block)
         found.append(rows[:, [not wanted or name in wanted for name in each.names]])
     given = np.hstack(found).astype(float)
     given = given[:, np.ptp(given, axis=0) > 0]

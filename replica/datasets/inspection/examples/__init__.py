@@ -1,1 +1,1 @@
-"""Complete examples; each says what it needs."""
+"""End-to-end example of model inspection: a character-level RNN trained on SQL."""

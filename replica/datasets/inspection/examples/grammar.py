@@ -1,8 +1,7 @@
-"""A small grammar of SQL, and queries drawn from it.
+"""A small SQL grammar and a random query generator for it.
 
-Each rule has alternatives; a name in braces stands for another rule, everything else for itself. Drawing takes each
-alternative with the same probability, except that what is written first is drawn more often the deeper one is, so that
-queries end. `lark_grammar` writes the same rules down for lark, which parses what was drawn.
+Each rule lists its alternatives; a name in braces refers to another rule, and everything else is literal. Alternatives
+are sampled uniformly, except that the first becomes more likely with depth, so that generation terminates.
 """
 
 from __future__ import annotations
@@ -33,29 +32,29 @@ START = "query"
 _PARTS = re.compile(r"\{(\w+)\}")
 
 
-def draw(random_source: random.Random, rule: str = START, depth: int = 0) -> str:
-    """One text that the rule allows."""
+def draw(rng: random.Random, rule: str = START, depth: int = 0) -> str:
+    """Generate one random expansion of a rule."""
     alternatives = RULES[rule]
-    chosen = alternatives[0] if random_source.random() < depth / 12 else random_source.choice(alternatives)
-    return _PARTS.sub(lambda found: draw(random_source, found[1], depth + 1), chosen)
+    chosen = alternatives[0] if rng.random() < depth / 12 else rng.choice(alternatives)
+    return _PARTS.sub(lambda found: draw(rng, found[1], depth + 1), chosen)
 
 
 def queries(count: int, *, seed: int = 0) -> list[str]:
-    """So many different queries, the same for the same seed."""
-    random_source = random.Random(seed)
+    """Generate ``count`` distinct queries, deterministically for a seed."""
+    rng = random.Random(seed)
     found: dict[str, None] = {}
     while len(found) < count:
-        found[draw(random_source)] = None
+        found[draw(rng)] = None
     return list(found)
 
 
 def lark_grammar() -> str:
-    """The rules in the notation of lark."""
+    """Return the grammar in lark's notation."""
     lines = []
     for rule, alternatives in RULES.items():
         written = []
         for alternative in alternatives:
-            # Split at the names of rules: literals at even places, names at odd ones.
+            # Literals are at even indices, rule names at odd ones.
             parts = _PARTS.split(alternative)
             written.append(" ".join(part if place % 2 else f'"{part}"' for place, part in enumerate(parts) if part))
         lines.append(f"{rule}: " + " | ".join(written))

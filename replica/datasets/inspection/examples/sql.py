@@ -1,12 +1,11 @@
-"""What has a network learnt of SQL by predicting its characters? ``python -m replica.datasets.inspection.examples.sql``
+"""Example: inspect what a character-level RNN learns about SQL.
 
-Queries are drawn from a small grammar (`grammar`), a recurrent network learns to predict each next character
-(`network`), and a hundred hypotheses are held against its units: the grammar's rules with their edges, words, and
-the most frequent pairs and triples of characters. Everything is made here, from a seed; nothing but the extra
-``inspection`` is needed.
+Samples queries from a small grammar, trains an RNN to predict the next character, and scores its units against 100
+hypotheses: grammar rules and their boundaries, keywords, and the most frequent bigrams and trigrams. Everything is
+generated from a seed; only the ``inspection`` extra is required.
 
-With ``--store ENDPOINTS`` (``memory:`` for one in this process) data and network become artifacts, and the inspection
-an execution between them and its findings. ``--page FILE`` writes the page.
+With ``--store ENDPOINTS`` (or ``memory:``), the data and the network are recorded as artifacts and the inspection as an
+execution. ``--page FILE`` writes the HTML report.
 """
 
 from __future__ import annotations
@@ -31,8 +30,8 @@ HYPOTHESES: Final = 100
 
 
 def hypotheses(texts: list[str], count: int = HYPOTHESES) -> list[Hypotheses]:
-    """So many of them: rules and their edges, words, and as many n-grams as are missing."""
-    # Every character belongs to a query, which says nothing.
+    """Return ``count`` hypotheses: rules and their boundaries, keywords, and n-grams for the remainder."""
+    # Skip the start rule, which covers every character.
     found = [rules(lark_grammar(), [name for name in RULES if name != START], start=START, parser="lalr", edges=True)]
     found += words(*WORDS)
     missing = count - sum(len(each.names) for each in found)
@@ -41,22 +40,22 @@ def hypotheses(texts: list[str], count: int = HYPOTHESES) -> list[Hypotheses]:
 
 
 def model(network: Network, artifact: Any = None) -> Model:
-    """The network as what is inspected; its weights say which it is."""
+    """Wrap the network as a `Model`, versioned by its weights."""
     version = digest(np.concatenate([weight.ravel() for weight in network.weights.values()]))
     return Model("characters", lambda texts: {"state": network(texts)}, version, artifact)
 
 
-def _say(line: str) -> None:
+def _print(line: str) -> None:
     sys.stdout.write(line + "\n")
 
 
 def project(
     records: int, units: int, steps: int, *, metadata: Metadata | None = None, output: Path | None = None
 ) -> Findings:
-    """Queries, a network and its inspection."""
+    """Generate queries, train a network and inspect it."""
     texts = queries(records)
     network, losses = train(texts, units=units, steps=steps)
-    _say(f"trained on {records} queries; the loss of a character fell from {losses[0]:.2f} to {losses[-1]:.2f}")
+    _print(f"trained on {records} queries; the loss per character fell from {losses[0]:.2f} to {losses[-1]:.2f}")
     if metadata is None:
         return inspect(model(network), texts, hypotheses(texts), output=output)
     metadata.define_type("CharacterNetwork", properties={"loss": float})
@@ -74,16 +73,14 @@ def project(
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """The program."""
+    """Run the example."""
     parser = argparse.ArgumentParser(prog="python -m replica.datasets.inspection.examples.sql", description=__doc__)
     parser.add_argument("--records", type=int, default=5000)
     parser.add_argument("--units", type=int, default=128)
-    parser.add_argument("--steps", type=int, default=300, help="batches that the network is trained on")
+    parser.add_argument("--steps", type=int, default=300, help="number of training batches")
     parser.add_argument("--store", help="endpoints of a cluster, or memory:")
-    parser.add_argument(
-        "--output", type=Path, help="where the findings are written; with --store sql-findings.jsonl, unless said"
-    )
-    parser.add_argument("--page", type=Path, help="where the page is written")
+    parser.add_argument("--output", type=Path, help="file for the findings (default with --store: sql-findings.jsonl)")
+    parser.add_argument("--page", type=Path, help="file for the HTML report")
     given = parser.parse_args(arguments)
     if given.store is None:
         findings = project(given.records, given.units, given.steps, output=given.output)
@@ -91,11 +88,11 @@ def main(arguments: list[str] | None = None) -> int:
         with connect(given.store) as store:
             metadata = Metadata(store)
             findings = project(given.records, given.units, given.steps, metadata=metadata, output=given.output)
-            _say("\n".join(tree(metadata.lineage(findings.execution, direction="up"))))
-    _say(f"{findings.records} of {findings.records_all} records were read")
+            _print("\n".join(tree(metadata.lineage(findings.execution, direction="up"))))
+    _print(f"{findings.records} of {findings.records_all} records were read")
     for measure in ("correlation", "logistic l2"):
         for each in findings.strongest(10, measure):
-            _say(f"{measure:12} {each.unit!s:>4} {each.score:6.3f}  {each.hypothesis}")
+            _print(f"{measure:12} {each.unit!s:>4} {each.score:6.3f}  {each.hypothesis}")
     if given.page is not None:
         given.page.write_text(findings.page("What a network has learnt of SQL"), encoding="utf-8")
     return 0

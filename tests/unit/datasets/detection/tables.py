@@ -1,4 +1,4 @@
-"""A small table of orders, clean and with errors, made here."""
+"""Test data: a generated table of orders, clean and with injected errors."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ GOODS = {"A-17": "garden chair", "A-20": "garden table", "B-03": "reading lamp",
 
 
 def orders(rows: int = 240, seed: int = 1) -> dict[str, list[str]]:
-    """A table in which the postcode tells the city and the country, and the code the goods."""
+    """Return a table in which the postcode determines city and country, and the code determines the goods."""
     draw = Random(seed)
     columns: dict[str, list[str]] = {
         name: [] for name in ("order", "postcode", "city", "country", "code", "goods", "weight")
@@ -40,7 +40,7 @@ def orders(rows: int = 240, seed: int = 1) -> dict[str, list[str]]:
 
 
 def with_errors(clean: dict[str, list[str]], every: int = 23) -> dict[str, list[str]]:
-    """The same with an error in every so many cells: a letter doubled, or a weight with its unit."""
+    """Return a copy with an error in every n-th cell: a doubled letter, or a weight with its unit."""
     dirty = {name: list(cells) for name, cells in clean.items()}
     cells = [(name, row) for row in range(len(clean["order"])) for name in clean if name != "order"]
     for name, row in cells[7::every]:
@@ -50,5 +50,5 @@ def with_errors(clean: dict[str, list[str]], every: int = 23) -> dict[str, list[
 
 
 def labelled(dirty: dict[str, list[str]], clean: dict[str, list[str]], rows: range) -> Labels:
-    """Whole rows labelled."""
+    """Return labels for whole rows."""
     return labels_of(Table.of(dirty), list(clean.values()), rows)

@@ -1,4 +1,4 @@
-"""What is learnt from pairs of right and wrong values, and done to others."""
+"""Learning transformations from labelled errors and applying them to other values."""
 
 import random
 
@@ -20,13 +20,13 @@ from replica.datasets.detection.augmentation import AugmentationPolicy, Example,
         ("2024-05-01", "24-05-01", {"2023-05-01": "23-05-01"}),
     ],
 )
-def test_a_change_that_was_seen_is_done_to_other_values(right, wrong, others):
+def test_a_learned_transformation_applies_to_other_values(right, wrong, others):
     changes = learn(right, wrong)
-    for value, spoilt in {right: wrong, **others}.items():
-        assert apply(changes, value) == spoilt
+    for value, corrupted in {right: wrong, **others}.items():
+        assert apply(changes, value) == corrupted
 
 
-def test_a_letter_that_changed_wherever_it_stood_does_so_in_other_values():
+def test_a_global_letter_substitution_generalizes():
     assert apply(learn("banana", "bxnxnx"), "eeee") == "xxxx"
 
 
@@ -36,7 +36,7 @@ def apply(changes, value):
     return value
 
 
-def test_a_value_in_the_place_of_another_teaches_no_change():
+def test_a_swapped_value_yields_no_transformation():
     assert learn("Ljubljana", "Oslo") == []
 
 
@@ -49,7 +49,7 @@ def test_any_pair_can_be_learnt_and_any_value_changed():
             assert isinstance(apply(learn(right, wrong), other), str)
 
 
-def test_what_was_seen_in_one_column_alone_stays_there():
+def test_an_error_seen_in_one_column_stays_there():
     table = Table.of({"size": ["1", "2", "3", "4"], "city": ["Oslo", "Rome", "Bern", "Graz"]})
     policy = AugmentationPolicy(table, [Example(0, each, f"{each} cm") for each in ("1", "2", "3", "4")])
     drawn = [made for _ in range(200) if (made := policy.draw(random.Random(_)))]
@@ -58,13 +58,13 @@ def test_what_was_seen_in_one_column_alone_stays_there():
     assert all(value.endswith(" cm") for value in inside)
 
 
-def test_what_was_seen_in_several_columns_goes_to_all():
+def test_an_error_seen_in_several_columns_spreads_to_all():
     table = Table.of({name: ["aaa", "bbb", "ccc", "ddd"] for name in "pqrs"})
     policy = AugmentationPolicy(table, [Example(0, "abc", "axc"), Example(1, "abd", "axd")])
     columns = {made[1] for seed in range(200) if (made := policy.draw(random.Random(seed)))}
     assert columns == {0, 1, 2, 3}
 
 
-def test_a_change_that_cannot_be_done_leaves_the_value():
+def test_an_inapplicable_transformation_leaves_the_value_unchanged():
     assert Transformation("cut end", " IT").apply("Oslo", random.Random(0)) == "Oslo"
     assert Transformation("one", "x").apply("", random.Random(0)) == ""

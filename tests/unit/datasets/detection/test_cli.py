@@ -1,4 +1,4 @@
-"""`synod data`: what it prints and writes."""
+"""Output of `synod data check` and `synod data evaluate`."""
 
 import csv
 import hashlib
@@ -17,17 +17,17 @@ from tests.unit.datasets.detection.tables import orders, with_errors
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("tables")
+def directory(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("tables")
     clean = orders()
     dirty = with_errors(clean)
     for name, table in (("clean", clean), ("dirty", dirty)):
-        with (folder / f"{name}.csv").open("w", newline="", encoding="utf-8") as file:
+        with (directory / f"{name}.csv").open("w", newline="", encoding="utf-8") as file:
             csv.writer(file).writerows([list(table), *zip(*table.values(), strict=True)])
-    with (folder / "labels.csv").open("w", newline="", encoding="utf-8") as file:
+    with (directory / "labels.csv").open("w", newline="", encoding="utf-8") as file:
         rows = [(number + 1, *(cells[number] for cells in clean.values())) for number in range(10)]
         csv.writer(file).writerows([["row", *clean], *rows])
-    return folder
+    return directory
 
 
 def run(*arguments, status=0):
@@ -36,28 +36,28 @@ def run(*arguments, status=0):
     return result.output
 
 
-def test_wrong_cells_are_printed_the_surest_first(folder):
-    said = json.loads(run("check", folder / "dirty.csv", "--labels", folder / "labels.csv", "--json"))
-    clean, dirty = read_table(folder / "clean.csv"), read_table(folder / "dirty.csv")
-    assert len(said["cells"]) == 20
-    for each in said["cells"][:10]:
+def test_errors_are_printed_most_probable_first(directory):
+    output_text = json.loads(run("check", directory / "dirty.csv", "--labels", directory / "labels.csv", "--json"))
+    clean, dirty = read_table(directory / "clean.csv"), read_table(directory / "dirty.csv")
+    assert len(output_text["cells"]) == 20
+    for each in output_text["cells"][:10]:
         place = each["row"] - 1, clean.names.index(each["column"])
         assert clean.value(*place) != dirty.value(*place) == each["value"]
 
 
-def test_a_page_is_written(folder, tmp_path):
-    run("check", folder / "dirty.csv", "--html", tmp_path / "page.html")
+def test_a_page_is_written(directory, tmp_path):
+    run("check", directory / "dirty.csv", "--html", tmp_path / "page.html")
     assert "<mark>" in (tmp_path / "page.html").read_text(encoding="utf-8")
 
 
-def test_answered_questions_can_be_given_back(folder, tmp_path):
+def test_answered_questions_can_be_given_back(directory, tmp_path):
     questions = tmp_path / "questions.csv"
-    run("check", folder / "dirty.csv", "--questions", questions)
+    run("check", directory / "dirty.csv", "--questions", questions)
     lines = questions.read_text(encoding="utf-8-sig").splitlines()
     assert lines[0] == "row,column,value,wrong,right"
     assert len(lines) == 11
     questions.write_text("\n".join([lines[0], *(f"{line[:-2]},yes," for line in lines[1:])]), encoding="utf-8-sig")
-    assert "nothing was labelled" not in run("check", folder / "dirty.csv", "--labels", questions).lower()
+    assert "nothing was labelled" not in run("check", directory / "dirty.csv", "--labels", questions).lower()
 
 
 def test_no_cell_becomes_a_formula_in_a_spreadsheet(tmp_path):
@@ -70,34 +70,34 @@ def test_no_cell_becomes_a_formula_in_a_spreadsheet(tmp_path):
     assert "1 of 51" in run("check", table, "--labels", questions)
 
 
-def test_an_evaluation_needs_a_clean_table_or_errors_to_make(folder):
-    said = run("evaluate", folder / "clean.csv", "--errors", "typos", "--rows", "20", "--draws", "1")
-    assert said.splitlines()[1].split()[0] == "20"
-    assert "--errors" in run("evaluate", folder / "clean.csv", status=2)
-    assert "rows and columns" in run("evaluate", folder / "dirty.csv", folder / "labels.csv", status=2)
+def test_an_evaluation_needs_a_clean_table_or_errors_to_make(directory):
+    output_text = run("evaluate", directory / "clean.csv", "--errors", "typos", "--rows", "20", "--draws", "1")
+    assert output_text.splitlines()[1].split()[0] == "20"
+    assert "--errors" in run("evaluate", directory / "clean.csv", status=2)
+    assert "rows and columns" in run("evaluate", directory / "dirty.csv", directory / "labels.csv", status=2)
 
 
-def test_what_is_read_is_not_overwritten(folder):
-    before = (folder / "dirty.csv").read_bytes()
-    assert "overwritten" in run("check", folder / "dirty.csv", "--html", folder / "dirty.csv", status=2)
-    assert (folder / "dirty.csv").read_bytes() == before
+def test_input_files_are_not_overwritten(directory):
+    before = (directory / "dirty.csv").read_bytes()
+    assert "overwritten" in run("check", directory / "dirty.csv", "--html", directory / "dirty.csv", status=2)
+    assert (directory / "dirty.csv").read_bytes() == before
 
 
-def test_bad_input_is_one_line(folder, tmp_path):
+def test_bad_input_gives_a_one_line_error(directory, tmp_path):
     (tmp_path / "bad.csv").write_bytes(b"a,b\n1,2,3\n")
     assert run("check", tmp_path / "bad.csv", status=2).startswith("Error: ")
     assert json.loads(run("check", tmp_path / "bad.csv", "--json", status=2))["error"] == "TableError"
     (tmp_path / "rules.txt").write_text("postcode -> town\n", encoding="utf-8")
-    said = run("check", folder / "dirty.csv", "--constraints", tmp_path / "rules.txt", status=2)
-    assert "no column 'town'" in said
+    output_text = run("check", directory / "dirty.csv", "--constraints", tmp_path / "rules.txt", status=2)
+    assert "no column 'town'" in output_text
 
 
-def test_findings_are_published_with_the_version_that_they_are_about(folder, tmp_path):
+def test_findings_are_published_with_the_version_that_they_are_about(directory, tmp_path):
     store = f"file:{tmp_path / 'store'}"
     with connect(store) as connected:
         md = Metadata(connected)
         md.publish(md.draft("dataset", "orders", uri="file:dirty.csv"))
-    arguments = (folder / "dirty.csv", "--endpoints", store, "--findings", tmp_path / "findings.csv", "--limit", "0")
+    arguments = (directory / "dirty.csv", "--endpoints", store, "--findings", tmp_path / "findings.csv", "--limit", "0")
     assert "published orders-errors@1.0.0" in run("check", *arguments, "--dataset", "orders@1.0.0")
     with connect(store) as connected:
         note = Metadata(connected).resolve("orders-errors@latest")
@@ -105,7 +105,7 @@ def test_findings_are_published_with_the_version_that_they_are_about(folder, tmp
     assert note.digest == f"sha256:{hashlib.sha256((tmp_path / 'findings.csv').read_bytes()).hexdigest()}"
 
 
-def test_the_rows_to_label_next_are_corrected_in_place_and_given_back(folder, tmp_path):
+def test_the_rows_to_label_next_are_corrected_in_place_and_given_back(directory, tmp_path):
     table = tmp_path / "t.csv"
     table.write_text("n,note\n" + "".join(f"{row},{'=1+1' if row % 3 else 'fine'}\n" for row in range(60)))
     rows = tmp_path / "rows.csv"
@@ -121,8 +121,8 @@ def test_the_rows_to_label_next_are_corrected_in_place_and_given_back(folder, tm
     assert 1 <= read_labels(rows, read_table(table)).wrong.sum() <= 2
 
 
-def test_suggestions_and_dependencies_are_printed_and_written(folder, tmp_path):
-    arguments = ("check", folder / "dirty.csv", "--labels", folder / "labels.csv")
+def test_suggestions_and_dependencies_are_printed_and_written(directory, tmp_path):
+    arguments = ("check", directory / "dirty.csv", "--labels", directory / "labels.csv")
     printed = run(*arguments, "--findings", tmp_path / "findings.csv")
     assert "SUGGESTION" in printed
     assert "Dependency: code -> goods" in printed or "Dependency: goods -> code" in printed
@@ -135,8 +135,8 @@ def test_suggestions_and_dependencies_are_printed_and_written(folder, tmp_path):
     assert first["suggestion"] == clean[first["column"]][first["row"] - 1]
 
 
-def test_progress_goes_to_standard_error(folder):
-    result = CliRunner().invoke(main, ["data", "check", str(folder / "dirty.csv"), "--progress", "--json"])
+def test_progress_goes_to_standard_error(directory):
+    result = CliRunner().invoke(main, ["data", "check", str(directory / "dirty.csv"), "--progress", "--json"])
     assert json.loads(result.stdout)["rows"] == 240
     assert all(stage in result.stderr for stage in ("reading the table", "measuring cells (1 of 7)", "scoring cells"))
 

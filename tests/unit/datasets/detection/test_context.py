@@ -1,4 +1,4 @@
-"""What the other cells of a row say."""
+"""Co-occurrence and substring features."""
 
 import numpy as np
 
@@ -8,7 +8,7 @@ from tests.unit.datasets.detection.tables import orders
 
 
 def cells(table, name, **wrong):
-    """The cells of a column; `wrong` are rows, as `row5`, with a value that is only thought of."""
+    """Return a column's cells; keywords such as `row5` substitute hypothetical values."""
     column = table.names.index(name)
     codes, extra = table.columns[column].codes.copy(), tuple(wrong.values())
     for i, row in enumerate(wrong):
@@ -16,7 +16,7 @@ def cells(table, name, **wrong):
     return Cells(column, np.arange(table.rows), codes, extra)
 
 
-def test_rows_that_agree_elsewhere_speak_against_a_value_that_they_do_not_hold():
+def test_a_value_that_disagrees_with_similar_rows_is_suspect():
     table = Table.of(orders())
     measured, asked = context.measure(table, cells(table, "city", row3="Oslo"))
     against = measured[:, context.NAMES.index("against")]
@@ -26,14 +26,14 @@ def test_rows_that_agree_elsewhere_speak_against_a_value_that_they_do_not_hold()
     assert "weight" not in {table.names[each] for each in asked}
 
 
-def test_a_cell_is_no_witness_of_its_own():
+def test_a_cell_is_not_counted_as_evidence_for_itself():
     table = Table.of({"key": ["a"] * 5 + ["b"], "value": ["1"] * 4 + ["2", "2"]})
     measured, _ = context.measure(table, cells(table, "value"))
     support = measured[:, context.NAMES.index("for_all")]
     assert support[4] == support[5] == 0 < support[0]
 
 
-def test_a_column_that_is_part_of_another_is_found_and_chance_is_not():
+def test_a_substring_relation_is_found_and_a_chance_one_is_not():
     places = ["vienna", "oslo", "rome", "bern"] * 30
     table = Table.of(
         {

@@ -62,7 +62,7 @@ def test_a_key_of_two_columns_is_discovered():
     assert found.suggestion(0, "price") == prices["S", 0]
 
 
-def test_labels_teach_which_rows_to_believe_against_a_majority():
+def test_labels_identify_reliable_rows_against_a_majority():
     dirty, clean = offers(0.1, copied=True)
     assert f1(dirty, clean) < 0.6
     assert f1(dirty, clean, 20) > 0.9
@@ -121,7 +121,7 @@ def test_the_names_of_columns_do_not_matter():
     assert (detect(dirty).probabilities == detect(renamed).probabilities).all()
 
 
-def test_labelled_format_errors_do_not_turn_a_habit_into_a_dependency():
+def test_labelled_format_errors_do_not_turn_a_correlation_into_a_dependency():
     draw = Random(0)
     sizes = [("12", "16")[maker % 2 ^ (draw.random() < 0.25)] for maker in range(30) for _ in range(16)]
     clean = {"maker": [f"maker {row // 16}" for row in range(480)], "size": sizes}

@@ -1,4 +1,4 @@
-"""Which cells are found, and that nothing but cells and labels decides it."""
+"""End-to-end error detection, which depends only on the cells and labels."""
 
 import numpy as np
 import pytest
@@ -26,13 +26,13 @@ def test_ten_labelled_rows_are_enough_to_find_most_errors(detector):
     assert f1(found, 10) > 0.9
 
 
-def test_without_labels_what_is_odd_stands_before_what_is_not(detector):
+def test_without_labels_anomalies_rank_first(detector):
     found = detector.detect()
     worst = np.argsort(-found.probabilities, axis=None)[: WRONG.sum() // 2]
     assert WRONG.ravel()[worst].mean() > 0.8
 
 
-def test_labelled_cells_keep_what_was_said_of_them(detector):
+def test_labelled_cells_keep_their_labels(detector):
     found = detector.detect(labelled(DIRTY, CLEAN, range(30)))
     assert (found.probabilities[:30] == WRONG[:30]).all()
     assert found.labelled[:30].all()
@@ -50,7 +50,7 @@ def test_the_names_of_columns_do_not_matter(detector):
     assert (detector.detect(labels).probabilities == renamed.detect(labels).probabilities).all()
 
 
-def test_questions_are_about_cells_that_nobody_labelled_and_differ(detector):
+def test_questions_are_distinct_unlabelled_cells(detector):
     found = detector.detect(labelled(DIRTY, CLEAN, range(10)))
     questions = found.questions(8)
     assert len(questions) == 8
@@ -58,7 +58,7 @@ def test_questions_are_about_cells_that_nobody_labelled_and_differ(detector):
     assert len({(each.column, each.value) for each in questions}) == 8
 
 
-def test_a_rule_finds_what_nothing_else_can():
+def test_a_constraint_finds_otherwise_undetectable_errors():
     # the price follows from size and colour together, and from neither alone
     rows = [(size, colour) for size in range(4) for colour in range(4)] * 20
     table = {
@@ -66,11 +66,11 @@ def test_a_rule_finds_what_nothing_else_can():
         "colour": [f"{colour}" for _, colour in rows],
         "price": [f"{(size + colour) % 4}" for size, colour in rows],
     }
-    spoilt = [5, 60, 111, 200, 290]
-    for row in spoilt:
+    corrupted = [5, 60, 111, 200, 290]
+    for row in corrupted:
         table["price"][row] = f"{(int(table['price'][row]) + 1) % 4}"
     ruled = detect(table, constraints=["size, colour -> price"]).probabilities[:, 2]
-    assert set(np.argsort(-ruled)[:5]) == set(spoilt)
+    assert set(np.argsort(-ruled)[:5]) == set(corrupted)
 
 
 @pytest.mark.parametrize(
@@ -82,18 +82,18 @@ def test_a_rule_finds_what_nothing_else_can():
         {"a": ["x" * 5000, "\x00", "\ud800"], "b": ["", "", ""]},
     ],
 )
-def test_small_and_strange_tables_are_judged(table):
+def test_small_and_degenerate_tables_are_scored(table):
     found = detect(table, {0: {"a": "right"}})
     assert np.isfinite(found.probabilities).all()
     assert found.probabilities[0, 0] == 1
 
 
 @pytest.mark.parametrize(
-    ("table", "said"),
+    ("table", "message"),
     [({}, "no columns"), ({"a": ["1"], "b": []}, "different lengths"), ({"a": []}, "no rows")],
 )
-def test_what_is_no_table_is_refused(table, said):
-    with pytest.raises(TableError, match=said):
+def test_an_invalid_table_is_rejected(table, message):
+    with pytest.raises(TableError, match=message):
         detect(table)
 
 

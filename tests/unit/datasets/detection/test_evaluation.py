@@ -1,4 +1,4 @@
-"""The evaluation: what is scored, and the errors that it makes."""
+"""Evaluation scores and error injection."""
 
 import numpy as np
 import pytest
@@ -40,7 +40,7 @@ def test_scores_come_by_number_of_rows_and_draw():
     assert all(each.f1 > 0.7 for each in scores)
 
 
-def test_the_detector_asks_for_rows_that_it_doubts_and_for_none_twice():
+def test_active_learning_selects_uncertain_rows_without_repeats():
     dirty = inject_errors(CLEAN, KINDS, 0.03, seed=1)
     wrong = different(dirty)
     detector = Detector(dirty)
@@ -54,7 +54,7 @@ def test_the_detector_asks_for_rows_that_it_doubts_and_for_none_twice():
     assert score.f1 > 0.7
 
 
-def test_columns_belong_together_by_name_or_else_by_order():
+def test_columns_are_matched_by_name_or_else_by_position():
     reversed_ = Table.of(dict(reversed(orders().items())))
     renamed = Table.of({name.upper(): cells for name, cells in orders().items()})
     for other in (reversed_, renamed):

@@ -1,4 +1,4 @@
-"""Findings as an annotation of the version that was judged."""
+"""Publishing findings as an annotation of a dataset version."""
 
 import pytest
 
@@ -29,12 +29,12 @@ def test_lineage_leads_from_the_data_over_the_findings_to_a_model(md):
     assert data.id in md.lineage(model.artifact, direction="up", hops=5).nodes
 
 
-def test_a_draft_gets_no_findings(md):
+def test_a_draft_cannot_be_annotated(md):
     with pytest.raises(WrongState):
         annotate(md, md.draft("dataset", "orders"), detect({"a": ["1", "2"]}))
 
 
-def test_an_annotation_that_does_not_name_every_cell_says_where_they_are(md):
+def test_a_truncated_annotation_points_to_the_findings_file(md):
     few = {"cells": [[1, 2, 0.9]], "wrong_cells": 2}
     with pytest.raises(ValueError, match="read the file"):
         wrong_rows(md.draft("annotation", "orders-errors", properties=few))

@@ -1,4 +1,4 @@
-"""Numbers are held against what they stand with."""
+"""Conditional outliers in numeric columns."""
 
 import random
 
@@ -22,7 +22,7 @@ def places(rows=600):
     }
 
 
-def off(table, column):
+def deviations(table, column):
     held = Table.of(table)
     number = held.names.index(column)
     return NumericRelations(held).measure(Cells(number, np.arange(held.rows), held.columns[number].codes))[:, 0]
@@ -32,15 +32,15 @@ def test_a_number_from_elsewhere_is_blamed_and_not_its_province():
     table = places()
     row = table["province"].index("A")
     table["north"][row] = "39.5"
-    assert off(table, "north")[row] > 1 > off(table, "province")[row]
-    assert np.median(off(table, "north")) < 0.5
+    assert deviations(table, "north")[row] > 1 > deviations(table, "province")[row]
+    assert np.median(deviations(table, "north")) < 0.5
 
 
 def test_a_province_that_all_numbers_contradict_is_blamed_itself():
     table = places()
     row = table["province"].index("A")
     table["province"][row] = "E"
-    assert off(table, "province")[row] > 1 > max(off(table, "north")[row], off(table, "east")[row])
+    assert deviations(table, "province")[row] > 1 > max(deviations(table, "north")[row], deviations(table, "east")[row])
 
 
 def test_exchanged_numbers_are_found():
@@ -58,7 +58,7 @@ def test_exchanged_numbers_are_found():
     assert len(found - wrong) <= 3
 
 
-def test_a_column_that_cannot_be_judged_does_not_become_suspect_as_a_whole():
+def test_an_unpredictable_column_does_not_become_suspect_as_a_whole():
     chance = random.Random(2)
     clean = {"code": [f"{chance.randrange(10**6):06}" for _ in range(500)], "kind": ["x", "y"] * 250}
     dirty = {name: list(cells) for name, cells in clean.items()}

@@ -1,4 +1,4 @@
-"""A label carries over to identical values and to values that need the same repair, and no further."""
+"""Label propagation to identical values and to values that need the same repair."""
 
 import itertools
 from random import Random
@@ -11,7 +11,7 @@ from replica.datasets.detection.repairs import repairs
 from tests.unit.datasets.detection.tables import orders
 
 ROWS, LABELLED = 200, 20
-SPOILT = [0, *(row for row in range(LABELLED, ROWS) if row % 5 < 2)]
+CORRUPTED = [0, *(row for row in range(LABELLED, ROWS) if row % 5 < 2)]
 """A frequent error, of which the labels show a single example."""
 
 
@@ -19,8 +19,8 @@ def word(draw):
     return "".join(draw.choice("bdklmnprst") + draw.choice("aeiou") for _ in range(3)).title()
 
 
-def check(clean, spoil, rows=SPOILT):
-    dirty = [spoil(value) if row in rows else value for row, value in enumerate(clean)]
+def check(clean, corrupt, rows=CORRUPTED):
+    dirty = [corrupt(value) if row in rows else value for row, value in enumerate(clean)]
     table = {"value": dirty, "colour": [("red", "green", "blue")[row % 3] for row in range(ROWS)]}
     found = detect(table, {row: {"value": clean[row]} for row in range(LABELLED)})
     wrong = [row for row in range(ROWS) if dirty[row] != clean[row]]
@@ -42,13 +42,13 @@ def test_a_placeholder_is_found_and_one_row_s_right_value_is_not_suggested_for_i
 
 
 def test_a_yes_without_the_right_value_carries_over_too():
-    table = Table.of({"state": ["OHzz" if row in SPOILT else "OH" for row in range(ROWS)]})
+    table = Table.of({"state": ["OHzz" if row in CORRUPTED else "OH" for row in range(ROWS)]})
     labels = Labels.from_rows(table, ["row", "column", "wrong"], [["1", "state", "yes"]])
-    assert np.flatnonzero(detect(table, labels).wrong).tolist() == SPOILT
+    assert np.flatnonzero(detect(table, labels).wrong).tolist() == CORRUPTED
 
 
 @pytest.mark.parametrize(
-    ("make", "spoil"),
+    ("make", "corrupt"),
     [
         (lambda draw: draw.choice(["OH", "TX", "CA", "NY"]), lambda value: value + "zz"),
         (word, lambda value: value + "zz"),
@@ -67,9 +67,9 @@ def test_a_yes_without_the_right_value_carries_over_too():
         ),
     ],
 )
-def test_a_label_carries_over_to_the_same_transformation_and_gives_the_right_value(make, spoil):
+def test_a_label_carries_over_to_the_same_transformation_and_gives_the_right_value(make, corrupt):
     draw = Random(0)
-    suggested, right = check([make(draw) for _ in range(ROWS)], spoil)
+    suggested, right = check([make(draw) for _ in range(ROWS)], corrupt)
     assert suggested == right
 
 
@@ -85,7 +85,7 @@ def test_day_and_month_are_exchanged_only_where_both_fit():
     assert suggested == right
 
 
-def test_a_typing_error_does_not_condemn_other_values_with_that_letter():
+def test_a_typo_does_not_flag_other_values_with_that_letter():
     draw = Random(0)
     check(
         [draw.choice(["Reno", "Fresno", "Boston", "Austin"]) if row else "Boston" for row in range(ROWS)],

@@ -1,4 +1,4 @@
-"""Tables and labels as they are saved."""
+"""Reading tables and labels from files."""
 
 import random
 
@@ -45,7 +45,7 @@ def test_a_table_is_the_same_however_it_was_saved(saved, text, encoding):
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("", "is empty"),
         ("a,b\n", "no rows"),
@@ -54,8 +54,8 @@ def test_a_table_is_the_same_however_it_was_saved(saved, text, encoding):
         ('a,b\n1,"2\n', "not CSV"),
     ],
 )
-def test_what_is_no_table_is_refused_by_its_place(saved, text, said):
-    with pytest.raises(TableError, match=said) as refused:
+def test_an_invalid_table_is_rejected_with_its_location(saved, text, message):
+    with pytest.raises(TableError, match=message) as refused:
         read_table(saved(text))
     assert "table.csv" in str(refused.value)
 
@@ -64,7 +64,7 @@ MEASURED = "name,weight,height\nAda,60,1.6\nBo,80,1.8\nCy,70,1.7\nDi,65,1.75\n"
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         (MEASURED.replace("\nAda", "\n,kg,m\nAda"), r"holds units \(kg, m\), no data: delete it"),
         (MEASURED.replace("\nAda", "\n,-,[m]\nAda"), "holds units"),
@@ -73,8 +73,8 @@ MEASURED = "name,weight,height\nAda,60,1.6\nBo,80,1.8\nCy,70,1.7\nDi,65,1.75\n"
         ("name;weight\nAda;60,5\nBo;80\nCy;70\nSumme:;210,5\n", "holds totals"),
     ],
 )
-def test_units_and_totals_are_not_taken_for_data(saved, text, said):
-    with pytest.raises(TableError, match=said):
+def test_units_and_totals_are_not_taken_for_data(saved, text, message):
+    with pytest.raises(TableError, match=message):
         read_table(saved(text))
 
 
@@ -105,7 +105,7 @@ def test_in_a_table_of_one_column_an_empty_cell_is_a_row(saved):
     assert cells(read_table(saved('a\n1\n""\n2\n'))) == [["1"], [""], ["2"]]
 
 
-def test_accents_are_the_same_in_one_character_and_in_two(saved):
+def test_composed_and_decomposed_accents_are_equal(saved):
     assert cells(read_table(saved("a\nZu\u0308rich\n"))) == [["Z\u00fcrich"]]
 
 
@@ -131,7 +131,7 @@ def test_whole_rows_as_they_should_be_are_labels(saved):
     assert labels.right == ("Cy", "Linz", "3")
 
 
-def test_labels_are_the_same_in_another_order_of_columns_and_with_rows_as_a_spreadsheet_counts_them(saved):
+def test_labels_accept_reordered_columns_and_decimal_row_numbers(saved):
     table = read_table(saved(PLAIN))
     plain = read_labels(saved("row,column,wrong,right\n3,city,yes,Linz\n1,name,no,\n"), table)
     for text in (
@@ -144,7 +144,7 @@ def test_labels_are_the_same_in_another_order_of_columns_and_with_rows_as_a_spre
     assert plain.rows.tolist() == [2, 0]
 
 
-def test_half_a_row_is_no_row(saved):
+def test_a_fractional_row_number_is_rejected(saved):
     table = read_table(saved(PLAIN))
     with pytest.raises(TableError, match=r"'1\.5' is not the number of a row"):
         read_labels(saved("row,city\n1.5,Linz\n"), table)
@@ -159,7 +159,7 @@ def test_answered_questions_are_labels_and_open_ones_are_not(saved):
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("name,city\nAda,Wien\n", "called 'row'"),
         ("row,town\n1,Wien\n", "no column 'town'"),
@@ -169,13 +169,13 @@ def test_answered_questions_are_labels_and_open_ones_are_not(saved):
         ("row,column,value,wrong\n1,city,Linz,no\n", "another version"),
     ],
 )
-def test_labels_that_do_not_fit_the_table_are_refused(saved, text, said):
+def test_labels_that_do_not_fit_the_table_are_refused(saved, text, message):
     table = read_table(saved(PLAIN))
-    with pytest.raises(TableError, match=said):
+    with pytest.raises(TableError, match=message):
         read_labels(saved(text), table)
 
 
-def test_numbers_that_a_spreadsheet_has_written_anew_are_told(saved):
+def test_numbers_reformatted_by_a_spreadsheet_are_reported(saved):
     table = read_table(saved("name,price\nAda,12.50\nBo,7.25\nCy,8.10\n"))
     labels = read_labels(saved("row,name,price\n1,Ada,12.5\n2,Bob,7.25\n3,Cy,8.1\n"), table)
     assert labels.respelt(table) == {"price": ("8.10", "8.1")}
@@ -195,7 +195,7 @@ def test_numbers_that_a_spreadsheet_has_written_anew_are_told(saved):
         ("1234.5", "1\u00a0234,5", "12345"),
     ],
 )
-def test_dates_and_numbers_of_another_country_are_told_and_corrections_are_not(saved, value, written, corrected):
+def test_locale_reformatting_is_reported_and_real_corrections_are_not(saved, value, written, corrected):
     table = read_table(saved(f"name,x\nAda,{value}\n"))
     assert read_labels(saved(f"row;name;x\n1;Ada;{written}\n"), table).respelt(table) == {"x": (value, written)}
     assert read_labels(saved(f"row;name;x\n1;Ada;{corrected}\n"), table).respelt(table) == {}

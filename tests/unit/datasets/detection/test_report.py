@@ -1,4 +1,4 @@
-"""The page shows what stands in a table, and obeys none of it."""
+"""The HTML report of detected errors, including escaping."""
 
 import re
 
@@ -14,7 +14,7 @@ def findings(table, probabilities):
     return Findings(table, np.array(probabilities), 0.5, np.zeros((table.rows, len(table.columns)), dtype=bool))
 
 
-def test_text_of_the_table_stays_text():
+def test_table_content_is_escaped():
     table = Table.of({EVIL: [EVIL, "plain"], "b": ["{{ 7 * 7 }}", "\u202egnp.exe"]})
     shown = render_report(findings(table, [[0.9, 0.2], [0.1, 0.8]]), EVIL)
     assert "<script" not in shown
@@ -23,7 +23,7 @@ def test_text_of_the_table_stays_text():
     assert "\u202e" not in shown
 
 
-def test_wrong_cells_are_marked_in_their_rows_the_surest_first():
+def test_errors_are_marked_in_their_rows_most_probable_first():
     table = Table.of({"city": ["Wien", "Wiem", "Bern"], "size": ["", "2", "3"]})
     shown = render_report(findings(table, [[0.1, 0.6], [0.97, 0.1], [0.1, 0.1]]), "table.csv")
     assert re.findall(r'<th class="number" scope="row">(\d)</th>', shown) == ["2", "1"]

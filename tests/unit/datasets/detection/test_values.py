@@ -1,4 +1,4 @@
-"""What a value shows beside those of its column."""
+"""Per-value anomaly features."""
 
 import pytest
 
@@ -31,7 +31,7 @@ def test_a_unique_value_is_not_odd_where_all_are():
     assert unique["again"] == 0
 
 
-def test_to_stand_twice_is_odd_where_all_others_stand_once():
+def test_a_duplicate_is_anomalous_in_a_key_column():
     (twice,), _ = measures([f"id-{i}" for i in range(1000, 1400)], "id-1200")
     (usual,), _ = measures(["a", "b"] * 200, "a")
     assert twice["again"] == 1
@@ -52,7 +52,7 @@ def test_a_number_far_from_the_others_is_an_outlier():
     assert far["outlier"] > 1 > near["outlier"]
 
 
-def test_a_gap_weighs_more_where_there_are_few():
+def test_a_missing_value_weighs_more_where_they_are_rare():
     (few,), _ = measures(["a"] * 99 + ["N/A"], "N/A", own=1)
     (many,), _ = measures(["a", ""] * 50, "", own=1)
     assert few["missing"] == many["missing"] == 1

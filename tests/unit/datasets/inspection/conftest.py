@@ -1,4 +1,4 @@
-"""Texts of a few letters, and a model that is known through and through."""
+"""Fixtures: random texts over a small alphabet, and a model with known behaviour."""
 
 import numpy as np
 import pytest
@@ -9,13 +9,13 @@ LETTERS = "abcd "
 
 
 def texts(count, *, seed=0, longest=20):
-    """Random texts of 5 symbols and more."""
+    """Return random texts of at least 5 symbols."""
     chance = np.random.default_rng(seed)
     return ["".join(chance.choice(list(LETTERS), chance.integers(5, longest))) for _ in range(count)]
 
 
 class Letters:
-    """Units that are noise, except that unit 0 says more where there is an ``a``; it counts what it was asked for."""
+    """A model of noise units, except that unit 0 responds to ``a``. It counts its inputs."""
 
     def __init__(self, units=6, strength=2.0, seed=1):
         self.units, self.strength, self.seed = units, strength, seed

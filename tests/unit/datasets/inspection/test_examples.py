@@ -1,4 +1,4 @@
-"""The example learns SQL from nothing, and says what its units know of the grammar."""
+"""The SQL example: its grammar, its network and an end-to-end run."""
 
 import random
 
@@ -19,7 +19,7 @@ def test_queries_are_different_and_the_grammar_allows_them():
     assert draw(random.Random(3)) == draw(random.Random(3))
 
 
-def test_the_slopes_of_the_network_are_those_of_its_loss():
+def test_the_gradients_of_the_network_match_its_loss():
     network, _ = train(["abba", "baab"], units=5, steps=1, batch=2)
     for name, weight in network.weights.items():
         network.weights[name] = weight.astype(float)
@@ -42,7 +42,7 @@ def test_the_example_runs_from_queries_to_a_page(tmp_path, capsys):
 
     arguments = ["--records", "700", "--units", "16", "--steps", "40", "--store", "memory:"]
     assert sql.main([*arguments, "--output", str(tmp_path / "found"), "--page", str(tmp_path / "page.html")]) == 0
-    said = capsys.readouterr().out
-    assert "synod.dataset:sql-queries@1.0.0" in said
-    assert "rule " in said
+    output = capsys.readouterr().out
+    assert "synod.dataset:sql-queries@1.0.0" in output
+    assert "rule " in output
     assert "rule where" in (tmp_path / "page.html").read_text(encoding="utf-8")

@@ -1,4 +1,4 @@
-"""Findings are kept in a file that is read back as it was, or refused with a reason."""
+"""Ranking of findings, and their file format."""
 
 import random
 
@@ -27,13 +27,13 @@ def test_a_file_is_read_as_it_was_written(findings, tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["found"]
 
 
-def test_the_strongest_are_believed_and_in_order(findings):
+def test_the_strongest_findings_are_significant_and_sorted(findings):
     assert [each.score for each in findings.strongest(9)] == [0.5, 0.4, 0.3]
     assert [each.score for each in findings.strongest(2, believed=False)] == [0.5, 0.4]
     assert findings.strongest(9, "jaccard") == []
 
 
-def test_whatever_else_is_in_a_file_is_refused_with_a_reason(findings, tmp_path):
+def test_a_malformed_file_is_rejected_with_a_reason(findings, tmp_path):
     path = tmp_path / "found"
     findings.save(path)
     whole = path.read_bytes()

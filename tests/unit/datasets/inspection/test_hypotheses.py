@@ -1,4 +1,4 @@
-"""Hypotheses label what they are about, symbol by symbol."""
+"""The labels that the built-in hypotheses produce."""
 
 import numpy as np
 import pytest
@@ -31,17 +31,17 @@ def marked(hypotheses, records, column=0):
     return [found[place] for place in range(len(records))]
 
 
-def test_a_word_stands_by_itself():
+def test_a_word_matches_only_whole_words():
     (found,) = words("OR")
     assert marked(found, ["ORDER OR OR", "OR"]) == ["......##.##", "##"]
 
 
-def test_a_word_is_text_and_no_expression():
+def test_a_word_is_not_a_regular_expression():
     (found,) = words("a.c")
     assert marked(found, ["abc a.c"]) == ["....###"]
 
 
-def test_runs_of_symbols_may_overlap():
+def test_ngram_occurrences_may_overlap():
     (found,) = ngrams("aa")
     assert marked(found, ["aaab", "aba"]) == ["###.", "..."]
 
@@ -53,7 +53,7 @@ def test_records_may_be_lists_of_words():
     assert marked(pair, records) == ["##..."]
 
 
-def test_the_most_frequent_runs_come_first_whatever_the_order_of_sets():
+def test_frequent_ngrams_are_ordered_deterministically():
     found = frequent_ngrams(["abab", "ab", "cd", "cd", "xy"], 2, 3)
     assert [each.names[0] for each in found] == ["2-gram ab", "2-gram cd", "2-gram ba"]
 
@@ -72,23 +72,23 @@ digit: "0".."9"
 
 
 @pytest.mark.parametrize("parser", ["lalr", "earley"])
-def test_a_rule_of_a_grammar_labels_what_it_made(parser):
+def test_a_grammar_rule_labels_the_text_that_it_produced(parser):
     pytest.importorskip("lark")
     found = rules(GRAMMAR, ["product", "digit"], parser=parser, edges=True)
     assert found.names[:3] == ("rule product", "rule product begins", "rule product ends")
     text = ["1+2*3+4"]
     assert marked(found, text, 0) == ["#.###.#"]
     assert marked(found, text, 1) == ["#.#...#"]
-    # What a rule made within itself ends, too.
+    # Nested matches of a rule have their own end labels.
     assert marked(found, text, 2) == ["#.#.#.#"]
     assert marked(found, text, 3) == ["#.#.#.#"]
 
 
-def test_a_grammar_says_what_it_lacks_or_does_not_allow():
+def test_unknown_rules_invalid_grammars_and_unparsable_records_are_reported():
     pytest.importorskip("lark")
     with pytest.raises(InspectionError, match=r"no rules \['verb'\]; it has \['start', 'sum', 'product', 'digit'\]"):
         rules(GRAMMAR, ["verb"])
-    with pytest.raises(InspectionError, match="does not take this grammar"):
+    with pytest.raises(InspectionError, match="rejected the grammar"):
         rules("start: missing")
     with pytest.raises(InspectionError, match="does not allow the record '1\\+'"):
         marked(rules(GRAMMAR), ["1+"])
@@ -110,15 +110,15 @@ def test_annotations_may_be_as_long_as_their_texts():
 
 def test_labels_are_yes_or_no():
     (block,) = Records(["ab", "cd"]).blocks(2, 0)
-    with pytest.raises(WrongLabels, match="'kind' answered labels other than 0 and 1"):
+    with pytest.raises(WrongLabels, match="'kind' returned labels other than 0 and 1"):
         hypothesis("kind", lambda texts: [2 for _ in texts]).labels(block)
 
 
 def test_labels_fit_their_records():
     (block,) = Records(["ab", "cde"]).blocks(2, 0)
-    with pytest.raises(WrongShape, match="symbol by symbol"):
+    with pytest.raises(WrongShape, match="one row per symbol"):
         hypothesis("short", lambda texts: [[1] for _ in texts]).labels(block)
-    with pytest.raises(WrongShape, match="is to be \\(records, height, width\\)"):
+    with pytest.raises(WrongShape, match="expected \\(records, height, width\\)"):
         masks({"flat": np.zeros((2, 3))})
     with pytest.raises(WrongShape, match="has 1 records, and the data have more"):
         annotated({"few": [1]})[0].labels(block)

@@ -1,4 +1,4 @@
-"""The three ideas save work, and change no score; the cache saves the rest."""
+"""Model merging, early stopping, streaming and caching save work without changing scores."""
 
 import tempfile
 
@@ -23,7 +23,7 @@ RECORDS = texts(3000)
 GRAMS = ngrams("a", "b", "ab")
 
 
-def test_without_the_three_ideas_the_scores_are_the_same(letters):
+def test_disabling_the_optimizations_changes_no_score(letters):
     measures = ("correlation", "logistic l2")
     plain = inspect(letters, RECORDS, GRAMS, measures, merged=False, early=False, streaming=False)
     for merged, streaming in ((True, True), (False, True), (True, False)):
@@ -45,8 +45,8 @@ def test_reading_ends_when_every_interval_is_narrow(letters):
     assert inspect(letters, RECORDS, GRAMS, Correlation(precision=0.001)).records == len(RECORDS)
 
 
-def test_hypotheses_are_done_one_by_one_and_stay_as_they_were(letters):
-    # The first look sees too few records with this label.
+def test_hypotheses_finish_individually_and_keep_their_scores(letters):
+    # The first interim analysis has too few records with this label.
     given = [*GRAMS, annotated({"rare": np.random.default_rng(0).random(len(RECORDS)) < 0.02})]
     findings = inspect(letters, RECORDS, given, Correlation(precision=0.2))
     assert findings.records == 2048
@@ -56,7 +56,7 @@ def test_hypotheses_are_done_one_by_one_and_stay_as_they_were(letters):
     assert (findings.sheet("correlation").high[:, 3] < 0.4).all()
 
 
-def test_a_hypothesis_that_hardly_ever_holds_is_told_without_an_interval(letters):
+def test_a_very_rare_hypothesis_is_reported_without_an_interval(letters):
     records = texts(20_000, longest=6)
     labels = np.zeros(len(records))
     labels[:3] = 1
@@ -65,7 +65,7 @@ def test_a_hypothesis_that_hardly_ever_holds_is_told_without_an_interval(letters
     assert {(each.low, each.high, each.believed) for each in findings} == {(-1.0, 1.0, False)}
 
 
-def test_a_second_question_over_the_same_blocks_reads_the_cache(letters, tmp_path):
+def test_a_second_inspection_of_the_same_blocks_reads_the_cache(letters, tmp_path):
     asked = []
 
     def own(block):
@@ -80,10 +80,10 @@ def test_a_second_question_over_the_same_blocks_reads_the_cache(letters, tmp_pat
     second = inspect(model, RECORDS, [GRAMS, hypothesis("own", own, key="1")], cache=tmp_path)
     assert (letters.records, len(asked)) == (read_, count)
     np.testing.assert_array_equal(second.sheet("correlation").score, first.sheet("correlation").score)
-    # Another question about the same activations.
+    # Another hypothesis on the same activations.
     inspect(model, RECORDS, ngrams("d"), "correlation", cache=tmp_path)
     assert letters.records == read_
-    # Other weights, other data: nothing is taken from there.
+    # Other weights or data miss the cache.
     inspect(Model("letters", letters, version="2"), RECORDS, GRAMS, "correlation", cache=tmp_path)
     assert letters.records > read_
     read_ = letters.records
@@ -91,13 +91,13 @@ def test_a_second_question_over_the_same_blocks_reads_the_cache(letters, tmp_pat
     assert letters.records > read_
 
 
-def test_what_has_no_version_is_not_kept(letters, tmp_path):
+def test_unversioned_functions_are_not_cached(letters, tmp_path):
     for _ in range(2):
         inspect(letters, RECORDS[:600], GRAMS, "correlation", cache=tmp_path)
     assert letters.records == 1200
 
 
-def test_a_cache_stays_within_its_bound_and_mends_what_is_broken(letters, tmp_path):
+def test_a_cache_stays_within_its_limit_and_replaces_corrupt_files(letters, tmp_path):
     cache = Cache(tmp_path, bytes_max=300_000)
     arrays = [np.full(10_000, number, np.float32) for number in range(20)]
     for number, array in enumerate(arrays):
@@ -112,7 +112,7 @@ def test_a_cache_stays_within_its_bound_and_mends_what_is_broken(letters, tmp_pa
     assert cache.get("19") is None
 
 
-def test_what_waits_in_files_leaves_none_behind(letters, tmp_path, monkeypatch):
+def test_spooling_leaves_no_files_behind(letters, tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     waiting = []
 
@@ -166,27 +166,27 @@ def test_the_inspection_is_an_execution_between_its_inputs_and_findings(letters,
         with pytest.raises(MemoryError):
             inspect(broken, records, GRAMS, metadata=md, output=output)
         assert [each.state for each in md.find("Inspection", order_by="created")] == ["COMPLETE", "FAILED"]
-        with pytest.raises(InspectionError, match="say where to write them"):
+        with pytest.raises(InspectionError, match="requires output="):
             inspect(model, records, GRAMS, metadata=md)
 
 
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        ((Letters(), ["ab"], [*GRAMS, *GRAMS]), "each with a name of its own; twice there: \\['1-gram a'"),
+        ((Letters(), ["ab"], [*GRAMS, *GRAMS]), "each with a unique name; duplicates: \\['1-gram a'"),
         ((Letters(), ["ab"], GRAMS, "spearman"), "no measure 'spearman'; there are \\['correlation'"),
         ((Letters(), ["ab", ""], GRAMS), "a record is empty"),
-        ((7, ["ab"], GRAMS), "int is no model"),
+        ((7, ["ab"], GRAMS), "int is not a model"),
         (([], ["ab"], GRAMS), "at least one model"),
-        ((Letters(), ["ab"], 7), "7 is no hypothesis"),
+        ((Letters(), ["ab"], 7), "7 is not a hypothesis"),
         ((lambda block: [np.full((len(text), 1), np.nan) for text in block], ["ab"], GRAMS), "not finite"),
     ],
 )
-def test_a_question_that_makes_no_sense_is_told_so(arguments, text):
+def test_invalid_arguments_are_rejected(arguments, text):
     with pytest.raises(InspectionError, match=text):
         inspect(*arguments)
 
 
-def test_one_record_is_enough_to_be_answered_and_too_few_to_be_believed(letters):
+def test_a_single_record_is_scored_but_not_significant(letters):
     findings = inspect(letters, ["abc"], GRAMS, ("correlation", "logistic l2"))
     assert not any(each.believed for each in findings)

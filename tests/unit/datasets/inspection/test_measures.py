@@ -1,4 +1,4 @@
-"""Every score is what a plain computation over all activations gives."""
+"""Single-unit measures match a direct computation over all activations."""
 
 import numpy as np
 import pytest
@@ -53,7 +53,7 @@ def test_jaccard_compares_the_most_active_symbols_with_the_labelled(letters, pla
     np.testing.assert_allclose(scores(letters, Jaccard(quantile=0.9)), wanted, atol=1e-9)
 
 
-def test_mutual_information_is_that_of_the_parts_of_a_units_range(letters, plain):
+def test_mutual_information_uses_quantile_bins(letters, plain):
     metrics = pytest.importorskip("sklearn.metrics")
     first, activations, labels = plain
     parts = QuantileBins(8).learn(first)(activations).reshape(len(activations), 6, 8).argmax(axis=2)
@@ -61,12 +61,12 @@ def test_mutual_information_is_that_of_the_parts_of_a_units_range(letters, plain
     np.testing.assert_allclose(scores(letters, "mutual information"), wanted, atol=1e-9)
 
 
-def test_more_pairs_than_sums_can_hold_are_refused_at_once():
-    with pytest.raises(InspectionError, match="ask about fewer hypotheses or layers at a time"):
+def test_exceeding_the_memory_limit_for_sums_fails_early():
+    with pytest.raises(InspectionError, match="inspect fewer hypotheses or layers at a time"):
         Sums(QuantileBins(8), 100_000, 1000)
 
 
-def test_a_unit_that_never_changes_has_no_score_and_holds_nothing_up():
+def test_a_constant_unit_has_no_score_and_does_not_delay_stopping():
     def model(block):
         return [np.stack([np.ones(len(text)), np.arange(len(text))], axis=1) for text in block]
 
@@ -77,7 +77,7 @@ def test_a_unit_that_never_changes_has_no_score_and_holds_nothing_up():
     assert findings.records < 5000
 
 
-def test_a_label_that_is_always_given_has_no_score(letters):
+def test_a_constant_label_has_no_score(letters):
     always = {"always": lambda block: [1] * len(block)}
     for sheet in inspect(letters, texts(300), always, ("correlation", "difference of means")).sheets:
         assert np.isnan(sheet.score).all()

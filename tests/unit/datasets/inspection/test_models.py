@@ -1,4 +1,4 @@
-"""Layers of other people's networks are read as those networks compute them."""
+"""The scikit-learn, PyTorch and ONNX adapters return the activations that those libraries compute."""
 
 import numpy as np
 import pytest
@@ -65,7 +65,7 @@ def test_the_layers_of_a_pytorch_module_by_their_names():
     np.testing.assert_allclose(layers["rnn"], wanted)
     with pytest.raises(UnknownLayer, match="'embed', 'rnn', 'unused'"):
         torch_model(reader, ["lstm"])
-    with pytest.raises(UnknownLayer, match="took no part"):
+    with pytest.raises(UnknownLayer, match="were not called"):
         torch_model(reader, ["unused"], encode=encode).extract(records)
 
 

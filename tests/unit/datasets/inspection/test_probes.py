@@ -1,4 +1,4 @@
-"""Probes are judged on records that they did not see, beside guesses that look at nothing."""
+"""Logistic probes are scored on held-out records and compared with baselines."""
 
 import numpy as np
 import pytest
@@ -8,9 +8,9 @@ from replica.datasets.inspection import InspectionError, LogisticProbe, annotate
 from .conftest import texts
 
 
-def test_what_was_learnt_by_heart_is_worth_nothing():
+def test_memorized_labels_are_not_significant():
     chance = np.random.default_rng(0)
-    # Each record has a unit nearly of its own, so labels without any sense can be learnt by heart.
+    # Each record has an almost unique unit, so random labels can be memorized.
     units = np.eye(400, dtype=np.float32) * 50
     labels = annotated({"nonsense": chance.random(400) < 0.5})
     probe = LogisticProbe(C=1e6)
@@ -20,7 +20,7 @@ def test_what_was_learnt_by_heart_is_worth_nothing():
     assert not sheet.believed.any()
 
 
-def test_a_probe_stands_beside_both_guesses(letters):
+def test_a_probe_is_reported_with_both_baselines(letters):
     findings = inspect(letters, texts(1500), ngrams("a", "b"), "logistic l2")
     probe, majority, random = (findings.sheet(name) for name in ("logistic l2", "majority", "random"))
     # ``a`` is one of five letters, and the noise is as large as a half of the difference.
@@ -42,7 +42,7 @@ def test_groups_of_units_are_probed_apart_and_have_their_coefficients(letters):
 
 
 @pytest.mark.parametrize("judgement", ["balanced accuracy", "f1"])
-def test_a_probe_can_be_judged_in_ways_that_rare_labels_deserve(letters, judgement):
+def test_a_probe_supports_metrics_for_imbalanced_labels(letters, judgement):
     metrics = pytest.importorskip("sklearn.metrics")
     findings = inspect(letters, texts(1500), ngrams("a"), LogisticProbe(judgement=judgement))
     guess = findings.sheet(f"majority {judgement}").score[0, 0]
@@ -50,7 +50,7 @@ def test_a_probe_can_be_judged_in_ways_that_rare_labels_deserve(letters, judgeme
     assert findings.sheet(f"logistic l2 {judgement}").score[0, 0] > 0.6
 
 
-def test_the_strongest_probe_is_the_one_that_is_furthest_ahead_of_a_guess():
+def test_probes_are_ranked_by_their_gain_over_the_baseline():
     chance = np.random.default_rng(0)
     even, rare = chance.random(4000) < 0.5, chance.random(4000) < 0.05
     # Nine tenths of one are known, and a half of the other, which is right more often all the same.
@@ -62,7 +62,7 @@ def test_the_strongest_probe_is_the_one_that_is_furthest_ahead_of_a_guess():
     assert first.score < second.score
 
 
-def test_no_error_among_few_records_is_no_proof_that_there_are_none():
+def test_zero_errors_on_few_records_still_give_a_wide_interval():
     labels = np.arange(200) % 2
     findings = inspect(
         lambda places: labels[places[:, 0], None].astype(float), np.arange(200)[:, None], annotated({"odd": labels})
@@ -73,10 +73,10 @@ def test_no_error_among_few_records_is_no_proof_that_there_are_none():
     assert sheet.low[0, 0] < 0.95
 
 
-def test_a_probe_refuses_what_makes_no_sense(letters):
-    with pytest.raises(InspectionError, match="penalty is l1 or l2"):
+def test_invalid_probe_options_are_rejected(letters):
+    with pytest.raises(InspectionError, match="penalty must be l1 or l2"):
         LogisticProbe(penalty="l3")
     with pytest.raises(InspectionError, match="above 0"):
         LogisticProbe(C=0)
-    with pytest.raises(InspectionError, match="'far' is to name units from 0 to 5"):
+    with pytest.raises(InspectionError, match="'far' must list units from 0 to 5"):
         inspect(letters, texts(10), ngrams("a"), LogisticProbe(groups={"far": [6]}))

@@ -1,4 +1,4 @@
-"""A row of activations and the label beside it are about the same symbol."""
+"""Record blocks, and the alignment of activation rows with label rows."""
 
 import numpy as np
 import pytest
@@ -15,7 +15,7 @@ def test_blocks_hold_every_record_once_in_an_order_that_the_seed_decides():
     assert seen != [text for block in records.blocks(30, 4) for text in block.records]
 
 
-def test_what_was_answered_behind_the_end_of_a_text_is_left_out():
+def test_padding_past_the_end_of_a_text_is_dropped():
     (block,) = Records(["ab", "c"]).blocks(2, 0)
     padded = np.arange(2 * 3 * 1).reshape(2, 3, 1)
     rows, grid = rows_of(padded, block, "it")
@@ -33,7 +33,7 @@ def test_a_mask_is_read_at_the_middle_of_each_cell():
     assert align_to_grid(rows, theirs, (2, 2), block)[:, 0].tolist() == [0, 1, 0, 0]
 
 
-def test_a_convolution_is_held_against_masks():
+def test_a_convolution_is_scored_against_masks():
     chance = np.random.default_rng(0)
     shapes = chance.random((600, 4, 4)) < 0.3
 
@@ -50,7 +50,7 @@ def test_a_convolution_is_held_against_masks():
 
 
 class Column(dict):
-    """As pandas, polars and Arrow have them: a list is what it can become."""
+    """Mimics a pandas, polars or Arrow column that converts to a list."""
 
     def to_list(self):
         return list(self.values())
@@ -67,14 +67,14 @@ def test_frames_of_numbers_are_arrays():
     assert Records(frame).values.tolist() == [[1, 3], [2, 4]]
 
 
-def test_data_that_do_not_fit_are_told_so():
+def test_invalid_data_and_shapes_are_rejected():
     with pytest.raises(WrongShape, match="there are no records"):
         Records([])
-    with pytest.raises(WrongShape, match="records are texts or sequences"):
+    with pytest.raises(WrongShape, match="records must be texts or sequences"):
         Records([1, 2])
-    with pytest.raises(WrongShape, match="answered an array of shape"):
+    with pytest.raises(WrongShape, match="returned an array of shape"):
         inspect(lambda texts: np.zeros(len(texts)), ["ab"] * 4, words("ab"))
-    with pytest.raises(WrongShape, match="answered for 1 symbols, and a record has 2"):
+    with pytest.raises(WrongShape, match="returned 1 symbols, but a record has 2"):
         inspect(lambda texts: np.zeros((len(texts), 1, 3)), ["ab"] * 4, words("ab"))
-    with pytest.raises(WrongShape, match="inspect a layer that answers for each symbol"):
+    with pytest.raises(WrongShape, match="inspect a layer with an output per symbol"):
         inspect(lambda texts: np.zeros((len(texts), 3)), ["ab"] * 4, words("ab"))

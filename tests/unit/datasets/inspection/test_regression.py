@@ -1,4 +1,4 @@
-"""Regressions trained as one are those that scikit-learn trains one by one."""
+"""Batched logistic regressions match those that scikit-learn trains individually."""
 
 import warnings
 
@@ -12,7 +12,7 @@ ROWS, UNITS, COLUMNS, C = 2000, 20, 5, 0.1
 
 @pytest.fixture(scope="module")
 def data():
-    """Activations that vary together, and labels of which some are rare."""
+    """Correlated activations, and labels of which some are rare."""
     chance = np.random.default_rng(0)
     units = np.tanh(chance.normal(size=(ROWS, UNITS)) @ chance.normal(size=(UNITS, UNITS)) / 3).astype(np.float32)
     weights = chance.normal(size=(UNITS, COLUMNS)) * 3 * (chance.random((UNITS, COLUMNS)) < 0.3)
@@ -38,7 +38,7 @@ def test_coefficients_and_intercepts_are_those_of_scikit_learn(data, penalty):
     units, labels = data
     for column in range(COLUMNS):
         with warnings.catch_warnings():
-            # Releases differ in how they want the penalty to be said.
+            # The way to specify the penalty differs between releases.
             warnings.simplefilter("ignore")
             regression = linear.LogisticRegression(
                 penalty=penalty, C=C, tol=1e-8, max_iter=5000, solver="lbfgs" if penalty == "l2" else "saga"
@@ -48,7 +48,7 @@ def test_coefficients_and_intercepts_are_those_of_scikit_learn(data, penalty):
         assert ((found.coefficients[:, column] == 0) == (regression.coef_[0] == 0)).all()
 
 
-def test_a_label_that_is_never_given_is_learnt_as_that(data):
+def test_an_always_negative_label_is_learned(data):
     units, labels = data
     found = merged((units, labels * 0), "l2")
     assert found.converged.all()

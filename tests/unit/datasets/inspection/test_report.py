@@ -1,4 +1,4 @@
-"""The page shows what was found, and whatever users called things stays text."""
+"""The HTML report of an inspection, including escaping."""
 
 import re
 from html.parser import HTMLParser
@@ -37,7 +37,7 @@ def test_names_with_markup_stay_text():
     assert found.text.count(printable(HOSTILE)) >= 5
 
 
-def test_the_picture_has_a_row_a_hypothesis_and_a_column_a_unit(letters):
+def test_the_heat_map_has_a_row_per_hypothesis_and_a_column_per_unit(letters):
     findings = inspect(letters, texts(1500), ngrams("a", "b", "c"))
     page = findings.page()
     (image,) = re.findall(r"base64,([^']+)'", page)
@@ -54,9 +54,9 @@ def test_the_picture_has_a_row_a_hypothesis_and_a_column_a_unit(letters):
     assert "majority" in page
 
 
-def test_nothing_to_believe_is_said(letters):
+def test_the_report_says_when_nothing_is_significant(letters):
     findings = inspect(letters, texts(600), {"coin": lambda block: [len(text) % 2 for text in block]}, "correlation")
-    assert "None can be believed" in findings.page()
+    assert "No significant findings" in findings.page()
 
 
 def test_top_examples_highlight_the_tokens_that_a_unit_responds_to():

@@ -24,7 +24,7 @@ DIGIT = patterns({"digit": r"\d"})
 
 
 def padded(rows, width, *, left=False):
-    """One unit per position; padding holds a value that would spoil any score."""
+    """One unit per position; padding holds a value that would distort any score."""
     found = np.full((len(rows), width or max(map(len, rows)), 1), 9.0)
     for row, values in zip(found, rows, strict=True):
         row[slice(-len(values), None) if left else slice(len(values)), 0] = values
@@ -144,11 +144,11 @@ def test_the_cache_tells_pooled_from_unpooled(tmp_path):
     [
         ({"tokenizer": pairs}, "returned 6 positions for a record of"),
         ({"tokenizer": lambda text: text.upper().split()}, "is not the next part"),
-        ({"tokenizer": lambda text: [1, 2]}, r"no \(start, end\)"),
+        ({"tokenizer": lambda text: [1, 2]}, r"not a \(start, end\)"),
         ({"tokenizer": lambda text: []}, "has no tokens"),
         ({"tokenizer": "bert-base-uncased"}, "huggingface_model"),
         ({"pool": "mean"}, "pool needs a tokenizer"),
-        ({"tokenizer": str.split, "pool": "median"}, "pool is one of"),
+        ({"tokenizer": str.split, "pool": "median"}, "pool must be one of"),
     ],
 )
 def test_a_tokenizer_that_does_not_fit_is_refused(options, text):

@@ -108,7 +108,7 @@ def test_with_a_metric_the_effect_is_its_drop():
         ([0], {"hypotheses": annotated({"never": np.zeros(300)})}, InspectionError, "is constant"),
     ],
 )
-def test_a_verification_that_makes_no_sense_is_refused(units, options, error, text):
+def test_invalid_arguments_are_rejected(units, options, error, text):
     with pytest.raises(error, match=text):
         verify(by_function(None), POINTS, units, **options)
 
