@@ -96,16 +96,16 @@ def inspect(
     """
     if not 0 < confidence < 1 or block_records < 2:
         raise InspectionError("confidence must be between 0 and 1, and block_records at least 2")
-    records, given, hypothesis_list = Records.of(data), as_models(models), as_hypotheses(hypotheses)
-    names = [name for each in hypothesis_list for name in each.names]
+    records, given, wanted = Records.of(data), as_models(models), as_hypotheses(hypotheses)
+    names = [name for each in wanted for name in each.names]
     if not names or len(set(names)) < len(names):
         duplicates = sorted({name for name in names if names.count(name) > 1})
         raise InspectionError(f"give at least one hypothesis, each with a unique name; duplicates: {duplicates}")
-    columns = Columns.of(hypothesis_list)
+    columns = Columns.of(wanted)
     inspection = _Inspection(
         records=records,
         models=given,
-        hypotheses=hypothesis_list,
+        hypotheses=wanted,
         measures=_measures(measures, columns),
         confidence=confidence,
         merged=merged,

@@ -37,8 +37,9 @@ Transform: TypeAlias = Callable[[Array], Array]
 class View(Protocol):
     """The feature of an activation that a measure sums. Equal views share their sums."""
 
+    @property
     def columns(self) -> int:
-        """Return the number of features per unit."""
+        """The number of features per unit."""
 
     def learn(self, sample: Array) -> Transform:
         """Fit the transform on the activations of the first block."""
@@ -48,9 +49,7 @@ class View(Protocol):
 class Activation:
     """The activation, centred on the first block's mean to limit rounding error."""
 
-    def columns(self) -> int:
-        """See `View`."""
-        return 1
+    columns: ClassVar[int] = 1
 
     def learn(self, sample: Array) -> Transform:
         """See `View`."""
@@ -69,10 +68,7 @@ class QuantileThreshold:
     """Whether the activation is above a quantile of its unit."""
 
     quantile: float
-
-    def columns(self) -> int:
-        """See `View`."""
-        return 1
+    columns: ClassVar[int] = 1
 
     def learn(self, sample: Array) -> Transform:
         """See `View`."""
@@ -82,21 +78,17 @@ class QuantileThreshold:
 
 @dataclass(frozen=True, slots=True)
 class QuantileBins:
-    """The one-hot encoding of the activation among ``count`` equal-frequency bins."""
+    """The one-hot encoding of the activation among ``columns`` equal-frequency bins."""
 
-    count: int
-
-    def columns(self) -> int:
-        """See `View`."""
-        return self.count
+    columns: int
 
     def learn(self, sample: Array) -> Transform:
         """See `View`."""
-        borders = np.quantile(sample, np.arange(1, self.count) / self.count, axis=0).astype(sample.dtype)
+        borders = np.quantile(sample, np.arange(1, self.columns) / self.columns, axis=0).astype(sample.dtype)
 
         def transform(rows: Array) -> Array:
             part = (rows[:, :, None] > borders.T).sum(axis=2)
-            found: Array = (part[:, :, None] == np.arange(self.count)).reshape(len(rows), -1).astype(np.float32)
+            found: Array = (part[:, :, None] == np.arange(self.columns)).reshape(len(rows), -1).astype(np.float32)
             return found
 
         return transform
@@ -299,7 +291,7 @@ class Sums:
         self.view = view
         self.units = units
         self._transform: Transform | None = None
-        columns = units * view.columns()
+        columns = units * view.columns
         needed = 8 * BUCKETS * columns * hypotheses
         if needed > SUMS_BYTES_MAX:
             raise InspectionError(
@@ -317,9 +309,9 @@ class Sums:
         """Add a block. ``lengths`` are its rows per record; ``pending`` indexes the hypotheses still being scored."""
         if self._transform is None:
             self._transform = self.view.learn(activations)
-        every = len(pending) == self.label.shape[1]
-        borders = bucket_edges(lengths)
-        for bucket, (begin, end) in enumerate(itertools.pairwise(borders)):
+        # A slice avoids copying the sums when every hypothesis is pending.
+        columns = slice(None) if len(pending) == self.label.shape[1] else pending
+        for bucket, (begin, end) in enumerate(itertools.pairwise(bucket_edges(lengths))):
             if begin == end:
                 continue
             features = self._transform(activations[begin:end])
@@ -328,12 +320,8 @@ class Sums:
             self.unit[bucket] += features.sum(axis=0)
             self.square[bucket] += np.einsum("ij,ij->j", features, features)
             self.label_square[bucket, pending] += np.einsum("ij,ij->j", given, given)
-            if every:
-                self.label[bucket] += given.sum(axis=0)
-                self.both[bucket] += features.T @ given
-            else:
-                self.label[bucket, pending] += given.sum(axis=0)
-                self.both[bucket][:, pending] += features.T @ given
+            self.label[bucket, columns] += given.sum(axis=0)
+            self.both[bucket][:, columns] += features.T @ given
 
     def scores(self, measure: Measure, schedule: AnalysisSchedule, rare: Array, chosen: Array) -> Scores:
         """Score the chosen hypotheses. The interval of a ``rare`` one is the measure's whole range."""
@@ -344,7 +332,7 @@ class Sums:
         return Scores(*(np.concatenate([getattr(each, name) for each in found], axis=1) for name in Scores.__slots__))
 
     def _score_chunk(self, measure: Measure, schedule: AnalysisSchedule, rare: Array, chosen: Array) -> Scores:
-        columns = self.view.columns()
+        columns = self.view.columns
         shape = (BUCKETS, self.units, columns)
         filled = self.rows > 0
         sums = Totals(

@@ -57,12 +57,6 @@ def bucket_edges(lengths: Array, buckets: int = BUCKETS) -> Array:
     return borders
 
 
-def leave_one_out(sums: Array) -> Array:
-    """Return, for each bucket, the sum over all other buckets."""
-    rest: Array = sums.sum(axis=0) - sums
-    return rest
-
-
 @dataclass(frozen=True, slots=True)
 class Estimate:
     """Scores with their jackknife standard error and bias."""
@@ -80,11 +74,11 @@ class Estimate:
         """Return the half-width of the confidence interval."""
         return self.critical_value(alpha) * self.error
 
-    def p_value(self, null_value: float = 0.0) -> Array:
-        """Return the two-sided p-value for the hypothesis that the true score is ``null_value``."""
+    def p_value(self) -> Array:
+        """Return the two-sided p-value for the hypothesis that the true score is zero."""
         with np.errstate(divide="ignore", invalid="ignore"):
-            distance = np.abs(self.score - null_value) / self.error
-        # 0 / 0 is no evidence against the null value.
+            distance = np.abs(self.score) / self.error
+        # 0 / 0 is no evidence against the null hypothesis.
         distance = np.where(np.isnan(distance), 0.0, distance)
         p_value: Array = 2 * special.stdtr(self.degrees_of_freedom, -distance)
         return p_value
@@ -102,7 +96,7 @@ def jackknife(score: Callable[..., Array], filled: Array, *sums: Array) -> Estim
     whole = score(*(each.sum(axis=0) for each in sums))
     if count < 2:
         return Estimate(whole, np.full(whole.shape, np.inf), np.zeros(whole.shape), 1)
-    parts = score(*(leave_one_out(each[filled]) for each in sums))
+    parts = score(*(each[filled].sum(axis=0) - each[filled] for each in sums))
     mean = parts.mean(axis=0)
     error = np.sqrt((count - 1) / count * ((parts - mean) ** 2).sum(axis=0))
     return Estimate(whole, error, (count - 1) * (mean - whole), count - 1)
