@@ -96,7 +96,8 @@ def jackknife(score: Callable[..., Array], filled: Array, *sums: Array) -> Estim
     whole = score(*(each.sum(axis=0) for each in sums))
     if count < 2:
         return Estimate(whole, np.full(whole.shape, np.inf), np.zeros(whole.shape), 1)
-    parts = score(*(each[filled].sum(axis=0) - each[filled] for each in sums))
+    nonempty = (each[filled] for each in sums)
+    parts = score(*(each.sum(axis=0) - each for each in nonempty))
     mean = parts.mean(axis=0)
     error = np.sqrt((count - 1) / count * ((parts - mean) ** 2).sum(axis=0))
     return Estimate(whole, error, (count - 1) * (mean - whole), count - 1)

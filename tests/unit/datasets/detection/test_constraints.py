@@ -59,8 +59,8 @@ def test_comments_and_empty_lines_are_skipped():
     ("line", "message"),
     [
         ("zip -> town", "no column 'town'"),
-        ("zip and city", "no predicate"),
-        ("t1&t2", "no predicate"),
+        ("zip and city", "not a predicate"),
+        ("t1&t2", "not a predicate"),
         ("t1&t2&EQ(t1.zip)", "does not compare"),
         ("t1&t2&EQ(t1.zip,t3.zip)", "does not compare"),
     ],

@@ -17,7 +17,7 @@ from replica.datasets.inspection import (
     torch_model,
 )
 
-from .test_tutorial import README
+from .test_tutorial import GUIDE
 
 hub = pytest.importorskip("huggingface_hub", reason="needs the extra: huggingface")
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -64,7 +64,7 @@ def correlations(rows, given):
 def test_the_example_of_the_manual_scores_as_numpy_does():
     onnx, runtime, tokenizers = (pytest.importorskip(name) for name in ("onnx", "onnxruntime", "tokenizers"))
     graph = onnx.load(download(MINILM, "onnx/model.onnx"))
-    example, verification = re.findall(r"```python\n(.*?)```", README.read_text(encoding="utf-8"), re.DOTALL)
+    example, verification = re.findall(r"```python\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
     names = {"texts": TEXTS}
     exec(example, names)
 
