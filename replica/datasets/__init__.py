@@ -1,1 +1,1 @@
-"""What versions of data hold, and what programs find out about them. Each part is a package and an extra of its own."""
+"""Data set tools: versioned content, error detection and model inspection. Each subpackage has its own extra."""

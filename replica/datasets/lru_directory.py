@@ -1,7 +1,6 @@
-"""A folder of files that several processes share: each file is there whole or not at all, and all together are bounded.
+"""A size-bounded directory with atomic writes and LRU eviction, shared by several processes.
 
-What was not read for the longest time goes first. Whoever is killed leaves at most a file that nobody reads, which is
-taken away later.
+A killed process leaves at most a partial file, which is never read and is deleted later.
 """
 
 from __future__ import annotations
@@ -16,72 +15,71 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-PART: Final = ".part"
-"""The ending of a file that is being written."""
+PARTIAL_SUFFIX: Final = ".part"
 
-PART_AGE_MAX_S: Final = 3600
-"""An older one belongs to a process that was killed."""
+PARTIAL_AGE_MAX_S: Final = 3600
+"""An older partial file is assumed to belong to a killed process."""
 
-LOOK_SHARE: Final = 1 / 32
-"""The folder is listed again when this process has added so much of the bound: others may add, too."""
+RESCAN_FRACTION: Final = 1 / 32
+"""Rescan after adding this fraction of the size limit, because other processes may have added files too."""
 
 
 class LruDirectory:
-    """Files by their relative path."""
+    """Files addressed by a relative path of the form ``subdirectory/name``."""
 
     def __init__(self, path: str | os.PathLike[str], *, bytes_max: int) -> None:
         self.path = Path(path)
         self.path.mkdir(parents=True, exist_ok=True)
         self.bytes_max = bytes_max
         self._added = 0
-        """Since the folder was listed."""
-        self._held = 0
-        """As far as this process knows, with what it is writing."""
+        """Bytes added since the last scan."""
+        self._used = 0
+        """Bytes in use as far as this process knows, including its writes in progress."""
         self._writing = 0
-        self._counting = threading.Lock()
+        self._lock = threading.Lock()
         self._listed = False
         """Listing is deferred to the first write: a reader of a million cached files does not need it."""
 
     def __reduce__(self) -> tuple[Callable[..., LruDirectory], tuple[Path]]:
-        return partial(LruDirectory, bytes_max=self.bytes_max), (self.path,)  # another process counts for itself
+        return partial(LruDirectory, bytes_max=self.bytes_max), (self.path,)  # each process keeps its own counters
 
-    def _look(self) -> list[tuple[float, int, Path]]:
-        """When each file was last read, its size, and where it is."""
+    def _scan_files(self) -> list[tuple[float, int, Path]]:
+        """Return the last access time, size and path of each file, and delete stale partial files."""
         found, now = [], time.time()
         for path in self.path.glob("*/*"):
-            with suppress(FileNotFoundError):  # another process made room
+            with suppress(FileNotFoundError):  # evicted by another process
                 stat = path.stat()
-                if path.suffix != PART:
+                if path.suffix != PARTIAL_SUFFIX:
                     found.append((stat.st_mtime, stat.st_size, path))
-                elif now - stat.st_mtime > PART_AGE_MAX_S:
+                elif now - stat.st_mtime > PARTIAL_AGE_MAX_S:
                     path.unlink()
-        self._held, self._added = sum(size for _, size, _ in found) + self._writing, 0
+        self._used, self._added = sum(size for _, size, _ in found) + self._writing, 0
         self._listed = True
         return found
 
     def write(self, name: str, size: int, write: Callable[[Any], Any]) -> bool:
-        """Write a file of about ``size`` bytes; False if it does not fit within the bound, and is not kept."""
+        """Write a file of about ``size`` bytes. Return False, without writing, if it does not fit."""
         if size > self.bytes_max:
             return False
         path = self.path / name
         path.parent.mkdir(exist_ok=True)
-        with self._counting:
+        with self._lock:
             if self._writing + size > self.bytes_max:
-                return False  # what is being written cannot go
-            if not self._listed or self._held + size > self.bytes_max or self._added > LOOK_SHARE * self.bytes_max:
-                self._make_room(size)
-            # Counted before it is there, or others would take the same room.
-            self._held += size
+                return False  # writes in progress cannot be evicted
+            if not self._listed or self._used + size > self.bytes_max or self._added > RESCAN_FRACTION * self.bytes_max:
+                self._evict(size)
+            # Reserve the space first, or concurrent writers would claim it too.
+            self._used += size
             self._writing += size
             self._added += size
         try:
             self._replace(path, write)
         except BaseException:
-            with self._counting:
-                self._held -= size
+            with self._lock:
+                self._used -= size
             raise
         finally:
-            with self._counting:
+            with self._lock:
                 self._writing -= size
         return True
 
@@ -90,11 +88,11 @@ class LruDirectory:
         path = self.path / name
         path.parent.mkdir(exist_ok=True)
         self._replace(path, write)
-        with self._counting:
-            self._make_room(0, spared=path)
+        with self._lock:
+            self._evict(0, keep=path)
 
     def _replace(self, path: Path, write: Callable[[Any], Any]) -> None:
-        descriptor, temporary = tempfile.mkstemp(dir=path.parent, suffix=PART)
+        descriptor, temporary = tempfile.mkstemp(dir=path.parent, suffix=PARTIAL_SUFFIX)
         try:
             with os.fdopen(descriptor, "wb") as file:
                 write(file)
@@ -104,19 +102,19 @@ class LruDirectory:
             raise
 
     def find(self, name: str) -> Path:
-        """Where a file is; it counts as read now. Raises `FileNotFoundError`."""
+        """Return a file's path and mark it as recently used. Raises `FileNotFoundError`."""
         path = self.path / name
         os.utime(path)
         return path
 
-    def _make_room(self, needed: int, spared: Path | None = None) -> None:
-        files = self._look()
-        if self._held + needed <= self.bytes_max:
+    def _evict(self, needed: int, keep: Path | None = None) -> None:
+        files = self._scan_files()
+        if self._used + needed <= self.bytes_max:
             return
         for _, size, path in sorted(files):
-            # A tenth more than needed, so that the folder is not listed for each file.
-            if self._held + needed <= 0.9 * self.bytes_max:
+            # Evict down to 90 %, so that the next write does not need another scan.
+            if self._used + needed <= 0.9 * self.bytes_max:
                 break
-            if path != spared:
+            if path != keep:
                 path.unlink(missing_ok=True)
-                self._held -= size
+                self._used -= size

@@ -1,15 +1,15 @@
-"""The data of published versions, read by name wherever they lie, and written into new ones.
+"""Publishing, reading and caching the data of versioned artifacts.
 
     data = md.open("hospital@1.0.0")          # md is a replica.metadata.Metadata
     frame = data.to_pandas(["age", "ward"], filters=[("age", ">", 60)])
     draft = md.draft("dataset", "hospital", data=frame)
 
-What is read is what was published, or an error: every block has a digest, which stands in the version (`manifest`) and
-is compared before anybody sees the block. Blocks are kept on this machine (`cache`), shared by all versions and
-processes, and fetched ahead of their reader (`reading`). Whatever the format, rows come as batches of Arrow, from one
-connector a format (`connectors`); annotations and splits of a package stand beside them, found by key (`joining`).
+A read returns exactly what was published, or raises: the version's manifest lists the digest of every block, and each
+block is verified before it is returned. Remote blocks are prefetched into a local cache that all versions and processes
+share. One connector per format yields rows as Arrow batches. The annotations and splits of a package are joined to
+those rows by key.
 
-`transfer` uploads and downloads plain files with the same manifests and cache. Tables need the extra ``data``, and
+`upload` and `download` transfer plain files with the same manifests and cache. Tables need the extra ``data``, and
 remote locations need fsspec; importing this package needs neither.
 """
 

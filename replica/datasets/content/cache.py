@@ -1,13 +1,15 @@
-"""Blocks of data on this machine, by what they hold.
+"""Local content-addressed block cache, shared by all versions and processes.
 
-All versions and all processes share them: a block that two versions have in common is fetched and kept once, and of
-processes that want one at the same time the first fetches it while the others wait. A block is compared with its digest
-each time it is read, so neither a process that was killed nor a machine that lost its power leaves anything that could
-be mistaken for data.
+A block that two versions have in common is fetched and stored once. If several processes need it at the same time, one
+fetches it while the others wait. Every read verifies the block's digest, so a crash or power loss cannot leave anything
+that is mistaken for data.
 
-The folder has ``blocks/`` (by digest, and tables for random access), ``downloads/``,
-``notes/`` (what was found out about files that have no manifest), and
-``locks/``, which the operating system gives up for a process that ends.
+The cache directory contains:
+
+- ``blocks/``: blocks by digest, and tables materialised for random access;
+- ``downloads/``: the default target of `download`;
+- ``notes/``: small records, such as the block list of a file without a manifest;
+- ``locks/``: lock files, which the operating system releases when a process exits.
 """
 
 from __future__ import annotations
@@ -25,35 +27,33 @@ from typing import Any, Final
 from replica.datasets.content.errors import ContentError
 from replica.datasets.lru_directory import LruDirectory
 
-FOLDER_VARIABLE: Final = "SYNOD_DATA_CACHE"
-"""The environment's word for where the cache is."""
+CACHE_VARIABLE: Final = "SYNOD_DATA_CACHE"
 
 BYTES_MAX: Final = 16 << 30
-"""What a cache keeps unless it is told otherwise."""
 
-_FULL: Final = {errno.ENOSPC, errno.EDQUOT}
+_DISK_FULL: Final = {errno.ENOSPC, errno.EDQUOT}
 
 _log = logging.getLogger("synod.datasets")
 
 
-def usual_folder() -> Path:
-    """Where the cache is unless somebody says otherwise."""
-    named = os.environ.get(FOLDER_VARIABLE)
+def default_cache_directory() -> Path:
+    """Return ``SYNOD_DATA_CACHE`` if it is set, else the XDG default."""
+    named = os.environ.get(CACHE_VARIABLE)
     if named:
         return Path(named)
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "synod" / "data"
 
 
 class Cache:
-    """A cache in a folder.
+    """A block cache in a local directory.
 
     Args:
-        folder: where; by default ``SYNOD_DATA_CACHE``, or ``~/.cache/synod/data``.
-        bytes_max: so much is kept; what was not read for the longest time goes first.
+        folder: the cache directory; by default ``SYNOD_DATA_CACHE``, or ``~/.cache/synod/data``.
+        bytes_max: the size limit. The least recently used blocks are evicted first.
     """
 
     def __init__(self, folder: str | os.PathLike[str] | None = None, *, bytes_max: int = BYTES_MAX) -> None:
-        self.folder = Path(folder) if folder is not None else usual_folder()
+        self.folder = Path(folder) if folder is not None else default_cache_directory()
         self.bytes_max = bytes_max
         self._notes = self.folder / "notes"
         self._locks = self.folder / "locks"
@@ -63,33 +63,39 @@ class Cache:
             self._locks.mkdir(exist_ok=True)
         except OSError as error:
             raise ContentError(
-                f"no cache can be kept in {self.folder} ({error.strerror}): name another folder with {FOLDER_VARIABLE}"
+                f"cannot create a cache in {self.folder} ({error.strerror}): choose a directory with {CACHE_VARIABLE}"
             ) from None
 
     def get(self, digest: str) -> bytes | None:
-        """A block by its SHA-256; None if it is not here whole."""
-        name = _place(digest)
+        """Return the block with this SHA-256 digest, or None if it is missing or damaged."""
+        name = _block_path(digest)
         try:
             content = self._blocks.find(name).read_bytes()
         except FileNotFoundError:
             return None
         if hashlib.sha256(content).hexdigest() != digest:
-            _log.warning("a damaged block was taken out of the cache %s", self.folder)
+            _log.warning("removed a damaged block from the cache %s", self.folder)
             (self._blocks.path / name).unlink(missing_ok=True)
             return None
         return content
 
     def put(self, digest: str, content: bytes) -> None:
-        """Keep a block, if there is room for it."""
-        self._written(self._blocks, _place(digest), content)
+        """Store a block, unless it exceeds the size limit or the disk is full."""
+        try:
+            self._blocks.write(_block_path(digest), len(content), lambda file: file.write(content))
+        except OSError as error:
+            if error.errno not in _DISK_FULL:
+                raise
+            _log.warning("cannot add a block to the cache %s: %s", self.folder, error.strerror)
 
     def derived(self, about: str, write: Callable[[Any], None]) -> Path:
-        """A file computed from verified data. One process writes it, and each later call checks its digest.
+        """Return the path of a file derived from verified data, calling ``write`` to create it if necessary.
 
-        It counts towards the bound like a block. Raises `ContentError` if it cannot be written.
+        ``about`` is its cache key. One process writes the file, and each later call verifies its digest. It counts
+        towards the size limit. Raises `ContentError` if the disk is full.
         """
-        name = f"derived/{_name(about)}"
-        with self._locked(f"derived-{_name(about)[:2]}"):  # not `alone`: writing fetches blocks, which takes that
+        name = f"derived/{_hash_key(about)}"
+        with self._locked(f"derived-{_hash_key(about)[:2]}"):  # not `alone`: writing fetches blocks, which locks that
             with suppress(FileNotFoundError):
                 if _file_digest(path := self._blocks.find(name)) == self.note(name):
                     return path
@@ -97,35 +103,27 @@ class Cache:
                 self._blocks.write_unsized(name, write)
                 self.keep_note(name, _file_digest(self._blocks.path / name))
             except OSError as error:
-                if error.errno not in _FULL:
+                if error.errno not in _DISK_FULL:
                     raise
-                raise ContentError(f"the cache {self.folder} is full: name another with {FOLDER_VARIABLE}") from None
+                raise ContentError(f"the cache {self.folder} is full: choose another with {CACHE_VARIABLE}") from None
             return self._blocks.path / name
 
     def note(self, about: str) -> bytes | None:
-        """What was noted about something."""
+        """Return the small record stored under the key ``about``, or None."""
         with suppress(FileNotFoundError):
-            return (self._notes / _name(about)).read_bytes()
+            return (self._notes / _hash_key(about)).read_bytes()
         return None
 
     def keep_note(self, about: str, content: bytes) -> None:
-        """Note something; a note is small, and is not counted."""
-        path = self._notes / _name(about)
+        """Store a small record under the key ``about``. It does not count towards the size limit."""
+        path = self._notes / _hash_key(about)
         temporary = path.with_suffix(f".{os.getpid()}")
         temporary.write_bytes(content)
         temporary.replace(path)
 
-    def _written(self, folder: LruDirectory, name: str, content: bytes) -> None:
-        try:
-            folder.write(name, len(content), lambda file: file.write(content))
-        except OSError as error:
-            if error.errno not in _FULL:
-                raise
-            _log.warning("the cache %s keeps nothing more: %s", self.folder, error.strerror)
-
     def alone(self, what: str) -> AbstractContextManager[None]:
-        """While this lasts no other thread or process is at the same thing. Within it, nothing else is asked for."""
-        return self._locked(_name(what)[:2])
+        """Lock the key ``what`` against other threads and processes. Do not nest: keys share lock files."""
+        return self._locked(_hash_key(what)[:2])
 
     @contextmanager
     def _locked(self, name: str) -> Iterator[None]:
@@ -134,7 +132,7 @@ class Cache:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             yield
         finally:
-            # Said aloud: a child that was forked meanwhile has the file open, too, and would keep the lock.
+            # Unlock explicitly: a child forked in the meantime shares the descriptor and would keep the lock.
             fcntl.flock(descriptor, fcntl.LOCK_UN)
             os.close(descriptor)
 
@@ -144,9 +142,9 @@ def _file_digest(path: Path) -> bytes:
         return hashlib.file_digest(file, "sha256").digest()
 
 
-def _place(digest: str) -> str:
+def _block_path(digest: str) -> str:
     return f"{digest[:2]}/{digest[2:]}"
 
 
-def _name(text: str) -> str:
+def _hash_key(text: str) -> str:
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()

@@ -1,4 +1,4 @@
-"""Any table file or URL as rows of strings, for error detection. CSV and workbooks need no Arrow."""
+"""Reading a table file or URL as rows of strings, for error detection. CSV and workbooks do not need Arrow."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ from replica.datasets.content.sources import Source, file_name
 from replica.datasets.content.workbooks import Sheet
 
 
-def read_cells(place: str, options: ReadOptions, warn: Warn, cells_max: int) -> tuple[list[str], list[list[str]]]:
-    """The column names and rows of a table; cells of delimited text are as they were written.
+def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) -> tuple[list[str], list[list[str]]]:
+    """Return the column names and rows of a table. Cells of delimited text are returned verbatim.
 
     Raises:
         NotATable: the file cannot be read, or has more than ``cells_max`` cells.
         ContentError: it cannot be fetched.
     """
-    with _local_copy(Source(place)) as path:
-        file = TableFile(file_name(place), partial(open, path, "rb"))
+    with _local_copy(Source(location)) as path:
+        file = TableFile(file_name(location), partial(open, path, "rb"))
         found = options.format or SUFFIXES.get(suffix_of(file.name)) or file.sniff() or "csv"
         rows: Iterable[list[str]]
         dialect = None
@@ -46,9 +46,9 @@ def read_cells(place: str, options: ReadOptions, warn: Warn, cells_max: int) -> 
             form, (count,) = connector(found).learn([file], options, lambda _, message: warn(message))
             reader = connector(found)([file], form)
             names = reader.schema.names
-            rows = (row for batch in reader.batches(0, list(names), None) for row in _texts(batch))
+            rows = (row for batch in reader.batches(0, list(names), None) for row in _string_rows(batch))
         if count * len(names) > cells_max:
-            raise NotATable(f"{file.name}: has {count * len(names)} cells, more than {cells_max}: take a part of it")
+            raise NotATable(f"{file.name}: has {count * len(names)} cells, more than {cells_max}: use a subset")
         rows = list(rows)
         if dialect is not None and options.empty_rows is None and first_empty_row(rows) is not None:
             # In a table of one column, a quoted empty cell is a row whatever the option says.
@@ -62,18 +62,18 @@ def read_cells(place: str, options: ReadOptions, warn: Warn, cells_max: int) -> 
 
 
 def first_empty_row(rows: Iterable[Iterable[str]]) -> int | None:
-    """The position of the first row without text, if there is one."""
+    """Return the index of the first blank row, or None."""
     return next((index for index, row in enumerate(rows) if not any(map(str.strip, row))), None)
 
 
-def _texts(batch: Any) -> Iterator[list[str]]:
+def _string_rows(batch: Any) -> Iterator[list[str]]:
     for row in zip(*(column.to_pylist() for column in batch.columns), strict=True):
         yield ["" if value is None else str(value) for value in row]
 
 
 @contextmanager
 def _local_copy(source: Source) -> Iterator[str]:
-    """A path that can be read several times; a URL or a pipe is copied."""
+    """Yield a path that can be read repeatedly. A URL or a pipe is copied to a temporary file."""
     if source.path is not None and stat.S_ISREG(os.stat(source.path).st_mode):
         yield source.path
         return

@@ -1,69 +1,66 @@
-"""Content cut into blocks where the content itself says so.
+"""Content-defined chunking: splits a file into blocks whose boundaries depend on its bytes.
 
-A block ends behind eight bytes whose product with a constant begins with enough zeros. Bytes that are put in or taken
-out move the ends of the blocks around them and no others, so two versions of a file share the rest (content-defined
-chunking; Muthitacharoen, Chen, Mazières: "A Low-bandwidth Network File System", SOSP 2001).
+A block ends after an eight-byte window whose multiplicative hash has enough leading zeros. An insertion or deletion
+moves only the nearby boundaries, so two versions of a file share their other blocks (Muthitacharoen, Chen, Mazières: "A
+Low-bandwidth Network File System", SOSP 2001).
 """
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 from replica.datasets.content.manifest import Block
 from replica.extras import extra
 
-USUAL_MIN: Final = 1 << 20
-USUAL_MAX: Final = 32 << 20
-"""Between these is the usual size of a block; some have half of it, and none more than twice."""
+TARGET_BYTES_MIN: Final = 1 << 20
+TARGET_BYTES_MAX: Final = 32 << 20
+"""Bounds of the target block size. Actual blocks range from half the target to twice the target."""
 
-BLOCKS_WANTED: Final = 256
-"""The usual size is chosen so that a file has about so many."""
+TARGET_BLOCK_COUNT: Final = 256
 
 WINDOW: Final = 8
-LOOKED_AT: Final = 1 << 16
-"""Bytes that are searched for an end at once."""
+SCAN_BYTES: Final = 1 << 16
+"""Bytes searched for a boundary in one vectorised step."""
 
 _FACTOR: Final = 0x9E3779B97F4A7C15
 
 
-def usual_size(file_bytes: int) -> int:
-    """The usual size of a file's blocks, a power of two."""
-    wanted = max(file_bytes // BLOCKS_WANTED, 1)
-    return min(max(1 << (wanted - 1).bit_length(), USUAL_MIN), USUAL_MAX)
+def target_block_size(file_bytes: int) -> int:
+    """Return the power of two, within the bounds, that splits a file into about `TARGET_BLOCK_COUNT` blocks."""
+    wanted = max(file_bytes // TARGET_BLOCK_COUNT, 1)
+    return min(max(1 << (wanted - 1).bit_length(), TARGET_BYTES_MIN), TARGET_BYTES_MAX)
 
 
-def blocks_of(stream: Iterable[bytes], usual: int, *, content_defined: bool = True) -> Iterator[tuple[Block, bytes]]:
-    """The blocks of a stream of bytes, each with its content. Blocks of a fixed size need no NumPy."""
-    end = _end if content_defined else lambda _held, size: size
-    held, start = bytearray(), 0
-    for piece in stream:
-        held += piece
-        while len(held) > 2 * usual:
-            content = bytes(memoryview(held)[: end(held, usual)])
-            del held[: len(content)]
+def split_into_blocks(
+    stream: Iterable[bytes], target: int, *, content_defined: bool = True
+) -> Iterator[tuple[Block, bytes]]:
+    """Yield each block of a byte stream with its content. Fixed-size blocks do not need NumPy."""
+    buffer, start = bytearray(), 0
+    for chunk in chain(stream, [None]):
+        buffer += chunk or b""
+        # Until the stream ends, cut only when the buffer exceeds the largest possible block.
+        while len(buffer) > (0 if chunk is None else 2 * target):
+            content = bytes(memoryview(buffer)[: _find_boundary(buffer, target) if content_defined else target])
+            del buffer[: len(content)]
             yield Block(start, len(content), hashlib.sha256(content).hexdigest()), content
             start += len(content)
-    while held:
-        content = bytes(memoryview(held)[: end(held, usual)])
-        del held[: len(content)]
-        yield Block(start, len(content), hashlib.sha256(content).hexdigest()), content
-        start += len(content)
 
 
-def _end(held: bytearray, usual: int) -> int:
-    """Where the first block of the bytes ends."""
-    if len(held) < usual // 2 + WINDOW:
-        return len(held)
+def _find_boundary(buffer: bytearray, target: int) -> int:
+    """Return the length of the first block in the buffer."""
+    if len(buffer) < target // 2 + WINDOW:
+        return len(buffer)
     with extra("data"):
         import numpy as np
 
-    shift = np.uint64(64 - (usual // 2).bit_length() + 1)
-    last = min(len(held), 2 * usual)
-    for begin in range(usual // 2, last - WINDOW + 1, LOOKED_AT):
-        count = min(LOOKED_AT, last - WINDOW + 1 - begin)
-        words = np.ndarray((count,), "<u8", bytes(memoryview(held)[begin : begin + count + WINDOW - 1]), 0, (1,))
+    shift = np.uint64(64 - (target // 2).bit_length() + 1)
+    last = min(len(buffer), 2 * target)
+    for begin in range(target // 2, last - WINDOW + 1, SCAN_BYTES):
+        count = min(SCAN_BYTES, last - WINDOW + 1 - begin)
+        words = np.ndarray((count,), "<u8", bytes(memoryview(buffer)[begin : begin + count + WINDOW - 1]), 0, (1,))
         if (found := np.flatnonzero((words * np.uint64(_FACTOR)) >> shift == 0)).size:
             return begin + int(found[0]) + WINDOW
     return last

@@ -1,4 +1,4 @@
-"""What a version stands for: its files, and the table in them."""
+"""`Data`, the handle that ``md.open`` returns: a version's files, table, splits and samples."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from replica.datasets.content.cache import Cache
 from replica.datasets.content.discovery import describe, is_auxiliary
 from replica.datasets.content.errors import ContentError, NoData, NotATable, warn_about
 from replica.datasets.content.fileset import FileSet
-from replica.datasets.content.listing import some
+from replica.datasets.content.listing import abbreviate
 from replica.datasets.content.manifest import LAYOUT, MANIFEST, File, Manifest
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.content.samples import Files, Rows, Samples, Shard, Transform
@@ -24,21 +24,21 @@ from replica.datasets.content.splits import splits_by_name
 from replica.extras import extra
 
 if TYPE_CHECKING:
-    from replica.datasets.content.joins import Joined
+    from replica.datasets.content.joins import JoinedTable
     from replica.datasets.content.table import Table
     from replica.datasets.interfaces import Artifact
 
 BATCH_ROWS: Final = 65_536
 ROWS_ALL: Final = 1 << 62
 
-PARTS_BESIDE: Final = {"synod.annotation", "synod.split"}
-"""Types of versions whose rows stand beside those of a data set."""
+JOINED_TYPES: Final = {"synod.annotation", "synod.split"}
+"""Artifact types whose rows are joined to those of a package's data set."""
 
 
 class Data:
-    """The data of a version; made by ``md.open("name@1.0.0")``. Nothing is read before it is asked for.
+    """The data of a version, as returned by ``md.open("name@1.0.0")``. All reads are lazy.
 
-    May be pickled, and used by children of the process, as the workers of a data loader are.
+    It can be pickled and used in child processes, such as the workers of a data loader.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Data:
             each.label.partition(":")[2]: Data(each, cache=self.cache, storage_options=storage_options)
             for each in parts
         }
-        """What a package pins, by name and version."""
+        """The versions that a package pins, keyed by ``name@version``."""
         self._split: str | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -75,12 +75,12 @@ class Data:
 
     @functools.cached_property
     def manifest(self) -> Manifest:
-        """The files and what is known of them; for a version without a manifest all of its file is read once.
+        """The list of files and how to read them. For a version without a manifest, the whole file is read once.
 
         Raises:
-            NoData: the version names no place.
-            Unchecked: it names no digest.
-            Changed: the file has another digest.
+            NoData: the version has no URI.
+            Unchecked: the version has no digest.
+            Changed: the file does not match the digest.
         """
         if not self.artifact.uri:
             hint = f": open one of {', '.join(self.parts)}" if self.parts else ""
@@ -102,11 +102,11 @@ class Data:
         return self._base._split_files[self._split]
 
     def open(self, name: str | None = None) -> BinaryIO:
-        """Open a file to read its bytes; the name is needed where there are several. Raises `NoData`."""
+        """Open a file for binary reading. ``name`` is required if there are several files. Raises `NoData`."""
         file = self.files[0] if name is None and len(self.files) == 1 else self._by_name.get(name or "")
         if file is None:
-            problem = f"say which file of {self.name} is meant" if name is None else f"{self.name} has no file {name!r}"
-            raise NoData(f"{problem}: there are {some(list(self._by_name), 10)}")
+            problem = f"specify a file of {self.name}" if name is None else f"{self.name} has no file {name!r}"
+            raise NoData(f"{problem}: there are {abbreviate(list(self._by_name), 10)}")
         return cast("BinaryIO", io.BufferedReader(self._base._fileset.open(file)))
 
     @functools.cached_property
@@ -121,7 +121,7 @@ class Data:
         return {name: self.split(name) for name in self._base._split_files}
 
     def split(self, name: str) -> Data:
-        """The data of one split. Raises `NoData`."""
+        """Return the data of one split. Raises `NoData`."""
         if name not in (known := self._base._split_files):
             raise NoData(f"{self.name} has no split {name!r}; it has {', '.join(known) or 'none'}")
         view = Data(self.artifact, cache=self.cache, storage_options=self._options)
@@ -131,7 +131,7 @@ class Data:
 
     @functools.cached_property
     def _split_files(self) -> dict[str, tuple[File, ...]]:
-        manifest = self._described
+        manifest = self._table_manifest
         if (table := manifest.table) is not None:
             splits = table.splits.items()
             return {name: tuple(manifest.files[table.members[each]] for each in found) for name, found in splits}
@@ -143,7 +143,7 @@ class Data:
     @property
     def _members(self) -> Sequence[int] | None:
         """The positions of the table's files that are read; None for all."""
-        table = self._base._described.table
+        table = self._base._table_manifest.table
         if table is not None and self._split is not None:
             return table.splits[self._split]
         if table is not None and len(table.splits) > 1:
@@ -156,17 +156,17 @@ class Data:
     # ---------------------------------------------------------------------------------------------------------- table
 
     @functools.cached_property
-    def _described(self) -> Manifest:
-        """The manifest with its table. If that was not described at publication, it is now, once per machine."""
+    def _table_manifest(self) -> Manifest:
+        """The manifest with a table description. If publication stored none, it is computed once per machine."""
         manifest = self.manifest
         if manifest.format or manifest.options.format == "files":
             return manifest
-        about = f"table {LAYOUT} of {self.artifact.digest} {manifest.files[0].name if manifest.files else ''}"
-        if (noted := self.cache.note(about)) is not None:
-            found = replace(msgspec.json.decode(noted, type=Manifest), files=manifest.files)
+        cache_key = f"table {LAYOUT} of {self.artifact.digest} {manifest.files[0].name if manifest.files else ''}"
+        if (cached := self.cache.note(cache_key)) is not None:
+            found = replace(msgspec.json.decode(cached, type=Manifest), files=manifest.files)
         else:
             found = describe(manifest.files, self._fileset.open, ReadOptions(), directory=self._fileset.is_directory)
-            self.cache.keep_note(about, msgspec.json.encode(replace(found, files=())))
+            self.cache.keep_note(cache_key, msgspec.json.encode(replace(found, files=())))
         for message in found.warnings:
             warn_about(self.name, message)
         return found
@@ -174,62 +174,62 @@ class Data:
     @property
     def is_table(self) -> bool:
         """True if the files hold a table."""
-        return bool(self._base._described.format)
+        return bool(self._base._table_manifest.format)
 
     @property
     def options(self) -> ReadOptions:
         """The read options that are stored with the version."""
-        return self._base._described.options
+        return self._base._table_manifest.options
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """What was guessed or left out when the version was published."""
-        return self._base._described.warnings
+        """The warnings issued at publication about guesses and skipped files."""
+        return self._base._table_manifest.warnings
 
     @functools.cached_property
     def _table(self) -> Table:
-        if not self._described.format:
-            problem = f"{self.name} is no table: read its files one by one (files, open, by_file)"
-            raise NotATable("; ".join([problem, *self._described.warnings]))
+        if not self._table_manifest.format:
+            problem = f"{self.name} is not a table: read its files one by one (files, open, by_file)"
+            raise NotATable("; ".join([problem, *self._table_manifest.warnings]))
         with extra("data"):
             from replica.datasets.content.table import Table
 
-        return Table(self._described, self._fileset.open)
+        return Table(self._table_manifest, self._fileset.open)
 
     @functools.cached_property
     def _base(self) -> Data:
-        """Whose rows these are: of a package those of its data set."""
+        """The version that supplies the rows: a package's data set, or else this version."""
         if not self.parts:
             return self
-        found = [each for each in self.parts.values() if each.artifact.type not in PARTS_BESIDE]
+        found = [each for each in self.parts.values() if each.artifact.type not in JOINED_TYPES]
         if len(found) != 1:
-            raise ContentError(f"{self.name} has no one table: read one of its parts, {', '.join(self.parts)}")
+            raise ContentError(f"{self.name} has no single table: read one of its parts, {', '.join(self.parts)}")
         return found[0]._base
 
     @functools.cached_property
-    def _beside(self) -> list[Joined]:
-        """The tables whose rows stand beside them."""
+    def _joined_tables(self) -> list[JoinedTable]:
+        """The package's annotations and splits that have a key."""
         taken, found = list(self._base._table.schema.names), []
-        from replica.datasets.content.joins import Joined
+        from replica.datasets.content.joins import JoinedTable
 
         for name, part in self.parts.items():
-            if part.artifact.type in PARTS_BESIDE and MANIFEST in part.artifact.custom and part.manifest.key:
-                joined = Joined(part._all_rows(), part.manifest.key, name, taken)
+            if part.artifact.type in JOINED_TYPES and MANIFEST in part.artifact.custom and part.manifest.key:
+                joined = JoinedTable(part._all_rows(), part.manifest.key, name, taken)
                 taken += joined.names
                 found.append(joined)
         return found
 
     def _all_rows(self) -> Any:
-        """The rows of all splits."""
+        """Return the rows of all splits."""
         import pyarrow as pa
 
         return pa.Table.from_batches(list(self._table.batches(self._table.schema.names)), self._table.schema)
 
     @property
     def schema(self) -> Any:
-        """Columns and types, as an Arrow schema; of a package those of its annotations and splits, too."""
+        """The Arrow schema. For a package it includes the columns of annotations and splits."""
         schema = self._base._table.schema
-        for each in self._beside:
+        for each in self._joined_tables:
             for field in each.schema:
                 schema = schema.append(field)
         return schema
@@ -237,58 +237,59 @@ class Data:
     def batches(
         self, columns: Iterable[str] | None = None, filters: Any = None, *, rows: int = BATCH_ROWS
     ) -> Iterator[Any]:
-        """The rows as Arrow batches, in the order of the files, each of at most ``rows``.
+        """Yield the rows as Arrow batches, in file order.
 
         Args:
-            columns: only these; what nobody needs is not read, and in Parquet not fetched.
-            filters: only rows of which these hold: an expression of Arrow, or a list such as ``[("age", ">", 30)]``.
-            rows: at most so many in a batch.
+            columns: the columns to read; all by default. Other columns of a Parquet file are not even fetched.
+            filters: an Arrow expression, or a list such as ``[("age", ">", 30)]``, that rows must satisfy.
+            rows: the maximum number of rows in a batch.
 
         Raises:
-            Changed, NoData: see `manifest`.
+            Changed: a file does not match its digest.
+            NoData: the version has no URI, or a file is missing.
             NotATable: the files cannot be read as a table.
-            ContentError: there is no such column.
+            ContentError: a column does not exist.
         """
         if rows < 1:
-            raise ValueError(f"rows is the size of a batch, at least 1, not {rows}")
+            raise ValueError(f"rows, the batch size, must be at least 1, not {rows}")
         schema, table = self.schema, self._base._table
-        from replica.datasets.content.filters import conditions_of, kept
+        from replica.datasets.content.filters import filter_batch, parse_filters
         from replica.datasets.content.table import all_of
 
-        wanted = self._schema_of(columns).names
+        wanted = self._select_schema(columns).names
         own = table.schema.names
-        conditions = conditions_of(filters, schema)
-        early = [each for each in conditions if each.columns.issubset(own)]
-        late = [each for each in conditions if not each.columns.issubset(own)]
-        needed = set(wanted).union(*(each.columns for each in late), *(each.key for each in self._beside))
-        for read in table.batches([name for name in own if name in needed], early, self._members):
+        conditions = parse_filters(filters, schema)
+        pushed_down = [each for each in conditions if each.columns.issubset(own)]
+        after_join = [each for each in conditions if not each.columns.issubset(own)]
+        needed = set(wanted).union(*(each.columns for each in after_join), *(each.key for each in self._joined_tables))
+        for read in table.batches([name for name in own if name in needed], pushed_down, self._members):
             batch = read
-            for each in self._beside:
-                batch = each.beside(batch)
-            batch = kept(batch, all_of(late)).select(wanted)
+            for each in self._joined_tables:
+                batch = each.join(batch)
+            batch = filter_batch(batch, all_of(after_join)).select(wanted)
             for begin in range(0, len(batch), rows):
                 yield batch.slice(begin, min(rows, len(batch) - begin))
 
-    def _schema_of(self, columns: Iterable[str] | None) -> Any:
+    def _select_schema(self, columns: Iterable[str] | None) -> Any:
         schema = self.schema
         if columns is None:
             return schema
         import pyarrow as pa
 
-        names, known = _listed(columns), set(schema.names)
+        names, known = [columns] if isinstance(columns, str) else list(columns), set(schema.names)
         if missing := [name for name in names if name not in known]:
             raise ContentError(f"{self.name} has no column {missing[0]!r}; it has {', '.join(schema.names)}")
         return pa.schema([schema.field(name) for name in names])
 
     def to_arrow(self, columns: Iterable[str] | None = None, filters: Any = None) -> Any:
-        """The rows as an Arrow table; see `batches`."""
-        schema = self._schema_of(columns)
+        """Return the rows as an Arrow table; see `batches` for the arguments."""
+        schema = self._select_schema(columns)
         import pyarrow as pa
 
         return pa.Table.from_batches(list(self.batches(schema.names, filters, rows=ROWS_ALL)), schema)
 
     def to_pandas(self, columns: Iterable[str] | None = None, filters: Any = None) -> Any:
-        """The rows as a frame of pandas; see `batches`."""
+        """Return the rows as a pandas DataFrame; see `batches` for the arguments."""
         table = self.to_arrow(columns, filters)
         from replica.datasets.content.frames import to_pandas
 
@@ -299,17 +300,19 @@ class Data:
     def by_row(
         self, columns: Iterable[str] | None = None, filters: Any = None, *, transform: Transform | None = None
     ) -> Rows:
-        """The rows as a sequence of dicts; see `batches`. The first call on a machine copies them into the cache.
+        """Return the rows as a sequence of dicts. The first call on a machine copies them into the cache.
 
         Args:
-            transform: applied to each row when it is accessed, so in the DataLoader's worker.
+            columns: as in `batches`.
+            filters: as in `batches`.
+            transform: applied to each row on access, and therefore in the DataLoader's worker.
         """
         if isinstance(filters, Iterator):  # they are read more than once
             filters = list(filters)
-        return Rows(functools.partial(self._materialize, self._schema_of(columns).names, filters), transform)
+        return Rows(functools.partial(self._materialize, self._select_schema(columns).names, filters), transform)
 
     def by_file(self, *, transform: Transform | None = None) -> Files:
-        """The files as a sequence of dicts with ``name`` and ``content``, without READMEs and markers."""
+        """Return the files, except READMEs and markers, as a sequence of dicts with ``name`` and ``content``."""
         base = self._base
         files = base.files if self._split is None else self.files
         if base._fileset.is_directory:
@@ -324,7 +327,7 @@ class Data:
         world_size: int | None = None,
         remainder: Literal["keep", "drop", "pad"] = "keep",
     ) -> Shard:
-        """This rank's share of the rows, or of the files if there is no table; see `Samples.shard`."""
+        """Return this rank's share of the rows, or of the files if there is no table; see `Samples.shard`."""
         return self._samples.shard(seed=seed, rank=rank, world_size=world_size, remainder=remainder)
 
     def __len__(self) -> int:
@@ -349,7 +352,7 @@ class Data:
 
     @functools.cached_property
     def _length(self) -> int:
-        manifest = self._base._described
+        manifest = self._base._table_manifest
         if not manifest.format:
             return len(self._samples)
         if manifest.table is None or self.parts:
@@ -360,16 +363,16 @@ class Data:
     def _materialize(self, columns: list[str], filters: Any) -> Path:
         import pyarrow as pa
 
-        from replica.datasets.content.filters import conditions_of
+        from replica.datasets.content.filters import parse_filters
 
-        schema = self._schema_of(columns)
+        schema = self._select_schema(columns)
 
         def write(file: Any) -> None:
             with pa.ipc.new_stream(file, schema) as writer:
                 for batch in self.batches(columns, filters):
                     writer.write_batch(batch)
 
-        expressions = [pickle.dumps(each.expression) for each in conditions_of(filters, self.schema)]
+        expressions = [pickle.dumps(each.expression) for each in parse_filters(filters, self.schema)]
         return self.cache.derived(repr((self._identity, self._split, columns, expressions)), write)
 
     @property
@@ -379,14 +382,10 @@ class Data:
         return self.artifact.digest, self.artifact.custom.get(MANIFEST) or self.artifact.uri, parts
 
 
-def _listed(columns: Iterable[str]) -> list[str]:
-    return [columns] if isinstance(columns, str) else list(columns)
-
-
 def _rebuild(
     artifact: Artifact, parts: dict[str, Data], cache: Cache, options: dict[str, Any], split: str | None = None
 ) -> Data:
     """Unpickle a `Data`."""
-    made = Data(artifact, cache=cache, storage_options=options)
-    made.parts.update(parts)
-    return made if split is None else made.split(split)
+    data = Data(artifact, cache=cache, storage_options=options)
+    data.parts.update(parts)
+    return data if split is None else data.split(split)

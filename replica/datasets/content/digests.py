@@ -1,4 +1,4 @@
-"""Digests of files and their blocks, and the loop that processes many files."""
+"""File and block digests, progress reporting, and a concurrent map over files."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.chunker import blocks_of, usual_size
-from replica.datasets.content.manifest import File, packed
+from replica.datasets.content.chunker import split_into_blocks, target_block_size
+from replica.datasets.content.manifest import File, pack_blocks
 from replica.datasets.content.sources import Source
 
 T = TypeVar("T")
@@ -25,7 +25,7 @@ TRANSFERS: Final = 8
 _WINDOW: Final = 256
 
 
-class Meter:
+class ProgressMeter:
     """Counts transferred bytes for a `Progress` callback."""
 
     def __init__(self, progress: Progress | None, total: int) -> None:
@@ -41,38 +41,40 @@ class Meter:
                 self._progress(min(self._done, self._total), self._total)
 
 
-def for_each(act: Callable[[T], R], items: Sequence[T], *, remote: bool) -> list[R]:
-    """Apply ``act`` to each item; concurrently for remote files, where latency dominates."""
+def for_each(function: Callable[[T], R], items: Sequence[T], *, remote: bool) -> list[R]:
+    """Apply ``function`` to each item; concurrently for remote files, where latency dominates."""
     if not remote or len(items) < 2:
-        return [act(each) for each in items]
+        return [function(each) for each in items]
     results: list[R] = []
     with ThreadPoolExecutor(TRANSFERS, "synod-data") as pool:
         for start in range(0, len(items), _WINDOW):
-            results += pool.map(act, items[start : start + _WINDOW])
+            results += pool.map(function, items[start : start + _WINDOW])
     return results
 
 
 def digest_file(source: Source, name: str, *, content_defined: bool, cache: Cache | None = None) -> File:
-    """Read a file once and describe it. Blocks of a remote file are kept in ``cache`` on the way."""
+    """Compute the digests of a file and its blocks in one pass. Blocks of a remote file are added to ``cache``."""
     whole, blocks = hashlib.sha256(), []
-    for block, content in blocks_of(source.stream(), usual_size(source.size()), content_defined=content_defined):
+    for block, content in split_into_blocks(
+        source.stream(), target_block_size(source.size()), content_defined=content_defined
+    ):
         whole.update(content)
         blocks.append(block)
         if cache is not None and source.path is None:
             cache.put(block.digest, content)
-    return File(name, sum(each.size for each in blocks), f"sha256:{whole.hexdigest()}", packed(blocks))
+    return File(name, sum(each.size for each in blocks), f"sha256:{whole.hexdigest()}", pack_blocks(blocks))
 
 
 def matches(source: Source, file: File) -> bool:
     """Return True if the source has the file's digest."""
     whole = hashlib.new(file.digest.partition(":")[0])
-    for piece in source.stream():
-        whole.update(piece)
+    for chunk in source.stream():
+        whole.update(chunk)
     return whole.hexdigest() == file.digest.partition(":")[2]
 
 
-def metered(pieces: Iterable[bytes], meter: Meter) -> Iterator[bytes]:
-    """The same pieces, counted."""
-    for piece in pieces:
-        yield piece
-        meter.add(len(piece))
+def metered(chunks: Iterable[bytes], meter: ProgressMeter) -> Iterator[bytes]:
+    """Yield the chunks, reporting their sizes to ``meter``."""
+    for chunk in chunks:
+        yield chunk
+        meter.add(len(chunk))

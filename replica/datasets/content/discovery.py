@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from replica.datasets.content.connectors import connector
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
-from replica.datasets.content.listing import some
+from replica.datasets.content.listing import abbreviate
 from replica.datasets.content.manifest import LAYOUT, File, Manifest, TableLayout
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.content.partitions import partition_types
@@ -32,7 +32,7 @@ _ARCHIVE: Final = re.compile(r"(?i)(.+)\.(?:tar(?:\.\w+)?|tgz|7z|rar)")
 _UNDERSCORED: Final = re.compile(r"(?:^|/)_[^/=]*(?:/|$)")
 """Not part of a table, as in pyarrow; _year=2023 is a partition. Among images, _DSC0001.JPG is a sample."""
 _COMPANION: Final = re.compile(r"(?:^|/)(?:(?:state|config)\.json|cache-[0-9a-f]{16}[^/]*\.arrow)$|\.(?:md|py)$")
-"""Files that `datasets` keeps beside a table; they are data where there is no table."""
+"""Files that `datasets` stores next to a table. They count as data if there is no table."""
 
 
 def is_auxiliary(name: str) -> bool:
@@ -51,8 +51,8 @@ class Warnings:
         self._files.setdefault(message, []).extend([file] if file else [])
 
     def messages(self) -> tuple[str, ...]:
-        """At most about `WARNINGS_MAX` lines."""
-        lines = [f"{some(files, 3)}: {message}" if files else message for message, files in self._files.items()]
+        """Return up to `WARNINGS_MAX` messages, followed by a count of the rest."""
+        lines = [f"{abbreviate(files, 3)}: {message}" if files else message for message, files in self._files.items()]
         more = len(lines) - WARNINGS_MAX
         return (*lines[:WARNINGS_MAX], *([f"and {more} more warnings"] if more > 0 else []))
 
@@ -69,7 +69,7 @@ class Selection:
 def describe(
     files: Sequence[File], open_file: Callable[[File], Any], options: ReadOptions, *, directory: bool
 ) -> Manifest:
-    """The manifest of some files, with the table that they hold, if any. Reads the table once.
+    """Build the manifest of some files, including their table if they form one. Reads the table once.
 
     Raises:
         NotATable: the files should be a table and cannot be read. A directory that also holds other files is
@@ -84,9 +84,9 @@ def describe(
         select = _select_in_directory if directory else _select_file
         if (selection := select(openers, options, warnings)) is None:
             if options != ReadOptions():
-                raise NotATable(f"the format of {some(list(openers))} is unknown: set the option format")
+                raise NotATable(f"the format of {abbreviate(list(openers))} is unknown: set the option format")
             return replace(plain, warnings=warnings.messages())
-        manifest = _learn(replace(plain, options=options), selection, open_file, warnings)
+        manifest = _describe_table(replace(plain, options=options), selection, open_file, warnings)
     except NotATable as error:
         uniform = len({SUFFIXES.get(suffix_of(name)) for name in openers}) == 1
         if uniform or options != ReadOptions():
@@ -95,7 +95,9 @@ def describe(
     return replace(manifest, warnings=warnings.messages())
 
 
-def _learn(manifest: Manifest, selection: Selection, open_file: Callable[[File], Any], warnings: Warnings) -> Manifest:
+def _describe_table(
+    manifest: Manifest, selection: Selection, open_file: Callable[[File], Any], warnings: Warnings
+) -> Manifest:
     from replica.datasets.content.table import Table
 
     index = {file.name: number for number, file in enumerate(manifest.files)}
@@ -188,7 +190,7 @@ def _select_in_directory(openers: Mapping[str, Any], options: ReadOptions, warni
 def _select_format(
     names: list[str], openers: Mapping[str, Any], options: ReadOptions, warnings: Warnings
 ) -> Selection | None:
-    """The files of the format that was given, or that most of the files have."""
+    """Select the files of the given format, or else of the most common one."""
     suffixes = [suffix_of(name) for name in names]
     formats = [SUFFIXES.get(suffix, "") for suffix in suffixes]
     if options.format is not None:

@@ -1,4 +1,4 @@
-"""What can go wrong while data are read or written by version. Reading changes nothing but the cache."""
+"""Exceptions and warnings for publishing and reading data. A failed read changes nothing but the cache."""
 
 from __future__ import annotations
 
@@ -6,39 +6,39 @@ import warnings
 
 
 class ContentError(Exception):
-    """Base of the errors of this package."""
+    """Base class of this package's errors."""
 
 
 class Changed(ContentError, ValueError):
-    """What lies at the URI is not what was published; none of it was handed out."""
+    """The content at the URI does not match the published digest. No mismatching bytes were returned."""
 
 
 class Unchecked(ContentError, LookupError):
-    """The version names no digest, so that nobody can say whether its data are still the same."""
+    """The version has no digest, so its data cannot be verified."""
 
 
 class NoData(ContentError, LookupError):
-    """There is nothing at the URI, or the version names none."""
+    """The version has no URI, or nothing exists at it."""
 
 
 class NotATable(ContentError, ValueError):
-    """A file cannot be read as a table; the text says where, why, and what to do."""
+    """A file cannot be read as a table. The message gives the location, the cause and the remedy."""
 
 
 class WrongKey(ContentError, ValueError):
-    """Tables cannot be joined: a key is missing, is not unique, or is of another type."""
+    """Tables cannot be joined: a key is missing, is not unique, or has an incompatible type."""
 
 
 class TooManyParts(ContentError, ValueError):
-    """More files or bytes than one version can name."""
+    """The data has more files or blocks than a version can list."""
 
 
 class MissingLibrary(ContentError, ImportError):
-    """A library is needed that is not installed; the text says how to install it."""
+    """A required library is not installed. The message says how to install it."""
 
 
 class AccessDenied(ContentError, PermissionError):
-    """The server or the file system refuses access: credentials are missing, wrong or expired."""
+    """The server or file system denied access: credentials are missing, wrong or expired."""
 
 
 class Unavailable(ContentError, ConnectionError):
@@ -50,13 +50,13 @@ class WriteFailed(ContentError, OSError):
 
 
 class UnsafeName(ContentError, ValueError):
-    """A file name would leave its directory, or cannot be stored."""
+    """A file name would escape its directory, or cannot be stored."""
 
 
 class DataWarning(UserWarning):
-    """Something was guessed or left out; the message says what, and which option decides it."""
+    """Something was guessed or skipped. The message names the option that controls it."""
 
 
 def warn_about(subject: object, message: str) -> None:
-    """Issue a `DataWarning`. It names no line of code: the work runs in a thread, far from the caller's."""
+    """Issue a `DataWarning` without a source location, because the work runs outside the caller's thread."""
     warnings.warn_explicit(f"{subject}: {message}", DataWarning, "synod", 0, module="replica.datasets")

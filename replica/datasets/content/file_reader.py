@@ -1,4 +1,4 @@
-"""A file of a version as programs read files: seekable, its blocks fetched as needed, and the next ones ahead."""
+"""A seekable binary file over verified blocks, with read-ahead."""
 
 from __future__ import annotations
 
@@ -10,66 +10,66 @@ from collections import OrderedDict
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
-from replica.datasets.content.block_fetcher import Fetcher
+from replica.datasets.content.block_fetcher import BlockFetcher
 
-FETCHERS: Final = 4
-"""Blocks of one file that are on their way at once."""
+FETCH_THREADS: Final = 4
+"""Concurrent block fetches per file."""
 
-AHEAD_BYTES: Final = 64 << 20
-"""So much is fetched before a reader has asked for it, at least one block."""
+READ_AHEAD_BYTES: Final = 64 << 20
+"""The size of the read-ahead window, which is at least one block."""
 
 SIGNATURE_BYTES_MAX: Final = 16
-"""A read within a file's first bytes starts no read-ahead: a reader of Parquet goes on to the footer."""
+"""A read within a file's first bytes starts no read-ahead, because a Parquet reader seeks to the footer next."""
 
 
-class Reader(io.RawIOBase):
-    """A file, open. For one thread at a time; blocks come on other threads."""
+class FileReader(io.RawIOBase):
+    """An open file of a version. Not thread-safe; blocks are fetched by background threads."""
 
-    def __init__(self, fetcher: Fetcher) -> None:
+    def __init__(self, fetcher: BlockFetcher) -> None:
         self._fetcher = fetcher
         self._starts = [each.start for each in fetcher.blocks]
         self._size = fetcher.file.size
         self._position = 0
         self._expected = 0
-        """Where a reader that goes on reads next."""
+        """The position of the next sequential read."""
         self._blocks: OrderedDict[int, Future[bytes]] = OrderedDict()
         self._pool: ThreadPoolExecutor | None = None
-        self._owner = os.getpid()
+        self._pid = os.getpid()
         self._lock = threading.Lock()
         largest = max((each.size for each in fetcher.blocks), default=1)
-        self._ahead = max(1, AHEAD_BYTES // largest)
+        self._ahead = max(1, READ_AHEAD_BYTES // largest)
 
     @property
     def name(self) -> str:
-        """What the file is called."""
+        """The file's name in the manifest."""
         return self._fetcher.file.name
 
     def readable(self) -> bool:
-        """Yes."""
+        """Return True."""
         return True
 
     def seekable(self) -> bool:
-        """Yes."""
+        """Return True."""
         return True
 
     def tell(self) -> int:
-        """Where it is read next."""
+        """Return the current position."""
         return self._position
 
     def size(self) -> int:
-        """Bytes of the file."""
+        """Return the file's size in bytes."""
         return self._size
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         """See `io.IOBase.seek`."""
         base = {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self._size}[whence]
         if base + offset < 0:
-            raise ValueError(f"there is nothing {-base - offset} bytes before the beginning of a file")
+            raise ValueError(f"cannot seek to the negative position {base + offset}")
         self._position = base + offset
         return self._position
 
     def read(self, size: int | None = -1, /) -> bytes:
-        """See `io.RawIOBase.read`; answers all that was asked for, unless the file ends."""
+        """Read ``size`` bytes, or fewer only at the end of the file."""
         if self.closed:
             raise ValueError("the file is closed")
         end = self._size if size is None or size < 0 else min(self._position + size, self._size)
@@ -79,40 +79,36 @@ class Reader(io.RawIOBase):
         first, last = bisect_right(self._starts, begin) - 1, bisect_right(self._starts, end - 1) - 1
         with self._lock:
             ahead = self._ahead if begin == self._expected and end > SIGNATURE_BYTES_MAX else 0
-            wanted = self._wanted(first, last, ahead)
+            futures = self._request_blocks(first, last, ahead)
         parts = []
-        for number, waiting in zip(range(first, last + 1), wanted, strict=True):
+        for number, future in zip(range(first, last + 1), futures, strict=True):
             start = self._starts[number]
-            content = waiting.result()
-            if start >= begin and start + len(content) <= end:
-                parts.append(content)
-            else:
-                parts.append(content[max(begin - start, 0) : end - start])
+            parts.append(future.result()[max(begin - start, 0) : end - start])  # a full slice does not copy
         self._position = self._expected = end
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
-    def _wanted(self, first: int, last: int, ahead: int) -> list[Future[bytes]]:
-        """Blocks on their way: those of the range, and so many behind them."""
+    def _request_blocks(self, first: int, last: int, ahead: int) -> list[Future[bytes]]:
+        """Return futures for the blocks ``first`` to ``last``, and prefetch ``ahead`` more."""
         if len(self._starts) == 1:  # nothing to prefetch, so no threads: a version may have a million such files
             if not self._blocks:
                 content = self._fetcher.load(0)
                 self._blocks[0] = Future()
                 self._blocks[0].set_result(content)
             return [self._blocks[0]]
-        if self._pool is None or self._owner != os.getpid():
-            # A child has none of its parent's threads, and what they were to bring does not come.
-            self._pool, self._owner = ThreadPoolExecutor(FETCHERS, "synod-data"), os.getpid()
+        if self._pool is None or self._pid != os.getpid():
+            # A forked child has none of its parent's threads, so inherited futures would never complete.
+            self._pool, self._pid = ThreadPoolExecutor(FETCH_THREADS, "synod-data"), os.getpid()
             self._blocks.clear()
         until = min(last + ahead, len(self._starts) - 1)
         for number in range(first, until + 1):
             if number not in self._blocks:
                 self._blocks[number] = self._pool.submit(self._fetcher.load, number)
             self._blocks.move_to_end(number)
-        wanted = [self._blocks[number] for number in range(first, last + 1)]
+        futures = [self._blocks[number] for number in range(first, last + 1)]
         while len(self._blocks) > until - first + 1:
-            _, forgotten = self._blocks.popitem(last=False)
-            forgotten.cancel()
-        return wanted
+            _, evicted = self._blocks.popitem(last=False)
+            evicted.cancel()
+        return futures
 
     def readinto(self, buffer: Any, /) -> int:
         """See `io.RawIOBase.readinto`."""
@@ -122,12 +118,12 @@ class Reader(io.RawIOBase):
         return len(content)
 
     def readall(self) -> bytes:
-        """The rest of the file."""
+        """Read the rest of the file."""
         return self.read(-1)
 
     def close(self) -> None:
-        """Fetch nothing more."""
-        if not self.closed and self._pool is not None and self._owner == os.getpid():
+        """Close the file and cancel pending fetches."""
+        if not self.closed and self._pool is not None and self._pid == os.getpid():
             self._pool.shutdown(wait=False, cancel_futures=True)
             self._blocks.clear()
         super().close()

@@ -1,4 +1,4 @@
-"""Copies of local files at their final location, and manifests that are too large for the metadata store."""
+"""Verified, atomic copying of local files and external manifests to their storage location."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from replica.datasets.content.digests import Meter, digest_file, for_each, matches, metered
+from replica.datasets.content.digests import ProgressMeter, digest_file, for_each, matches, metered
 from replica.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
 from replica.datasets.content.listing import RESERVED_PREFIX
 from replica.datasets.content.manifest import File, Manifest
@@ -21,12 +21,12 @@ FSYNC_FILES_MAX: Final = 1000
 
 
 def unique_name(name: str, digest: str) -> str:
-    """A file name that people recognise and that no other content has."""
+    """Return a readable file name that is unique to the content's digest."""
     plain = "".join(letter if letter.isalnum() or letter in "._-" else "-" for letter in name).strip(".") or "data"
     return f"{plain.encode()[:80].decode(errors='ignore')}-{digest.partition(':')[2][:16]}"
 
 
-def store_files(origin: Source, target: Source, files: Sequence[File], meter: Meter, *, owned: bool) -> None:
+def store_files(origin: Source, target: Source, files: Sequence[File], meter: ProgressMeter, *, owned: bool) -> None:
     """Copy files from one directory to another; see `store_file`."""
     fsync = len(files) <= FSYNC_FILES_MAX
 
@@ -38,15 +38,16 @@ def store_files(origin: Source, target: Source, files: Sequence[File], meter: Me
         os.sync()
 
 
-def store_file(origin: Source, target: Source, file: File, meter: Meter, *, owned: bool, fsync: bool = True) -> None:
+def store_file(
+    origin: Source, target: Source, file: File, meter: ProgressMeter, *, owned: bool, fsync: bool = True
+) -> None:
     """Copy a local file, unless the target already has it. A file on a web server is only compared.
 
-    Args:
-        owned: the target's name contains the digest, so other content there is a broken copy and is replaced.
+    If ``owned``, the target's name contains the digest, so different content there is a broken copy and is replaced.
 
     Raises:
         Changed: another file is at the target and was left alone, or the origin changed since it was digested.
-        WriteFailed, AccessDenied, Unavailable: the target cannot be written.
+        ContentError: the target cannot be written (`WriteFailed`, `AccessDenied` or `Unavailable`).
     """
     with write_errors(target.uri):
         try:
@@ -59,19 +60,19 @@ def store_file(origin: Source, target: Source, file: File, meter: Meter, *, owne
             present = False
         else:
             if not present and not owned:
-                raise Changed(f"another file is at {target.uri}, on which other versions may stand: name another place")
+                raise Changed(f"another file is at {target.uri}, and other versions may use it: choose another URI")
         if present:
             meter.add(file.size)
         elif target.path is not None:
-            write_atomically(target.path, metered(_verified(origin, file), meter), fsync=fsync)
+            write_atomically(target.path, metered(_stream_verified(origin, file), meter), fsync=fsync)
         else:
             _put(origin, target, file, meter)
 
 
-def _put(origin: Source, target: Source, file: File, meter: Meter) -> None:
+def _put(origin: Source, target: Source, file: File, meter: ProgressMeter) -> None:
     from fsspec.callbacks import Callback
 
-    system, path = target.opened()
+    system, path = target.filesystem()
     reported = 0
 
     def report(_size: int | None, value: int, **_: object) -> None:
@@ -94,19 +95,19 @@ def _put(origin: Source, target: Source, file: File, meter: Meter) -> None:
     report(None, file.size)
     if not matches(origin, file):
         system.rm_file(path)
-        raise _modified(origin)
+        raise _modified_error(origin)
 
 
-def _verified(origin: Source, file: File) -> Iterator[bytes]:
+def _stream_verified(origin: Source, file: File) -> Iterator[bytes]:
     whole = hashlib.sha256()
-    for piece in origin.stream():
-        whole.update(piece)
-        yield piece
+    for chunk in origin.stream():
+        whole.update(chunk)
+        yield chunk
     if f"sha256:{whole.hexdigest()}" != file.digest:
-        raise _modified(origin)
+        raise _modified_error(origin)
 
 
-def _modified(origin: Source) -> Changed:
+def _modified_error(origin: Source) -> Changed:
     return Changed(f"{origin.uri} changed while it was copied, and was not stored: finish writing it first")
 
 
@@ -118,18 +119,18 @@ def write_errors(where: str) -> Iterator[None]:
     except OSError as error:
         if isinstance(error, ContentError):
             raise
-        raise WriteFailed(f"cannot write {where} ({error.strerror or error}): name another location") from error
+        raise WriteFailed(f"cannot write {where} ({error.strerror or error}): choose another location") from error
 
 
-def write_atomically(path: str, pieces: Iterable[bytes], *, fsync: bool) -> None:
-    """Write a local file that appears whole or not at all."""
+def write_atomically(path: str, chunks: Iterable[bytes], *, fsync: bool) -> None:
+    """Write a local file through a temporary file and a rename."""
     parent = os.path.dirname(path) or "."
     if not os.path.isdir(parent):
         os.makedirs(parent, exist_ok=True)
     temporary = os.path.join(parent, RESERVED_PREFIX + secrets.token_hex(8))
     try:
         with open(temporary, "xb") as file:
-            file.writelines(pieces)
+            file.writelines(chunks)
             if fsync:
                 file.flush()
                 os.fsync(file.fileno())
@@ -154,5 +155,5 @@ def store_manifest(manifest: Manifest, directory: Source) -> Manifest:
         origin = Source(scratch.name)
         name = f"{RESERVED_PREFIX}manifest-{hashlib.sha256(content).hexdigest()}.json.gz"
         file = digest_file(origin, name, content_defined=False)
-        store_file(origin, directory.child(name), file, Meter(None, 0), owned=not is_web(directory.uri))
+        store_file(origin, directory.child(name), file, ProgressMeter(None, 0), owned=not is_web(directory.uri))
     return Manifest(layout=manifest.layout, format=manifest.format, key=manifest.key, external=file)

@@ -8,10 +8,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from replica.datasets.content.block_fetcher import Fetcher, learn
+from replica.datasets.content.block_fetcher import BlockFetcher, index_file
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.errors import NoData, Unchecked
-from replica.datasets.content.file_reader import Reader
+from replica.datasets.content.file_reader import FileReader
 from replica.datasets.content.listing import check_name
 from replica.datasets.content.manifest import MANIFEST, File, Manifest
 from replica.datasets.content.sources import Source, file_name, names_directory
@@ -43,7 +43,7 @@ class FileSet:
         Raises:
             NoData: there is nothing at the URI.
             Unchecked: the artifact has no digest.
-            Changed: the file, or a manifest beside the data, has another digest.
+            Changed: the file, or an external manifest, does not match its digest.
             UnsafeName: the manifest names a file outside the directory.
         """
         if self._stored is None:
@@ -52,7 +52,7 @@ class FileSet:
         if (external := manifest.external) is not None:
             directory = Source(manifest.external_uri, self._options) if manifest.external_uri else self._root
             source = directory.child(check_name(external.name))
-            with Reader(Fetcher(external, source, self.cache, self.label)) as reader:
+            with FileReader(BlockFetcher(external, source, self.cache, self.label)) as reader:
                 manifest = Manifest.of_compressed(reader.read(), self.label)
         if manifest.layout == 1 and not manifest.format and not self.is_directory and "?" in self.uri:
             # Layout 1 took the query of a URL for a part of the name, which hid the format.
@@ -65,18 +65,16 @@ class FileSet:
     def _from_digest(self) -> Manifest:
         if not self.digest:
             raise Unchecked(
-                f"{self.label} names no digest, so nobody can say whether {self.uri} is still the same: "
-                "publish a version with digest=, or with data=, which works it out"
+                f"{self.label} names no digest, so {self.uri} cannot be verified: "
+                "publish a version with digest=, or with data=, which computes it"
             )
         if self.is_directory:
-            raise NoData(
-                f"{self.label} names a folder and not its files: publish a version with data=, which lists them"
-            )
+            raise NoData(f"{self.label} names a directory but not its files: publish a version with data=")
         # The cache knows the content by its digest, perhaps under another name.
-        file = replace(learn(self._root, self.digest, self.cache, self.label), name=file_name(self.uri) or "data")
+        file = replace(index_file(self._root, self.digest, self.cache, self.label), name=file_name(self.uri) or "data")
         return Manifest(files=(file,))
 
-    def open(self, file: File) -> Reader:
+    def open(self, file: File) -> FileReader:
         """Open one of the manifest's files."""
         source = self._root.child(file.name) if self.is_directory else self._root
-        return Reader(Fetcher(file, source, self.cache, self.label))
+        return FileReader(BlockFetcher(file, source, self.cache, self.label))

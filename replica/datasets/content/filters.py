@@ -1,4 +1,4 @@
-"""Which rows are wanted: a condition of Arrow, or a list such as ``[("city", "==", "Oslo"), ("size", ">", 3)]``."""
+"""Row filters: Arrow expressions, or lists such as ``[("city", "==", "Oslo"), ("size", ">", 3)]``."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ class Condition:
     columns: set[str]
 
 
-def conditions_of(filters: Any, schema: Any) -> list[Condition]:
-    """The conditions of a filter, checked against a schema. Raises `ContentError`."""
-    return [Condition(each, columns_in(each, schema)) for each in _expressions(filters)]
+def parse_filters(filters: Any, schema: Any) -> list[Condition]:
+    """Return the conditions of a filter, validated against a schema. Raises `ContentError`."""
+    return [Condition(each, referenced_columns(each, schema)) for each in _expressions(filters)]
 
 
 def _expressions(filters: Any) -> list[Any]:
-    """Conditions that must all hold; terms of one list stay apart, so that each is applied as early as it can be."""
+    """Split a filter into conjuncts, so that each can be pushed down separately."""
     if filters is None:
         return []
     if isinstance(filters, pc.Expression):
@@ -39,32 +39,32 @@ def _expressions(filters: Any) -> list[Any]:
         return [pq.filters_to_expression(terms)]
     except (ValueError, TypeError, pa.ArrowInvalid) as error:
         raise ContentError(
-            f'filters are an expression of Arrow or a list such as [("city", "==", "Oslo")]: {error}'
+            f'filters must be an Arrow expression or a list such as [("city", "==", "Oslo")]: {error}'
         ) from None
 
 
-def columns_in(condition: Any, schema: Any) -> set[str]:
-    """The columns that a condition speaks of. Raises `ContentError` for one that is not there, or does not compare."""
-    _holds(condition, schema)
+def referenced_columns(condition: Any, schema: Any) -> set[str]:
+    """Return the columns that a condition uses. Raises `ContentError` for an unknown column or a type mismatch."""
+    _validate(condition, schema)
     found = set()
     for name in schema.names:
         rest = pa.schema([field for field in schema if field.name != name])
         try:
-            _holds(condition, rest)
+            _validate(condition, rest)
         except ContentError:
             found.add(name)
     return found
 
 
-def _holds(condition: Any, schema: Any) -> None:
+def _validate(condition: Any, schema: Any) -> None:
     try:
         ds.dataset(schema.empty_table()).to_table(filter=condition, columns=[])
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowKeyError, pa.ArrowTypeError) as error:
-        raise ContentError(f"{condition} makes no sense here: {error}. There are {', '.join(schema.names)}") from None
+        raise ContentError(f"invalid filter {condition}: {error}. Columns: {', '.join(schema.names)}") from None
 
 
-def kept(batch: Any, condition: Any) -> Any:
-    """The rows of a batch of which a condition holds; None holds of all."""
+def filter_batch(batch: Any, condition: Any) -> Any:
+    """Return the rows of a batch that satisfy a condition; all rows if it is None."""
     if condition is None:
         return batch
     found = pa.Table.from_batches([batch]).filter(condition).combine_chunks().to_batches()

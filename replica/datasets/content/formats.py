@@ -1,4 +1,4 @@
-"""The format and compression of a table's file, and access to its decompressed bytes. Needs no extra."""
+"""File format detection and transparent decompression for table files. Needs no extra."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ _CODECS: Final = {
     "lz4": re.compile(rb"\x04\x22\x4d\x18"),
 }
 
-_DAMAGE: Final = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile)
+_CORRUPTION_ERRORS: Final = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile)
 
 
 def suffix_of(name: str) -> str:
-    """The lower-case suffix of a name, ignoring that of a compression."""
+    """Return a name's lower-case suffix, ignoring a compression suffix."""
     parts = name.rpartition("/")[2].lower().split(".")[1:]
     if parts and parts[-1] in COMPRESSED:
         parts.pop()
@@ -62,7 +62,7 @@ class TableFile:
 
     @contextmanager
     def open(self, *, seekable: bool = False) -> Iterator[IO[bytes]]:
-        """Open the decompressed bytes. The codec is known by its signature, whatever the name says.
+        """Open the decompressed bytes. The codec is detected by its signature, regardless of the name.
 
         Raises:
             NotATable: the compressed data are damaged; also from reads inside the block.
@@ -70,26 +70,28 @@ class TableFile:
         with ExitStack() as stack:
             raw = stack.enter_context(self.raw())
             try:
-                stream = self._decompressed(raw, stack)
+                stream = self._decompress(raw, stack)
                 if seekable and stream is not raw:
                     copy = stack.enter_context(tempfile.TemporaryFile())
                     shutil.copyfileobj(stream, copy)
                     copy.seek(0)
                     stream = copy
                 yield stream
-            except _DAMAGE as error:
+            except _CORRUPTION_ERRORS as error:
                 if isinstance(error, ContentError):
                     raise
                 raise NotATable(f"{self.name} cannot be read: {error}") from None
 
-    def _decompressed(self, raw: Any, stack: ExitStack) -> Any:
+    def _decompress(self, raw: Any, stack: ExitStack) -> Any:
         head = raw.read(10)
         raw.seek(0)
         name = self.name.lower()
         if name.endswith(".zip") and head.startswith(b"PK"):
             archive = stack.enter_context(zipfile.ZipFile(raw))
             if len(members := _members(archive)) != 1:
-                raise NotATable(f"{self.name} holds {len(members)} files, and a zipped table is one: unpack it")
+                raise NotATable(
+                    f"{self.name} holds {len(members)} files, but a zipped table must be one file: unpack it"
+                )
             try:
                 return stack.enter_context(archive.open(members[0]))
             except RuntimeError as error:  # encrypted, or an unknown method
@@ -110,7 +112,7 @@ class TableFile:
                 return stack.enter_context(io.BufferedReader(pa.CompressedInputStream(raw, other)))
 
     def sniff(self) -> str:
-        """The format of a file whose name does not say; empty if its content does not either."""
+        """Detect the format from the content. Return an empty string if it is not recognised."""
         try:
             if self.name.lower().endswith(".zip"):
                 with self.raw() as raw, zipfile.ZipFile(raw) as archive:

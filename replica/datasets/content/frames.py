@@ -13,8 +13,8 @@ from replica.datasets.content.connectors.json_values import EXACT_INTEGER_MAX
 from replica.datasets.content.errors import ContentError
 
 
-def table_of(data: Any) -> Any:
-    """A frame of pandas or Polars, or a mapping of columns, as an Arrow table. Raises `ContentError`."""
+def to_arrow_table(data: Any) -> Any:
+    """Convert a pandas or Polars frame, or a mapping of columns, to an Arrow table. Raises `ContentError`."""
     pandas = hasattr(data, "reset_index") and hasattr(data, "index")
     try:
         table = _from_pandas(data) if pandas else data if isinstance(data, pa.Table) else pa.table(data)
@@ -22,7 +22,7 @@ def table_of(data: Any) -> Any:
         problem = "cannot be stored as a table" if pandas else "is neither a frame nor a path"
         raise ContentError(f"{type(data).__name__} {problem}: {error}") from None
     if not table.num_columns:
-        raise ContentError("a frame without columns is no table")
+        raise ContentError("the frame has no columns")
     if isinstance(data, Mapping) or (pandas and data.ndim == 2):
         for (name, values), kind in zip(data.items(), table.schema.types[-len(data.keys()) :], strict=True):
             if pa.types.is_temporal(kind) and (isinstance(values, list | tuple) or getattr(values, "dtype", "") == "O"):
@@ -59,18 +59,18 @@ def _from_pandas(data: Any) -> Any:
 
 
 def to_pandas(table: Any) -> Any:
-    """A table as a pandas frame. Integers with gaps become floats, as usual, unless that would round them."""
+    """Convert a table to a pandas frame. Integers with nulls become floats, unless that would round them."""
     import pandas as pd
 
     frame = table.to_pandas(date_as_object=False)
     for index, column in enumerate(table.columns):
-        if any(_would_round(chunk) for chunk in column.chunks) and _has_gaps(column):
+        if any(_would_round(chunk) for chunk in column.chunks) and _may_have_nulls(column):
             nullable = {pa.int64(): pd.Int64Dtype(), pa.uint64(): pd.UInt64Dtype()}.get(column.type)
             frame.isetitem(index, pd.array(column.to_pylist(), dtype=nullable or object))
     return frame
 
 
-def _has_gaps(column: Any) -> bool:
+def _may_have_nulls(column: Any) -> bool:
     return bool(column.null_count or pa.types.is_nested(column.type))
 
 

@@ -1,4 +1,4 @@
-"""The files below a directory, local or remote, and the rule that keeps their names inside it."""
+"""Recursive listing of local and remote directories, and validation of relative file names."""
 
 from __future__ import annotations
 
@@ -40,20 +40,18 @@ def check_name(name: str) -> str:
     return name
 
 
-def some(names: Sequence[str], shown: int = 5) -> str:
-    """The first few names, for a message."""
-    return ", ".join(names[:shown]) + (f" and {len(names) - shown:,} more" if len(names) > shown else "")
+def abbreviate(names: Sequence[str], limit: int = 5) -> str:
+    """Format the first few names for a message."""
+    return ", ".join(names[:limit]) + (f" and {len(names) - limit:,} more" if len(names) > limit else "")
 
 
 def list_files(directory: Source, *, hidden: bool) -> Listing:
     """List a directory recursively, following symbolic links. Broken links and special files give a warning.
 
-    Args:
-        hidden: include files and directories whose names begin with a dot.
+    Names that begin with a dot are skipped unless ``hidden`` is set.
 
     Raises:
-        ContentError: symbolic links form a cycle.
-        NoData, AccessDenied, TooManyParts, UnsafeName: as their names say.
+        ContentError: symbolic links form a cycle. Also `NoData`, `AccessDenied`, `TooManyParts` and `UnsafeName`.
     """
     ignored = RESERVED_PREFIX if hidden else "."
     try:
@@ -82,7 +80,7 @@ def _list_local(root: str, ignored: str) -> Listing:
                     size = entry.stat().st_size
                 except OSError as error:
                     if error.errno == errno.ELOOP:
-                        raise _cycle(root, name) from None
+                        raise _cycle_error(root, name) from None
                     if error.errno not in {errno.ENOENT, errno.ENOTDIR}:
                         raise
                     skipped["broken symbolic links"].append(name)
@@ -93,13 +91,15 @@ def _list_local(root: str, ignored: str) -> Listing:
                 elif entry.is_dir():
                     real = os.path.realpath(entry.path) if entry.is_symlink() else entry.path
                     if any(f"{each}/".startswith(f"{real.rstrip('/')}/") for each in ancestors):
-                        raise _cycle(root, name)
+                        raise _cycle_error(root, name)
                     pending.append((real, f"{name}/", (*ancestors, real)))
                     directories += 1
                 else:
                     skipped["sockets, pipes and devices"].append(name)
                 _check_count(max(len(listing.names), directories), root)
-    listing.warnings = [f"{what} were left out: {some(sorted(names))}" for what, names in skipped.items() if names]
+    listing.warnings = [
+        f"{what} were left out: {abbreviate(sorted(names))}" for what, names in skipped.items() if names
+    ]
     return listing
 
 
@@ -121,5 +121,5 @@ def _check_count(count: int, where: str) -> None:
         raise TooManyParts(f"{where} has more than {FILES_MAX:,} files, the limit of a version: pack them together")
 
 
-def _cycle(root: str, name: str) -> ContentError:
+def _cycle_error(root: str, name: str) -> ContentError:
     return ContentError(f"the symbolic link {name} in {root} forms a cycle: remove it. Nothing was stored")

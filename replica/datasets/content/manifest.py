@@ -1,9 +1,9 @@
-"""What a version consists of: its files, and the blocks of each, by digest.
+"""The content manifest: a version's files, their block digests, and how to read them as a table.
 
-The manifest is a property of the version, `MANIFEST`, and as immutable as the version. A reader knows beforehand what
-each block must be, and which ones it already has from another version.
+The manifest is stored in the version's property `MANIFEST`, and is immutable like the version. It lets a reader verify
+each block and reuse blocks cached from other versions.
 
-Layout 1 is always inline. In layout 2 a manifest above `MANIFEST_BYTES_MAX` is a file of gzipped JSON beside the data,
+Layout 1 is always inline. In layout 2 a manifest above `MANIFEST_BYTES_MAX` is a gzipped JSON file next to the data,
 and the property is a stub with that file's digest.
 """
 
@@ -24,17 +24,17 @@ MANIFEST: Final = "synod.content"
 """The property of a version that holds its manifest."""
 
 LAYOUT: Final = 2
-"""Of the manifest; a reader refuses a later one."""
+"""The manifest's format version. A reader rejects later ones."""
 
 MANIFEST_BYTES_MAX: Final = 160 << 10
-"""An object of the metadata store has 256 KiB; this leaves room for what people add."""
+"""A metadata object is limited to 256 KiB; the rest is left for user properties."""
 
 DIGEST_BYTES: Final = 32
 LENGTH_BYTES: Final = 4
 
 
 class Block(msgspec.Struct, frozen=True):
-    """Some consecutive bytes of a file."""
+    """A contiguous byte range of a file."""
 
     start: int
     size: int
@@ -43,36 +43,36 @@ class Block(msgspec.Struct, frozen=True):
 
     @property
     def end(self) -> int:
-        """Where the next one starts."""
+        """The offset just past the block."""
         return self.start + self.size
 
 
 class File(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A file of a version; its place is the version's URI and its `name`."""
+    """A file of a version, located by the version's URI and its `name`."""
 
     name: str
     size: int
     digest: str
     """``sha256:`` and hexadecimal digits, or another algorithm of hashlib."""
     packed: bytes = b""
-    """The blocks: the length of each in four bytes and its SHA-256, one after the other. Empty: the file is one."""
+    """The block list: a four-byte length and a SHA-256 digest per block. Empty for a single-block file."""
 
     @property
     def blocks(self) -> tuple[Block, ...]:
-        """The blocks in their order."""
+        """The blocks, in order."""
         if not self.packed:
             return (Block(0, self.size, self.digest.partition(":")[2]),) if self.size else ()
         found, start = [], 0
-        for place in range(0, len(self.packed), LENGTH_BYTES + DIGEST_BYTES):
-            size = int.from_bytes(self.packed[place : place + LENGTH_BYTES], "big")
-            digest = self.packed[place + LENGTH_BYTES : place + LENGTH_BYTES + DIGEST_BYTES]
+        for offset in range(0, len(self.packed), LENGTH_BYTES + DIGEST_BYTES):
+            size = int.from_bytes(self.packed[offset : offset + LENGTH_BYTES], "big")
+            digest = self.packed[offset + LENGTH_BYTES : offset + LENGTH_BYTES + DIGEST_BYTES]
             found.append(Block(start, size, digest.hex()))
             start += size
         return tuple(found)
 
 
-def packed(blocks: Sequence[Block], *, always: bool = False) -> bytes:
-    """Blocks as `File.packed` has them: none for a file of one, unless the file's digest is of another kind."""
+def pack_blocks(blocks: Sequence[Block], *, always: bool = False) -> bytes:
+    """Encode blocks for `File.packed`. A single block is omitted unless ``always`` is set."""
     if len(blocks) <= 1 and not always:
         return b""
     return b"".join(each.size.to_bytes(LENGTH_BYTES, "big") + bytes.fromhex(each.digest) for each in blocks)
@@ -98,17 +98,17 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Layout 1 did not store its number."""
     files: tuple[File, ...] = ()
     format: str = ""
-    """The name of a connector, or empty where the files are no table."""
+    """The name of a connector; empty if the files are not a table."""
     form: dict[str, Any] = {}
-    """What the format's connector has found out about the files."""
+    """The connector's description of the files, such as their schema and dialects."""
     key: tuple[str, ...] = ()
-    """The columns that say which entity a row is about."""
+    """The columns that uniquely identify a row."""
     table: TableLayout | None = None
     """Without it, as in layout 1, every file is a member, and there are neither splits nor partitions."""
     options: ReadOptions = msgspec.field(default_factory=ReadOptions)
-    """What the publisher specified; the format is ``files`` where there is no table."""
+    """The publisher's read options. The format is ``files`` if there is no table."""
     warnings: tuple[str, ...] = ()
-    """What was guessed or left out when the version was published."""
+    """The warnings issued at publication."""
     external: File | None = None
     """In a stub: the file that holds the whole manifest."""
     external_uri: str = ""
@@ -119,40 +119,40 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return len(self.files) * 2 * DIGEST_BYTES <= bytes_max and len(msgspec.json.encode(self)) <= bytes_max
 
     def compressed(self) -> bytes:
-        """The content of an external manifest; equal manifests give equal bytes."""
+        """Encode as an external manifest file. The encoding is deterministic."""
         return gzip.compress(msgspec.json.encode(self), compresslevel=1, mtime=0)
 
     @classmethod
-    def of_compressed(cls, content: bytes, whose: str) -> Manifest:
+    def of_compressed(cls, content: bytes, label: str) -> Manifest:
         """The inverse of `compressed`. Raises `ContentError`."""
         try:
             return msgspec.json.decode(gzip.decompress(content), type=cls)
         except (OSError, EOFError, zlib.error, msgspec.DecodeError) as error:
-            raise ContentError(f"the manifest file of {whose} cannot be read: {error}") from None
+            raise ContentError(f"the manifest file of {label} cannot be read: {error}") from None
 
     def as_property(self) -> dict[str, Any]:
-        """As it is stored. Raises `TooManyParts`."""
+        """Encode as the value of the version's property. Raises `TooManyParts`."""
         stored: dict[str, Any] = msgspec.to_builtins(self)
         if (size := len(msgspec.json.encode(stored))) > MANIFEST_BYTES_MAX:
             raise TooManyParts(
                 f"{len(self.files)} files with {sum(len(each.blocks) for each in self.files)} blocks take {size} bytes "
-                f"to name, and a version has {MANIFEST_BYTES_MAX}: pack small files together, or make several versions"
+                f"to list, and the limit is {MANIFEST_BYTES_MAX}: pack small files together, or make several versions"
             )
         return stored
 
     @classmethod
-    def of_property(cls, stored: Any, whose: str) -> Manifest:
-        """What `as_property` made. Raises `ContentError`."""
+    def of_property(cls, stored: Any, label: str) -> Manifest:
+        """Decode the result of `as_property`. Raises `ContentError`."""
         if isinstance(stored, dict) and isinstance(layout := stored.get("layout", 1), int) and layout > LAYOUT:
-            raise ContentError(f"the manifest of {whose} has layout {layout}, and this version reads {LAYOUT}: upgrade")
+            raise ContentError(f"the manifest of {label} has layout {layout}, and this version reads {LAYOUT}: upgrade")
         try:
             return msgspec.convert(stored, cls)
         except msgspec.ValidationError as error:
-            raise ContentError(f"the property {MANIFEST!r} of {whose} is no manifest: {error}") from None
+            raise ContentError(f"the property {MANIFEST!r} of {label} is not a valid manifest: {error}") from None
 
 
-def digest_of_all(files: Iterable[File]) -> str:
-    """The digest of several files: that of the list which ``sha256sum`` prints for them."""
+def combined_digest(files: Iterable[File]) -> str:
+    """Return the digest of several files: the SHA-256 of their ``sha256sum`` output."""
     whole = hashlib.sha256()
     for each in files:
         whole.update(f"{each.digest.partition(':')[2]}  {each.name}\n".encode())

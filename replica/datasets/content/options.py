@@ -1,4 +1,4 @@
-"""Options that say how files are read as a table. They are stored with the version."""
+"""`ReadOptions`, which control how files are parsed as a table and are stored with the version."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ TYPE_NAMES: Final = {
 
 
 class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """How to read a table. What is None is detected."""
+    """Options for reading a table. An option that is None is detected."""
 
     format: Literal["csv", "text", "json", "parquet", "arrow", "excel", "files"] | None = None
-    """``text`` is one row per line; ``files`` is no table. In a mixed directory it selects the files."""
+    """``text`` gives one row per line; ``files`` gives no table. In a mixed directory it selects the files."""
     header: bool | None = None
     names: tuple[str, ...] | None = None
     """Column names. They replace the header if ``header=True``; otherwise the first row is data."""
@@ -42,12 +42,12 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     types: dict[str, str] = {}
     """By column: string, int64, double, bool, date or timestamp."""
     empty_rows: Literal["keep", "drop"] | None = None
-    """Rows of separators alone. By default they are kept, except at the end of a file."""
+    """How to treat rows with only separators. By default they are kept, except at the end of a file."""
     sheet: str | None = None
     config: str | None = None
     """One of the configurations in a Hugging Face data set card."""
     splits: bool | None = None
-    """False: names such as train and test mean nothing, and all files are one table."""
+    """False: ignore names such as train and test, and read all files as one table."""
 
 
 def read_options(given: ReadOptions | Mapping[str, Any] | None) -> ReadOptions:
@@ -61,7 +61,7 @@ def read_options(given: ReadOptions | Mapping[str, Any] | None) -> ReadOptions:
         options = msgspec.convert(fields, ReadOptions)
         io.TextIOWrapper(io.BytesIO(), options.encoding or "utf-8").close()
     except (LookupError, msgspec.ValidationError) as error:
-        raise ContentError(f"read options: {error}. There are {', '.join(ReadOptions.__struct_fields__)}") from None
+        raise ContentError(f"read options: {error}. Options: {', '.join(ReadOptions.__struct_fields__)}") from None
     if options.separator is not None and (len(options.separator) != 1 or options.separator in '"\r\n\0'):
         raise ContentError(f"the separator {options.separator!r} is not one character other than a quote or line end")
     if options.thousands is not None and options.thousands == options.decimal:

@@ -13,13 +13,13 @@ _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
 
 
 def partition_values(name: str) -> dict[str, str | None]:
-    """The partition values in a file's path."""
+    """Parse the partition values in a file's path."""
     pairs = (part.split("=", 1) for part in name.split("/")[:-1] if "=" in part[1:])
     return {unquote(key): None if value == NULL else unquote(value) for key, value in pairs}
 
 
 def partition_types(names: Iterable[str]) -> dict[str, str]:
-    """Each partition column's type: int32 as in pyarrow, int64 if needed, text where digits would be lost."""
+    """Infer each partition column's type: int32 as in pyarrow, int64 if needed, text if digits would be lost."""
     values: dict[str, set[str]] = {}
     for name in names:
         for key, value in partition_values(name).items():

@@ -1,7 +1,7 @@
-"""Publication of data: stored where they are to stay, digested block by block, and described in a manifest.
+"""Publishing data: stores it, computes its block digests, and builds its manifest.
 
-A frame becomes Parquet. A file or directory stays as it is, and where it is unless another location is named. What is
-written gets the digest in its name, so that no version overwrites another.
+A frame is written as Parquet. A file or directory keeps its format, and stays in place unless another location is
+given. Generated file names contain the digest, so that no version overwrites another.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from replica.datasets.content.block_fetcher import Fetcher
+from replica.datasets.content.block_fetcher import BlockFetcher
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.digests import Meter, digest_file, for_each
+from replica.datasets.content.digests import ProgressMeter, digest_file, for_each
 from replica.datasets.content.discovery import describe
 from replica.datasets.content.errors import (
     AccessDenied,
@@ -28,24 +28,24 @@ from replica.datasets.content.errors import (
     WrongKey,
     warn_about,
 )
-from replica.datasets.content.file_reader import Reader
+from replica.datasets.content.file_reader import FileReader
 from replica.datasets.content.file_store import store_file, store_files, store_manifest, unique_name, write_errors
 from replica.datasets.content.listing import check_name, list_files
-from replica.datasets.content.manifest import MANIFEST, File, Manifest, digest_of_all
+from replica.datasets.content.manifest import MANIFEST, File, Manifest, combined_digest
 from replica.datasets.content.options import ReadOptions, read_options
 from replica.datasets.content.sources import Source, absolute_uri, file_name, is_web, local_path, names_directory
 
 if TYPE_CHECKING:
     from replica.datasets.interfaces import Artifact
 
-FOLDER_VARIABLE: Final = "SYNOD_DATA_FOLDER"
+LOCATION_VARIABLE: Final = "SYNOD_DATA_FOLDER"
 """The environment variable for the default location of frames: a directory or a URI."""
 
 
-def usual_place() -> str:
-    """The default location of frames, as a URI that ends with a slash."""
+def default_location() -> str:
+    """Return the default location of frames, as a URI that ends with a slash."""
     home = os.environ.get("XDG_DATA_HOME") or Path.home() / ".local" / "share"
-    return absolute_uri(os.environ.get(FOLDER_VARIABLE) or str(Path(home) / "synod" / "data"), directory=True)
+    return absolute_uri(os.environ.get(LOCATION_VARIABLE) or str(Path(home) / "synod" / "data"), directory=True)
 
 
 def write(
@@ -58,28 +58,28 @@ def write(
     options: ReadOptions | Mapping[str, Any] | None = None,
     storage_options: Mapping[str, Any] | None = None,
 ) -> tuple[str, str, Manifest]:
-    """Store data, and return their URI, their digest and the manifest to store. Guesses give a `DataWarning`.
+    """Store data, and return its URI, digest and manifest. Each guess issues a `DataWarning`.
 
     Args:
-        data: a frame of pandas or Polars, an Arrow table, a mapping of names to columns; or the path or URI of a file
-            or directory.
-        name: of the data set; part of the name of a file that is written.
-        uri: where to write: a directory (with a slash at its end) or a file. Files on a web server must be there.
-        key: the columns that say which entity a row is about.
+        data: a pandas or Polars frame, an Arrow table, a mapping of columns, or a path or URI.
+        name: the data set's name, used in generated file names.
+        uri: where to write: a file, or a directory with a trailing slash. Files on a web server must already exist.
+        key: the columns that uniquely identify a row.
+        cache: receives the blocks of remote files.
         options: how the files are read as a table.
         storage_options: passed to fsspec; not stored.
 
     Raises:
         NoData: there is nothing at the path.
-        Changed: another file is at ``uri``; it was left as it is.
-        WrongKey: the key is not among the columns, or two rows have the same.
-        NotATable, TooManyParts, AccessDenied, Unavailable, WriteFailed: see there.
+        Changed: a different file exists at ``uri``; it was not modified.
+        WrongKey: a key column is missing, or the key is not unique.
+        ContentError: also `NotATable`, `TooManyParts`, `AccessDenied`, `Unavailable` and `WriteFailed`.
     """
     publisher = Publisher(name, tuple(key), read_options(options), cache or Cache(), storage_options)
     if isinstance(data, str | os.PathLike):
         uri, digest, manifest = publisher.publish_path(os.fspath(data), uri)
     else:
-        uri, digest, manifest = publisher.publish_frame(data, uri or usual_place())
+        uri, digest, manifest = publisher.publish_frame(data, uri or default_location())
     for message in manifest.warnings:
         warn_about(name, message)
     return uri, digest, manifest if manifest.fits() else publisher.store_manifest(manifest, uri)
@@ -98,9 +98,9 @@ class Publisher:
         import pyarrow as pa
         import pyarrow.parquet as pq
 
-        from replica.datasets.content.frames import table_of
+        from replica.datasets.content.frames import to_arrow_table
 
-        table = table_of(data)
+        table = to_arrow_table(data)
         directory = local_path(uri) if _is_directory(uri) else None
         with write_errors(uri):
             if directory is not None:
@@ -118,25 +118,25 @@ class Publisher:
     def publish_path(self, path: str, uri: str) -> tuple[str, str, Manifest]:
         """Describe a file or directory, and copy it if ``uri`` names another location."""
         directory = self._is_source_directory(path)
-        here = absolute_uri(path, directory=directory)
-        origin = Source(here, self._storage)
-        stays = not uri or absolute_uri(uri, directory=directory) == here
-        if origin.path is None and not stays:
-            raise ContentError(f"{path} is elsewhere already: name one place, or copy it to this machine first")
+        source_uri = absolute_uri(path, directory=directory)
+        origin = Source(source_uri, self._storage)
+        in_place = not uri or absolute_uri(uri, directory=directory) == source_uri
+        if origin.path is None and not in_place:
+            raise ContentError(f"{path} is remote and cannot be copied: omit uri, or download it first")
         # The name as given says the format: a link, as in Hugging Face's cache, may point to a file without a suffix.
         manifest = self._describe(origin, None if directory else file_name(path) or "data")
-        digest = digest_of_all(manifest.files) if directory else manifest.files[0].digest
-        if stays:
-            return here, digest, manifest
+        digest = combined_digest(manifest.files) if directory else manifest.files[0].digest
+        if in_place:
+            return source_uri, digest, manifest
         if directory:
             uri = absolute_uri(uri, directory=True)
-            store_files(origin, Source(uri, self._storage), manifest.files, Meter(None, 0), owned=False)
+            store_files(origin, Source(uri, self._storage), manifest.files, ProgressMeter(None, 0), owned=False)
             return uri, digest, manifest
         target = Source(absolute_uri(uri, directory=_is_directory(uri)), self._storage)
         if _is_directory(uri):
             suffix = Path(file_name(path)).suffix
             target = target.child(file_name(path) if is_web(uri) else unique_name(self._name, digest) + suffix)
-        store_file(origin, target, manifest.files[0], Meter(None, 0), owned=False)
+        store_file(origin, target, manifest.files[0], ProgressMeter(None, 0), owned=False)
         return absolute_uri(target.uri), digest, manifest
 
     def _is_source_directory(self, path: str) -> bool:
@@ -150,11 +150,11 @@ class Publisher:
                 raise NoData(f"a web server cannot list {path}: publish a local copy, with this URL as its uri")
             return False
         source = Source(path, self._storage)
-        system, place = source.opened()
-        return bool(source.retry(lambda: system.info(place))["type"] == "directory")
+        system, location = source.filesystem()
+        return bool(source.retry(lambda: system.info(location))["type"] == "directory")
 
     def _describe(self, origin: Source, name: str | None) -> Manifest:
-        """The manifest of the file with this name, or of a directory if there is no name."""
+        """Build the manifest of the file ``name``, or of a directory if ``name`` is None."""
         listing = list_files(origin, hidden=False) if name is None else None
         names = [check_name(name or "")] if listing is None else listing.names
 
@@ -164,47 +164,47 @@ class Publisher:
         def digest(relative: str) -> File:
             return digest_file(source(relative), relative, content_defined=True, cache=self._cache)
 
-        def open_file(file: File) -> Reader:
-            return Reader(Fetcher(file, source(file.name), self._cache, self._name))
+        def open_file(file: File) -> FileReader:
+            return FileReader(BlockFetcher(file, source(file.name), self._cache, self._name))
 
         files = for_each(digest, names, remote=origin.path is None)
         try:
             manifest = describe(files, open_file, self._options, directory=listing is not None)
         except NotATable as error:
-            raise NotATable(f"{error}. Nothing was published; the format 'files' publishes the bytes alone") from None
+            raise NotATable(f"{error}. Nothing was published; the format 'files' publishes the raw bytes") from None
         if self._key:
             _check_key(manifest, open_file, self._key, origin.uri)
         return replace(manifest, key=self._key, warnings=(*(listing.warnings if listing else ()), *manifest.warnings))
 
     def store_manifest(self, manifest: Manifest, uri: str) -> Manifest:
         """Store a large manifest beside the data, or in the default location if that cannot be written."""
-        beside = uri if names_directory(uri) else f"{uri.rpartition('/')[0]}/"
+        parent = uri if names_directory(uri) else f"{uri.rpartition('/')[0]}/"
         if not is_web(uri):
             with suppress(WriteFailed, AccessDenied):
-                stub = store_manifest(manifest, Source(beside, self._storage))
-                return replace(stub, external_uri="" if beside == uri else beside)
-        place = usual_place()
-        stub = replace(store_manifest(manifest, Source(place)), external_uri=place)
-        if local_path(place) is not None:
-            message = f"the manifest cannot be written beside the data, and is in {place}, which every reader needs"
-            warn_about(self._name, f"{message}: {FOLDER_VARIABLE} names a shared place")
+                stub = store_manifest(manifest, Source(parent, self._storage))
+                return replace(stub, external_uri="" if parent == uri else parent)
+        location = default_location()
+        stub = replace(store_manifest(manifest, Source(location)), external_uri=location)
+        if local_path(location) is not None:
+            message = f"the manifest cannot be written beside the data, and is in {location}, which every reader needs"
+            warn_about(self._name, f"{message}: set {LOCATION_VARIABLE} to a shared location")
         return stub
 
 
-def _check_key(manifest: Manifest, open_file: Any, key: tuple[str, ...], whose: str) -> None:
-    """Raise `WrongKey` unless each row has a key of its own."""
+def _check_key(manifest: Manifest, open_file: Any, key: tuple[str, ...], label: str) -> None:
+    """Raise `WrongKey` unless every row has a unique key."""
     import pyarrow as pa
 
-    from replica.datasets.content.joins import Keys
+    from replica.datasets.content.joins import KeyIndex
     from replica.datasets.content.table import Table
 
     if not manifest.format:
-        raise WrongKey("; ".join([f"{whose} is no table, so there is no column {key[0]!r}", *manifest.warnings]))
+        raise WrongKey("; ".join([f"{label} is not a table, so there is no column {key[0]!r}", *manifest.warnings]))
     table = Table(manifest, open_file)
     if missing := [name for name in key if name not in table.schema.names]:
-        raise WrongKey(f"{whose} has no column {missing[0]!r} to be a key; it has {', '.join(table.schema.names)}")
+        raise WrongKey(f"{label} has no column {missing[0]!r} to be a key; it has {', '.join(table.schema.names)}")
     if batches := list(table.batches(list(key))):
-        Keys(pa.Table.from_batches(batches), key, whose)
+        KeyIndex(pa.Table.from_batches(batches), key, label)
 
 
 def _is_directory(uri: str) -> bool:
@@ -213,7 +213,7 @@ def _is_directory(uri: str) -> bool:
 
 
 def key_of(parts: Iterable[Artifact], given: str | Iterable[str] | None) -> tuple[str, ...]:
-    """The key that is given, or else that of the first of some versions which has one."""
+    """Return the given key, or else the key of the first part that has one."""
     if given is not None:
         return (given,) if isinstance(given, str) else tuple(given)
     for each in parts:

@@ -33,7 +33,7 @@ class Samples(ABC):
 
     @abstractmethod
     def _sample(self, index: int) -> Any:
-        """The sample at a valid, non-negative index."""
+        """Return the sample at a valid, non-negative index."""
 
     def __getitem__(self, index: SupportsIndex | slice) -> Any:
         count = len(self)
@@ -54,10 +54,12 @@ class Samples(ABC):
         world_size: int | None = None,
         remainder: Literal["keep", "drop", "pad"] = "keep",
     ) -> Shard:
-        """This rank's share of the samples, shuffled if there is a seed. All ranks must use the same seed.
+        """Return this rank's share of the samples.
 
         Args:
-            rank, world_size: by default those of ``torch.distributed``, else ``RANK`` and ``WORLD_SIZE``, else 0 of 1.
+            seed: shuffles the samples if given. All ranks must use the same seed.
+            rank: by default that of ``torch.distributed``, else ``RANK``, else 0.
+            world_size: by default that of ``torch.distributed``, else ``WORLD_SIZE``, else 1.
             remainder: with ``keep`` every sample is in exactly one shard, and lengths differ by at most one. ``drop``
                 and ``pad`` give equal lengths by leaving out or repeating fewer than ``world_size`` samples.
         """
@@ -115,7 +117,7 @@ class Files(Samples):
 
 
 class Shard(Samples):
-    """One rank's samples in the order of one epoch; made by `Samples.shard`."""
+    """One rank's samples, in the order of one epoch. Created by `Samples.shard`."""
 
     def __init__(self, samples: Samples, seed: int | None, rank: int, world_size: int, remainder: str) -> None:
         if not 0 <= rank < world_size:
@@ -125,7 +127,7 @@ class Shard(Samples):
         count = len(samples)
         totals = {"keep": count, "drop": count - count % world_size, "pad": count + -count % world_size}
         if remainder not in totals:
-            raise ValueError(f"remainder is keep, drop or pad, not {remainder!r}")
+            raise ValueError(f"remainder must be keep, drop or pad, not {remainder!r}")
         self._samples, self._seed = samples, None if seed is None else operator.index(seed)
         self._positions = range(rank, totals[remainder], world_size)
         # In shared memory, so that `set_epoch` reaches a DataLoader's persistent workers.

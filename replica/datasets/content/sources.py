@@ -1,7 +1,7 @@
-"""Bytes at a URI: a local path, or anything that fsspec reaches (http, s3, gs, memory and others).
+"""Byte access to local paths and fsspec URIs (http, s3, gs, memory and others), with retries.
 
-Blocks are requested by range. A web server without range support answers with the whole file, which is then streamed
-once. Transient failures are retried with exponential backoff. Local files need no library.
+Blocks are requested by range. A web server without range support returns the whole file, which is then streamed once.
+Transient failures are retried with exponential backoff. Local files need no library.
 """
 
 from __future__ import annotations
@@ -20,16 +20,15 @@ T = TypeVar("T")
 
 STREAM_BYTES: Final = 1 << 20
 ATTEMPTS: Final = 6
-PAUSE_FIRST_S: Final = 0.2
+BACKOFF_INITIAL_S: Final = 0.2
 RETRY_AFTER_MAX_S: Final = 30
-SILENCE_MAX_S: Final = 60
-"""The timeout for a server that sends nothing."""
+SOCKET_TIMEOUT_S: Final = 60
 
 _URL_SAFE: Final = "%/:=&?~#+!$,;'@()*[]"
 
 
-class NoRanges(Exception):
-    """The server answers with the whole file whatever range is asked for."""
+class RangesUnsupported(Exception):
+    """The server ignores range requests and returns the whole file."""
 
 
 class Source:
@@ -43,7 +42,7 @@ class Source:
         """The local path; None for a remote file."""
 
     def child(self, name: str) -> Source:
-        """The file with this relative name in the directory that this source names."""
+        """Return the source for a relative name in this directory."""
         if self.path is not None:
             path = os.path.join(self.path, name)
             return Source(path, path=path)
@@ -52,8 +51,8 @@ class Source:
             return Source(f"{base.rstrip('/')}/{quote(name)}{mark}{query}", self._options)
         return Source(f"{self.uri.removesuffix('/')}/{name}", self._options)
 
-    def opened(self) -> tuple[Any, str]:
-        """The fsspec file system and the path in it; fsspec caches one instance per thread and process."""
+    def filesystem(self) -> tuple[Any, str]:
+        """Return the fsspec file system and the path in it. fsspec caches one instance per thread and process."""
         options, uri = dict(self._options), self.uri
         try:
             import fsspec
@@ -61,15 +60,15 @@ class Source:
             if self._web:
                 import aiohttp
 
-                silence = aiohttp.ClientTimeout(total=None, sock_connect=SILENCE_MAX_S, sock_read=SILENCE_MAX_S)
-                options["client_kwargs"] = {"timeout": silence, **options.get("client_kwargs", {})}
+                timeout = aiohttp.ClientTimeout(total=None, sock_connect=SOCKET_TIMEOUT_S, sock_read=SOCKET_TIMEOUT_S)
+                options["client_kwargs"] = {"timeout": timeout, **options.get("client_kwargs", {})}
                 # Otherwise a server may compress the file, and other bytes would arrive than were digested.
                 options["headers"] = {"Accept-Encoding": "identity", **options.get("headers", {})}
-                # Escapes are sent as they stand: the signature of a signed URL covers them.
+                # Send escapes unchanged: the signature of a signed URL covers them.
                 options.setdefault("encoded", uri.isascii())
                 return fsspec.filesystem("http", **options), quote(uri, _URL_SAFE) if uri.isascii() else uri
         except ModuleNotFoundError as error:
-            raise MissingLibrary(f"{uri} is reached with {error.name}: pip install 'synod[data]'") from None
+            raise MissingLibrary(f"{uri} requires {error.name}: pip install 'synod[data]'") from None
         try:
             system, path = fsspec.core.url_to_fs(uri, **options)
         except ImportError as error:
@@ -79,18 +78,18 @@ class Source:
         return system, str(path)
 
     def size(self) -> int:
-        """The length in bytes, or 0 if the server does not say."""
+        """Return the size in bytes, or 0 if the server does not report it."""
         if (local := self.path) is not None:
             return self.retry(lambda: os.stat(local).st_size)
-        system, path = self.opened()
+        system, path = self.filesystem()
         return int(self.retry(lambda: system.info(path)).get("size") or 0)
 
-    def retry(self, act: Callable[[], T]) -> T:
-        """Call ``act``, again after transient failures. Raises `NoData`, `AccessDenied` and `Unavailable`."""
+    def retry(self, function: Callable[[], T]) -> T:
+        """Call ``function``, retrying transient failures. Raises `NoData`, `AccessDenied` and `Unavailable`."""
         attempt = 1
         while True:
             try:
-                return act()
+                return function()
             except Exception as error:  # noqa: BLE001 - each file system has its own errors for a broken connection
                 self._back_off(error, attempt)
             attempt += 1
@@ -117,12 +116,12 @@ class Source:
             raise error
         if attempt >= ATTEMPTS:
             raise Unavailable(f"{self.uri} is unavailable ({reason}) after {attempt} attempts: try later") from error
-        asked = str((getattr(error, "headers", None) or {}).get("Retry-After", ""))
-        pause_s = PAUSE_FIRST_S * 2 ** (attempt - 1) * random.uniform(1, 1.25)
-        time.sleep(max(pause_s, min(int(asked), RETRY_AFTER_MAX_S) if asked.isdecimal() else 0))
+        retry_after = str((getattr(error, "headers", None) or {}).get("Retry-After", ""))
+        pause_s = BACKOFF_INITIAL_S * 2 ** (attempt - 1) * random.uniform(1, 1.25)
+        time.sleep(max(pause_s, min(int(retry_after), RETRY_AFTER_MAX_S) if retry_after.isdecimal() else 0))
 
     def read(self, start: int, end: int, size: int) -> bytes:
-        """A range of a file of ``size`` bytes. Raises `NoRanges` and the errors of `retry`."""
+        """Read a range of a file of ``size`` bytes. Raises `RangesUnsupported` and the errors of `retry`."""
         if (local := self.path) is not None:
 
             def read_local() -> bytes:
@@ -133,7 +132,7 @@ class Source:
         return self.retry(lambda: self._fetch(start, end, size))
 
     def _fetch(self, start: int, end: int, size: int) -> bytes:
-        system, path = self.opened()
+        system, path = self.filesystem()
         if not self._web or (start, end) == (0, size):
             return bytes(system.cat_file(path, start=start, end=end))
         try:
@@ -142,19 +141,21 @@ class Source:
                 return bytes(file.read(end - start))
         except ValueError as error:
             # fsspec raises this when more arrives than was requested.
-            raise NoRanges(str(error)) from None
+            raise RangesUnsupported(str(error)) from None
 
     def stream(self) -> Iterator[bytes]:
-        """The whole file in pieces; a broken transfer restarts and skips what was delivered. Raises as `retry`."""
+        """Yield the whole file in chunks. A broken transfer restarts and skips what was delivered. Raises as
+        `retry`.
+        """
         delivered, attempt = 0, 1
         while True:
             try:
                 with self._open_stream() as file:
                     position = 0
-                    while piece := file.read(STREAM_BYTES):
-                        position += len(piece)
+                    while chunk := file.read(STREAM_BYTES):
+                        position += len(chunk)
                         if position > delivered:
-                            fresh, delivered = piece[delivered - position :], position
+                            fresh, delivered = chunk[delivered - position :], position
                             yield fresh
             except Exception as error:  # noqa: BLE001 - as in `retry`
                 self._back_off(error, attempt)
@@ -165,7 +166,7 @@ class Source:
     def _open_stream(self) -> Any:
         if self.path is not None:
             return open(self.path, "rb", buffering=0)
-        system, path = self.opened()
+        system, path = self.filesystem()
         # A block size of 0 asks fsspec for a plain stream from a web server.
         return system.open(path, "rb", **({"block_size": 0} if self._web else {}))
 
@@ -181,16 +182,16 @@ def names_directory(uri: str) -> bool:
 
 
 def file_name(uri: str) -> str:
-    """The last component of the URI's path, without query and fragment."""
+    """Return the last component of the URI's path, without query and fragment."""
     if is_web(uri) or uri.startswith("file:"):
         return unquote(urlsplit(uri).path).rpartition("/")[2]
     return uri.rpartition("/")[2]
 
 
-def absolute_uri(place: str, *, directory: bool = False) -> str:
-    """A path or URI as a URI that does not depend on the working directory; a directory's ends with a slash."""
-    local = local_path(place)
-    uri = place if local is None else local.resolve().as_uri()
+def absolute_uri(location: str, *, directory: bool = False) -> str:
+    """Convert a path or URI to an absolute URI, which ends with a slash for a directory."""
+    local = local_path(location)
+    uri = location if local is None else local.resolve().as_uri()
     if not directory or names_directory(uri):
         return uri
     base, mark, query = uri.partition("?") if is_web(uri) else (uri, "", "")
@@ -198,7 +199,7 @@ def absolute_uri(place: str, *, directory: bool = False) -> str:
 
 
 def local_path(uri: str) -> Path | None:
-    """The path that a ``file:`` URI or a plain path names; None for everything else."""
+    """Return the path of a ``file:`` URI or plain path, and None for anything else."""
     return None if (path := _local(uri)) is None else Path(path)
 
 

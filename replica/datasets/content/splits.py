@@ -24,7 +24,7 @@ _WORD: Final = {name: re.compile(rf"(?i)(?:^|[-._ 0-9/])(?:{words})[-._ 0-9/]") 
 
 
 def splits_by_name(names: Sequence[str]) -> Splits:
-    """The splits that shard names, directory names or file names give, in that order; empty if there are none.
+    """Infer splits from shard names, else directory names, else file names. Empty if there are none.
 
     Unlike in `datasets`, one keyword among other files (``test_results.csv``) makes no split and drops nothing.
     """
@@ -50,7 +50,7 @@ def is_named_as_split(name: str) -> bool:
 
 
 def splits_by_card(card: bytes, names: Sequence[str], config: str | None) -> Splits | None:
-    """The splits that the YAML header of a README declares; None if it declares none. Raises `NotATable`."""
+    """Return the splits that a README's YAML header declares, or None. Raises `NotATable`."""
     header = re.match(rb"\s*---\r?\n(.*?)\r?\n---", card, re.DOTALL)
     if header is None or not re.search(rb"(?m)^configs\s*:", header[1]):
         return None
@@ -68,7 +68,7 @@ def splits_by_card(card: bytes, names: Sequence[str], config: str | None) -> Spl
         else:
             found = ({} if "data_files" in chosen else splits_by_name(inside)) or {"train": _matching(declared, inside)}
     except (yaml.YAMLError, LookupError, TypeError, AttributeError, re.error) as error:
-        raise NotATable(f"README.md: its configs cannot be read ({error!r}): mend them, or set splits") from None
+        raise NotATable(f"README.md: its configs cannot be read ({error!r}): fix them, or set splits") from None
     return {split: [prefix + name for name in members] for split, members in found.items()}
 
 

@@ -1,4 +1,4 @@
-"""The table of one version: its connector's columns, partition columns and declared types."""
+"""Scanning a version's table: combines connector output, partition columns, declared types and filters."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from replica.datasets.content.connectors import FileWarn, connector
-from replica.datasets.content.connectors.schemas import batch_of, conform
+from replica.datasets.content.connectors.schemas import conform, make_batch
 from replica.datasets.content.connectors.type_inference import TYPES
 from replica.datasets.content.errors import NotATable
-from replica.datasets.content.filters import Condition, kept
+from replica.datasets.content.filters import Condition, filter_batch
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.manifest import File, Manifest
 from replica.datasets.content.partitions import partition_values
@@ -60,7 +60,7 @@ class Table:
     def batches(
         self, columns: list[str], conditions: Sequence[Condition] = (), members: Sequence[int] | None = None
     ) -> Iterator[Any]:
-        """The rows that meet all conditions, from the files at these positions or from all."""
+        """Yield the rows that meet all conditions, from the files at the positions ``members`` or from all."""
         by_path = [each for each in conditions if each.columns and each.columns <= self._partitions.keys()]
         by_row = [each for each in conditions if not any(each is other for other in by_path)]
         needed = list(dict.fromkeys([*columns, *(name for each in by_row for name in sorted(each.columns))]))
@@ -70,13 +70,13 @@ class Table:
         for index in range(len(self._files)) if members is None else members:
             try:
                 values = self._partition_scalars(index)
-                if by_path and not len(kept(batch_of(_repeated(values, 1), 1), all_of(by_path))):
+                if by_path and not len(filter_batch(make_batch(_repeated(values, 1), 1), all_of(by_path))):
                     continue
                 for read in self._connector.batches(index, stored, pushed):
                     batch = read
                     for name, column in _repeated({n: v for n, v in values.items() if n in needed}, len(read)).items():
                         batch = batch.append_column(name, column)
-                    yield kept(conform(batch, schema), all_of(by_row)).select(columns)
+                    yield filter_batch(conform(batch, schema), all_of(by_row)).select(columns)
             except pa.ArrowException as error:
                 raise NotATable(f"{self._files[index].name}: {error}") from None
 
@@ -89,7 +89,7 @@ class Table:
 
 
 def all_of(conditions: Sequence[Condition]) -> Any:
-    """The conjunction as an Arrow expression; None if there is no condition."""
+    """Return the conjunction as an Arrow expression, or None if there are no conditions."""
     return functools.reduce(operator.and_, [each.expression for each in conditions]) if conditions else None
 
 

@@ -18,7 +18,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.digests import Meter, Progress, digest_file, for_each, matches, metered
+from replica.datasets.content.digests import Progress, ProgressMeter, digest_file, for_each, matches, metered
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName, warn_about
 from replica.datasets.content.file_store import (
     store_file,
@@ -30,7 +30,7 @@ from replica.datasets.content.file_store import (
 )
 from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.listing import check_name, list_files
-from replica.datasets.content.manifest import LAYOUT, MANIFEST, MANIFEST_BYTES_MAX, File, Manifest, digest_of_all
+from replica.datasets.content.manifest import LAYOUT, MANIFEST, MANIFEST_BYTES_MAX, File, Manifest, combined_digest
 from replica.datasets.content.sources import Source, absolute_uri, is_web
 
 __all__ = ["Upload", "upload", "download"]
@@ -38,10 +38,10 @@ __all__ = ["Upload", "upload", "download"]
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """What an artifact records about uploaded files."""
+    """The result of `upload`: the values to record in an artifact."""
 
     uri: str
-    """A directory's ends with a slash."""
+    """Ends with a slash for a directory."""
     digest: str
     properties: dict[str, Any]
     """JSON values that hold the manifest, or refer to it."""
@@ -63,6 +63,7 @@ def upload(
     Hidden files are included and symbolic links are followed; a broken link gives a `DataWarning`.
 
     Args:
+        path: the local file or directory.
         location: a local directory or an fsspec URI.
         name: the name of the copy; by default that of ``path``. Only its last component is used.
         progress: called with the bytes stored and the total.
@@ -72,7 +73,7 @@ def upload(
     Raises:
         NoData: there is no file at ``path``.
         Changed: a file changed while it was copied.
-        WriteFailed, AccessDenied, Unavailable, TooManyParts, UnsafeName: see there. All are a `ContentError`.
+        ContentError: also `WriteFailed`, `AccessDenied`, `Unavailable`, `TooManyParts` and `UnsafeName`.
     """
     local = Path(os.path.abspath(os.path.expanduser(path)))
     name = check_name(name if name is not None else local.name).rpartition("/")[2]
@@ -89,9 +90,9 @@ def upload(
         files = (digest_file(origin, name, content_defined=False),)
     else:
         raise NoData(f"there is no file or directory {local}")
-    digest = digest_of_all(files) if directory else files[0].digest
-    target = Source(root, storage_options).child(unique_name(name, digest_of_all(files)))
-    meter = Meter(progress, size := sum(each.size for each in files))
+    digest = combined_digest(files) if directory else files[0].digest
+    target = Source(root, storage_options).child(unique_name(name, combined_digest(files)))
+    meter = ProgressMeter(progress, size := sum(each.size for each in files))
     if directory:
         store_files(origin, target, files, meter, owned=True)
     else:
@@ -118,17 +119,21 @@ def download(
 ) -> Path:
     """Copy an artifact's files to this machine through the cache, and return the path of the file or directory.
 
-    Each file appears whole and verified, or not at all. One that is already there with the right digest is kept.
+    Each file is verified and written atomically. An existing file with the right digest is kept.
 
     Args:
-        uri, digest, properties: those of the artifact, as `upload` or ``draft(data=…)`` made them.
+        uri: the artifact's URI, as set by `upload` or ``draft(data=…)``.
+        digest: the artifact's digest.
+        properties: the artifact's properties, which hold the manifest.
         target: the directory that receives the files, replacing those of the same name; by default one in the cache.
         label: the artifact's name in error messages.
         progress: called with the bytes written and the total.
+        cache: the block cache; by default ``Cache()``.
+        storage_options: passed to fsspec.
 
     Raises:
         Changed: the stored bytes differ from those that were uploaded.
-        NoData, Unchecked, WriteFailed, AccessDenied, Unavailable, UnsafeName: see there. All are a `ContentError`.
+        ContentError: also `NoData`, `Unchecked`, `WriteFailed`, `AccessDenied`, `Unavailable` and `UnsafeName`.
     """
     cache = cache if cache is not None else Cache()
     stored = FileSet(uri, digest, properties, label=label or uri, cache=cache, storage_options=storage_options)
@@ -136,13 +141,13 @@ def download(
     if not files:
         raise NoData(f"{stored.label} has no files")
     if target is None:
-        identity = f"{stored.is_directory} {digest_of_all(files)}"
+        identity = f"{stored.is_directory} {combined_digest(files)}"
         target = cache.folder / "downloads" / hashlib.sha256(identity.encode()).hexdigest()[:32]
     root = os.path.realpath(os.path.expanduser(target))
     for parent in {check_name(each.name).rpartition("/")[0] for each in files}:
         if not Path(os.path.realpath(os.path.join(root, parent))).is_relative_to(root):
             raise UnsafeName(f"{parent} in {root} is a symbolic link that leaves the directory: name another target")
-    meter = Meter(progress, sum(each.size for each in files))
+    meter = ProgressMeter(progress, sum(each.size for each in files))
 
     def blocks(file: File) -> Iterator[bytes]:
         with stored.open(file) as reader:

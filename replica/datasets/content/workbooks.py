@@ -1,4 +1,4 @@
-"""A sheet of an Excel or OpenDocument workbook as rows of strings."""
+"""Reading one sheet of an Excel or OpenDocument workbook as rows of strings."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import io
 from typing import Any
 
 from replica.datasets.content.delimited.detection import SAMPLE_LINES
-from replica.datasets.content.delimited.headers import MISSING, find_header, named
+from replica.datasets.content.delimited.headers import MISSING, fill_names, find_header
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions, Warn
-from replica.datasets.non_data_rows import misplaced
+from replica.datasets.non_data_rows import describe_non_data_row
 from replica.extras import extra
 
 
@@ -41,26 +41,28 @@ class Sheet:
         self._offset = sheet.start[0] if sheet.start else 0
 
     def header(self, options: ReadOptions, warn: Warn) -> tuple[int, tuple[str, ...]]:
-        """The index of the first row of data, and the column names."""
+        """Return the index of the first data row, and the column names."""
         skip = max((options.skip_rows or 0) - self._offset, 0)
         try:
             sample = [[_text(value) for value in row] for row in self._values[skip : skip + SAMPLE_LINES]]
             start, names = find_header(sample, options, warn)
         except NotATable as error:
             raise NotATable(f"{self._file}: {error}") from None
-        if options.header is not False and (problem := misplaced(named(names), self.rows(skip + start))):
+        if options.header is not False and (
+            problem := describe_non_data_row(fill_names(names), self.rows(skip + start))
+        ):
             raise NotATable(f"{self._file}: {problem}")
-        return skip + start, named(names)
+        return skip + start, fill_names(names)
 
     def rows(self, start: int, *, drop_empty: bool = False) -> list[list[str]]:
-        """The rows from ``start`` on."""
+        """Return the rows from ``start`` on."""
         rows = self._values[start:]
         timed = {index for row in rows for index, value in enumerate(row) if isinstance(value, dt.datetime)}
         found = [[_text(value, timed=index in timed) for index, value in enumerate(row)] for row in rows]
         return [row for row in found if any(row)] if drop_empty else found
 
     def text_columns(self, start: int) -> set[int]:
-        """The columns with cells that the workbook stores as text; they stay text, whatever they look like."""
+        """Return the columns with cells stored as text. They stay text even if they look like numbers."""
         absent = {"", *MISSING}
         cells = (each for row in self._values[start:] for each in enumerate(row))
         return {index for index, value in cells if isinstance(value, str) and value not in absent}

@@ -1,6 +1,6 @@
 """Connectors, which read each file format as Arrow batches.
 
-Filters, partitions, joins and row access know nothing of formats. A new format is a module here, a line in
+Filters, partitions, joins and row access are format-independent. A new format needs a module here, an entry in
 `CONNECTORS` and its suffixes in `formats`.
 """
 
@@ -15,7 +15,7 @@ from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
 
 Form = dict[str, Any]
-"""What a connector found out about a table's files, as JSON values. It is stored with the version."""
+"""A connector's description of a table's files (schema, dialects), as JSON values. It is stored in the manifest."""
 
 FileWarn = Callable[[str, str], None]
 """Receives the name of a file and the description of a guess about it."""
@@ -34,7 +34,7 @@ class Connector(Protocol):
         """Read all files once; return their form and the number of rows in each. Raises `NotATable`."""
 
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
-        """The rows of one file, in order. It may omit rows that fail the condition, and columns that it lacks."""
+        """Yield one file's rows in order. Rows that fail the condition, and columns the file lacks, may be omitted."""
 
 
 CONNECTORS: Final = {
@@ -45,18 +45,18 @@ CONNECTORS: Final = {
     "arrow": "columnar:ArrowIpc",
     "excel": "excel:Excel",
 }
-"""By format: module and class."""
+"""The module and class of each format's connector."""
 
 
 def connector(name: str) -> type[Connector]:
-    """The connector of a format. Raises `NotATable` and `MissingLibrary`."""
+    """Import and return a format's connector class. Raises `NotATable` and `MissingLibrary`."""
     if name not in CONNECTORS:
         raise NotATable(f"there is no connector for the format {name!r}: upgrade, or read the files one by one")
-    module, _, kind = CONNECTORS[name].partition(":")
+    module, _, class_name = CONNECTORS[name].partition(":")
     try:
-        found: type[Connector] = getattr(importlib.import_module(f"{__name__}.{module}"), kind)
+        found: type[Connector] = getattr(importlib.import_module(f"{__name__}.{module}"), class_name)
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("replica"):
             raise
-        raise MissingLibrary(f"tables are read with {error.name}: pip install 'synod[data]'") from None
+        raise MissingLibrary(f"reading tables requires {error.name}: pip install 'synod[data]'") from None
     return found

@@ -1,4 +1,4 @@
-"""Parquet and Arrow IPC (Feather), whose files carry their own schema."""
+"""Connectors for Parquet and Arrow IPC (Feather), whose files contain their own schema."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
 
-Open = Callable[[IO[bytes]], tuple[Any, Iterator[Any]]]
-"""Gives the schema and the batches of an open file."""
+Opener = Callable[[IO[bytes]], tuple[Any, Iterator[Any]]]
+"""Returns the schema and the batches of an open file."""
 
 
 class Parquet:
@@ -26,7 +26,7 @@ class Parquet:
     def __init__(self, files: Sequence[TableFile], form: Form) -> None:
         self._files = files
         # Layout 1 did not store the schema.
-        self.schema = decode_schema(form["schema"]) if form else _unified(_schemas(files, _open_parquet))
+        self.schema = decode_schema(form["schema"]) if form else _unify_schemas(_read_schemas(files, _open_parquet))
 
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
@@ -76,8 +76,8 @@ def _open_ipc(stream: IO[bytes]) -> tuple[Any, Iterator[Any]]:
     return reader.schema, iter(reader)
 
 
-def _schemas(files: Sequence[TableFile], opener: Open) -> list[Any]:
-    """The schema of each file, without consecutive repeats."""
+def _read_schemas(files: Sequence[TableFile], opener: Opener) -> list[Any]:
+    """Return the schema of each file, without consecutive repeats."""
     schemas: list[Any] = []
     for file in files:
         with file.open(seekable=True) as stream:
@@ -90,7 +90,7 @@ def _schemas(files: Sequence[TableFile], opener: Open) -> list[Any]:
     return schemas
 
 
-def _unified(schemas: list[Any]) -> Any:
+def _unify_schemas(schemas: list[Any]) -> Any:
     try:
         schema = pa.unify_schemas(schemas, promote_options="permissive")
     except pa.ArrowException as error:
@@ -99,9 +99,9 @@ def _unified(schemas: list[Any]) -> Any:
     return pa.schema([field.with_nullable(True) if field.name in partial else field for field in schema])
 
 
-def _learn(files: Sequence[TableFile], opener: Open, warn: FileWarn) -> tuple[Form, list[int]]:
+def _learn(files: Sequence[TableFile], opener: Opener, warn: FileWarn) -> tuple[Form, list[int]]:
     """Decode every file, so that damage or a lossy common type is found before the version exists."""
-    schema, rows = _unified(_schemas(files, opener)), []
+    schema, rows = _unify_schemas(_read_schemas(files, opener)), []
     for file in files:
         with file.open(seekable=True) as stream:
             try:
@@ -124,7 +124,7 @@ def _check_decimals(file: TableFile, own: Any, common: Any) -> None:
 
 
 def _range_indexes(schema: Any) -> list[str]:
-    """The named indexes of consecutive integers, which pandas stores only in the file's metadata."""
+    """Return the names of range indexes, which pandas stores only in the file's metadata."""
     with suppress(ValueError, LookupError, TypeError):
         indexes = schema.pandas_metadata["index_columns"]
         return [

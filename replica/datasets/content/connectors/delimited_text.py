@@ -1,4 +1,4 @@
-"""CSV, its relatives and plain text, streamed. Regular files go through Arrow's reader, others through Python's."""
+"""Streaming connector for CSV and plain text. Regular files use Arrow's parser, and others use Python's."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ import pyarrow.csv as arrow_csv
 from msgspec.structs import replace
 
 from replica.datasets.content.connectors import FileWarn, Form
-from replica.datasets.content.connectors.schemas import batch_of
-from replica.datasets.content.connectors.text_columns import Columns, text_batches
-from replica.datasets.content.connectors.type_inference import COMMA, TYPES, converted, resolve_kinds
+from replica.datasets.content.connectors.schemas import make_batch
+from replica.datasets.content.connectors.text_columns import TextColumns, text_batches
+from replica.datasets.content.connectors.type_inference import COMMA, TYPES, convert_column, resolve_types
 from replica.datasets.content.delimited.detection import LINES, detect
-from replica.datasets.content.delimited.dialect import Dialect, read_pieces, read_rows
+from replica.datasets.content.delimited.dialect import Dialect, read_chunks, read_rows
 from replica.datasets.content.delimited.headers import MISSING
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.simple_csv import parse_csv
 from replica.textfiles import decode_text
 
-PIECE_CHARACTERS: Final = 4 << 20
+CHUNK_CHARACTERS: Final = 4 << 20
 
 
 class DelimitedText:
     """A `Connector` for delimited text.
 
     The form has ``columns`` (name and kind), the distinct ``dialects``, and for each of the ``files`` the index of its
-    dialect and its number of rows. That of layout 1 has ``columns``, ``way`` and ``delimiter``.
+    dialect and its number of rows. In layout 1 it has ``columns``, ``way`` and ``delimiter``.
     """
 
     def __init__(self, files: Sequence[TableFile], form: Form) -> None:
@@ -43,7 +43,7 @@ class DelimitedText:
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
         """See `Connector`."""
-        columns, text = Columns(options), options.format == "text"
+        columns, text = TextColumns(options), options.format == "text"
         dialects: dict[Dialect, int] = {}
         entries = []
         for file in files:
@@ -51,13 +51,13 @@ class DelimitedText:
                 dialect, rows = Dialect(), 0
             else:
                 dialect, rows = detect(file, options, partial(warn, file.name))
-                if not columns.kinds and (dialect.names, dialect.quoting, dialect.skip) == (LINES.names, False, 0):
+                if not columns.inferences and (dialect.names, dialect.quoting, dialect.skip) == (LINES.names, False, 0):
                     text, options = True, replace(options, format="text")
                 columns.add(file, dialect.names)
                 if not text:
                     dialect = _infer_types(file, dialect, rows, columns)
             entries.append((dialects.setdefault(dialect, len(dialects)), rows))
-        kinds = resolve_kinds(columns.kinds, semicolons=any(each.separator == ";" for each in dialects))
+        kinds = resolve_types(columns.inferences, semicolons=any(each.separator == ";" for each in dialects))
         form = {"columns": list(kinds.items()), "dialects": list(dialects), "files": entries}
         form_options = {"thousands": options.thousands, "text": text, "declared": list(options.types)}
         return msgspec.to_builtins(form | form_options), [rows for _, rows in entries]
@@ -65,16 +65,16 @@ class DelimitedText:
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """See `Connector`."""
         thousands = self._form.get("thousands")
-        for batch in self._parsed(index, columns):
+        for batch in self._parse(index, columns):
             parsed = set(batch.schema.names)
             present = {name: batch.column(name) for name in columns if name in parsed}
             for name, column in present.items():
                 if column.type == pa.string() and not self._form.get("text"):
-                    present[name] = converted(column, self._kinds[name], thousands)
-            yield batch_of(present, len(batch))
+                    present[name] = convert_column(column, self._kinds[name], thousands)
+            yield make_batch(present, len(batch))
 
-    def _parsed(self, index: int, columns: list[str]) -> Iterator[Any]:
-        """Batches in which a column has its final type, or is still text."""
+    def _parse(self, index: int, columns: list[str]) -> Iterator[Any]:
+        """Return batches in which each column either has its final type or is still text."""
         file, rows = self._files[index], None
         if self._form.get("way") == "untidy":
             with file.open() as stream:
@@ -103,16 +103,14 @@ def _is_empty(file: TableFile) -> bool:
         return not stream.read(1)
 
 
-def _infer_types(file: TableFile, dialect: Dialect, rows: int, columns: Columns) -> Dialect:
-    """Show every cell to ``columns``; return the dialect, no longer regular if Arrow cannot read the file."""
+def _infer_types(file: TableFile, dialect: Dialect, rows: int, columns: TextColumns) -> Dialect:
+    """Pass every cell to ``columns``. Return the dialect, marked irregular if Arrow cannot read the file."""
     if dialect.regular and rows:
         with suppress(pa.ArrowInvalid):
-            if (
-                columns.see(file, _arrow_batches(file, dialect, rows, dict.fromkeys(dialect.names, pa.string())))
-                == rows
-            ):
+            batches = _arrow_batches(file, dialect, rows, dict.fromkeys(dialect.names, pa.string()))
+            if columns.observe(file, batches) == rows:
                 return dialect
-    columns.see(file, text_batches(dialect.names, read_rows(file, dialect, rows)))
+    columns.observe(file, text_batches(dialect.names, read_rows(file, dialect, rows)))
     return replace(dialect, regular=False)
 
 
@@ -124,8 +122,8 @@ def _arrow_batches(file: TableFile, dialect: Dialect, rows: int | None, types: d
         column_types=types, include_columns=list(types), null_values=["", *MISSING], strings_can_be_null=False
     )
     # Not Arrow's streaming reader: its read-ahead thread calls into Python, and aborts a process that exits meanwhile.
-    for piece in read_pieces(file, dialect, PIECE_CHARACTERS):
-        read = arrow_csv.ReadOptions(block_size=len(piece) + 1, column_names=dialect.names, use_threads=False)
-        table = arrow_csv.read_csv(pa.BufferReader(piece), read, parse, convert)
+    for chunk in read_chunks(file, dialect, CHUNK_CHARACTERS):
+        read = arrow_csv.ReadOptions(block_size=len(chunk) + 1, column_names=dialect.names, use_threads=False)
+        table = arrow_csv.read_csv(pa.BufferReader(chunk), read, parse, convert)
         yield from table[:rows].to_batches()
         rows = None if rows is None else max(rows - len(table), 0)

@@ -1,4 +1,4 @@
-"""Excel and OpenDocument workbooks: one sheet of each file."""
+"""Connector for Excel and OpenDocument workbooks. It reads one sheet of each file."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Any
 import pyarrow as pa
 
 from replica.datasets.content.connectors import FileWarn, Form
-from replica.datasets.content.connectors.schemas import batch_of
-from replica.datasets.content.connectors.text_columns import Columns, text_batches
-from replica.datasets.content.connectors.type_inference import TYPES, converted, resolve_kinds
+from replica.datasets.content.connectors.schemas import make_batch
+from replica.datasets.content.connectors.text_columns import TextColumns, text_batches
+from replica.datasets.content.connectors.type_inference import TYPES, convert_column, resolve_types
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.content.workbooks import Sheet
@@ -28,18 +28,18 @@ class Excel:
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
         """See `Connector`."""
-        # A workbook stores numbers as such, whatever marks it displays.
-        columns, drop_empty = Columns(ReadOptions(decimal=".", types=options.types)), options.empty_rows == "drop"
+        # A workbook stores numbers in binary, whichever decimal mark it displays.
+        columns, drop_empty = TextColumns(ReadOptions(decimal=".", types=options.types)), options.empty_rows == "drop"
         entries, rows = [], []
         text: set[str] = set()
         for file in files:
             sheet = Sheet(file, options.sheet, partial(warn, file.name))
             start, names = sheet.header(options, partial(warn, file.name))
             columns.add(file, names)
-            rows.append(columns.see(file, text_batches(names, sheet.rows(start, drop_empty=drop_empty))))
+            rows.append(columns.observe(file, text_batches(names, sheet.rows(start, drop_empty=drop_empty))))
             text.update(names[index] for index in sheet.text_columns(start) if names[index] not in options.types)
             entries.append([sheet.name, start, list(names)])
-        kinds = [[name, "string" if name in text else kind] for name, kind in resolve_kinds(columns.kinds).items()]
+        kinds = [[name, "string" if name in text else kind] for name, kind in resolve_types(columns.inferences).items()]
         return {"columns": kinds, "files": entries, "drop_empty": drop_empty}, rows
 
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
@@ -47,5 +47,5 @@ class Excel:
         name, start, names = self._form["files"][index]
         rows = Sheet(self._files[index], name, lambda _: None).rows(start, drop_empty=self._form["drop_empty"])
         for batch in text_batches(names, rows):
-            present = {each: converted(batch.column(each), self._kinds[each]) for each in columns if each in names}
-            yield batch_of(present, len(batch))
+            present = {each: convert_column(batch.column(each), self._kinds[each]) for each in columns if each in names}
+            yield make_batch(present, len(batch))

@@ -1,8 +1,8 @@
-"""Lossless typing of JSON values.
+"""Lossless type inference for JSON values.
 
-Arrow's parser is fast, but its inference rounds long numbers and drops time zones. A `Shape` therefore collects what
-each field holds, from Arrow's result where that is exact and from Python's parser elsewhere, and picks a type that
-holds all of it. The fallback is the text as it was written.
+Arrow's parser is fast, but its inference rounds long numbers and drops time zones. A `Shape` therefore records the
+kinds of values in each field, from Arrow's result where that is exact and from Python's parser elsewhere, and picks a
+type that represents them all. The fallback is the original text.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ _NUMBERS: Final = {"int", "long", "float", "inexact"}
 
 
 class Number(str):
-    """A JSON number as it was written."""
+    """A JSON number in its original spelling."""
 
     __slots__ = ()
 
 
-def parse_rows(piece: bytes) -> Iterator[dict[str, Any]]:
-    """The objects in JSON text, or in the lists that it holds, with numbers as `Number`. Raises `ValueError`."""
+def parse_rows(chunk: bytes) -> Iterator[dict[str, Any]]:
+    """Yield the objects in JSON text or in its top-level lists, with numbers as `Number`. Raises `ValueError`."""
     decoder = json.JSONDecoder(parse_int=Number, parse_float=Number, parse_constant=Number, object_pairs_hook=_object)
-    text, position = piece.decode(), 0
+    text, position = chunk.decode(), 0
     while (space := _SPACE.match(text, position)) and space.end() < len(text):
         value, position = decoder.raw_decode(text, space.end())
         for row in value if isinstance(value, list) else [value]:
@@ -75,35 +75,35 @@ class Shape:
             self.fields[name] = Shape()
         return self.fields[name]
 
-    def see_value(self, value: Any) -> None:
+    def add_value(self, value: Any) -> None:
         """Add a value from `parse_rows`."""
         if isinstance(value, dict):
             self.tags.add("object")
             for name, each in value.items():
-                self._field(name).see_value(each)
+                self._field(name).add_value(each)
         elif isinstance(value, list):
             self.tags.add("list")
             items = self._field("[]")
             for each in value:
-                items.see_value(each)
+                items.add_value(each)
         elif isinstance(value, Number):
             self.tags.add(_number_tag(value))
         elif isinstance(value, str):
-            value.encode()  # refuses a lone surrogate
+            value.encode()  # rejects a lone surrogate
             self.tags.add("time" if "text" not in self.tags and _is_naive_time(value) else "text")
         elif value is not None:
             self.tags.add("bool")
 
-    def see_array(self, array: Any) -> None:
-        """Add an Arrow array for which `is_faithful` holds, with times still as text."""
+    def add_array(self, array: Any) -> None:
+        """Add an Arrow array for which `is_lossless` holds, with times still as text."""
         kind = array.type
         if pa.types.is_struct(kind):
             self.tags.add("object")
             for field, child in zip(kind, array.flatten(), strict=True):
-                self._field(field.name).see_array(child)
+                self._field(field.name).add_array(child)
         elif pa.types.is_list(kind):
             self.tags.add("list")
-            self._field("[]").see_array(array.flatten())
+            self._field("[]").add_array(array.flatten())
         elif pa.types.is_integer(kind):
             low, high = pc.min_max(array).as_py().values()
             self.tags.add("long" if max(-low, high) > EXACT_INTEGER_MAX else "int")
@@ -113,7 +113,7 @@ class Shape:
             self.tags.add("bool" if pa.types.is_boolean(kind) else "float")
 
     def arrow_type(self, warn: Callable[[str], None], path: str = "") -> Any:
-        """A type that holds every value seen."""
+        """Return an Arrow type that represents every value seen."""
         if self.tags == {"object"}:
             inner = {name: f"{path}.{name}" if path else name for name in self.fields}
             return pa.struct([(name, each.arrow_type(warn, inner[name])) for name, each in self.fields.items()])
@@ -152,32 +152,32 @@ def _are_naive_times(array: Any) -> bool:
     return not pc.any(pc.starts_with(array, "0000")).as_py()
 
 
-def doubles_in(array: Any) -> Iterator[Any]:
-    """The arrays of doubles in a nested array."""
+def _double_arrays(array: Any) -> Iterator[Any]:
+    """Yield the floating-point leaves of a nested array."""
     if pa.types.is_struct(array.type):
         for child in array.flatten():
-            yield from doubles_in(child)
+            yield from _double_arrays(child)
     elif pa.types.is_list(array.type):
-        yield from doubles_in(array.flatten())
+        yield from _double_arrays(array.flatten())
     elif pa.types.is_floating(array.type):
         yield array
 
 
-def is_faithful(array: Any, piece: bytes) -> bool:
-    """Return True if Arrow's parser has certainly rounded no number of the piece."""
-    doubles = list(doubles_in(array))
+def is_lossless(array: Any, chunk: bytes) -> bool:
+    """Return True if Arrow's parser has certainly rounded no number of the chunk."""
+    doubles = list(_double_arrays(array))
     if any((pc.max(pc.abs(each)).as_py() or 0) >= EXACT_INTEGER_MAX for each in doubles):
         return False
     if not doubles:
         return True
-    # Digits inside strings are taken for numbers too, which at worst costs the slower parser.
-    tokens = pc.ascii_split_whitespace(pa.array([piece.translate(_ONLY_NUMBERS)], pa.large_string())).flatten()
+    # Digits inside strings also match, which at worst falls back to the slower parser.
+    tokens = pc.ascii_split_whitespace(pa.array([chunk.translate(_ONLY_NUMBERS)], pa.large_string())).flatten()
     tokens = tokens.filter(pc.greater(pc.binary_length(tokens), 5))
     return fit_doubles(tokens.filter(pc.match_substring_regex(tokens, r"^-?\d+(\.\d+([eE][-+]?\d+)?|[eE]-\d+)$")))
 
 
 def with_times_as_text(kind: Any) -> Any:
-    """The type with strings in place of timestamps."""
+    """Return the type with timestamps replaced by strings."""
     if pa.types.is_struct(kind):
         return pa.struct([(field.name, with_times_as_text(field.type)) for field in kind])
     if pa.types.is_list(kind):
@@ -185,15 +185,15 @@ def with_times_as_text(kind: Any) -> Any:
     return pa.string() if pa.types.is_timestamp(kind) else kind
 
 
-def typed(value: Any, kind: Any) -> Any:
-    """A value from `parse_rows` as the Python object that Arrow converts to ``kind``."""
+def convert_value(value: Any, kind: Any) -> Any:
+    """Convert a value from `parse_rows` to the Python object that Arrow expects for the type ``kind``."""
     if value is None:
         return None
     if pa.types.is_struct(kind):
-        return {field.name: typed(value.get(field.name), field.type) for field in kind}
+        return {field.name: convert_value(value.get(field.name), field.type) for field in kind}
     if pa.types.is_list(kind):
         inner = kind.value_type
-        return [typed(each, inner) for each in value]
+        return [convert_value(each, inner) for each in value]
     if pa.types.is_string(kind):
         return str(value) if isinstance(value, str) else _dumps(value)
     if pa.types.is_timestamp(kind):

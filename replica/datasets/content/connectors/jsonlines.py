@@ -1,4 +1,4 @@
-"""JSON Lines, streamed. A file that is one JSON document, such as a list of objects, is read in memory."""
+"""Streaming connector for JSON Lines. A single JSON document, such as a list of objects, is read in memory."""
 
 from __future__ import annotations
 
@@ -14,14 +14,20 @@ import pyarrow as pa
 import pyarrow.json as arrow_json
 
 from replica.datasets.content.connectors import FileWarn, Form
-from replica.datasets.content.connectors.json_values import Shape, is_faithful, parse_rows, typed, with_times_as_text
+from replica.datasets.content.connectors.json_values import (
+    Shape,
+    convert_value,
+    is_lossless,
+    parse_rows,
+    with_times_as_text,
+)
 from replica.datasets.content.connectors.schemas import decode_schema, encode_schema
 from replica.datasets.content.errors import ContentError, NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
 
-PIECE_BYTES: Final = 16 << 20
-"""About so much is parsed at once, up to the end of a line."""
+CHUNK_BYTES: Final = 16 << 20
+"""Approximate size of the chunks that are parsed at once. A chunk ends at a line end."""
 
 DOCUMENT_BYTES_MAX: Final = 256 << 20
 
@@ -39,11 +45,11 @@ class JsonLines:
         shape, rows = Shape(), []
         for file in files:
             rows.append(0)
-            for line, piece in _pieces(file, options.encoding):
-                with _errors(file, line):
-                    rows[-1] += _see(shape, piece)
+            for line, chunk in _read_chunks(file, options.encoding):
+                with _translate_errors(file, line):
+                    rows[-1] += _observe(shape, chunk)
         if not shape.fields:
-            raise NotATable(f"{files[0].name}: there is no object with a field")
+            raise NotATable(f"{files[0].name}: no object has any field")
         # A declared column is read as the text that was written, and cast afterwards.
         fields = [
             (name, pa.string() if name in options.types else each.arrow_type(lambda text: warn("", text), name))
@@ -55,17 +61,19 @@ class JsonLines:
         """See `Connector`."""
         # Rows are counted by a column, so one is read even if none is wanted.
         kind = pa.struct([self.schema.field(name) for name in columns or self.schema.names[:1]])
-        for line, piece in _pieces(self._files[index], self._encoding):
-            with _errors(self._files[index], line):
+        for line, chunk in _read_chunks(self._files[index], self._encoding):
+            with _translate_errors(self._files[index], line):
                 try:
-                    table = _parse_with_arrow(piece, kind)
+                    table = _parse_with_arrow(chunk, kind)
                 except pa.ArrowException:  # a number in a column of text, or a line above a megabyte
-                    table = pa.Table.from_struct_array(pa.array([typed(row, kind) for row in parse_rows(piece)], kind))
+                    table = pa.Table.from_struct_array(
+                        pa.array([convert_value(row, kind) for row in parse_rows(chunk)], kind)
+                    )
             yield from table.to_batches()
 
 
 @contextmanager
-def _errors(file: TableFile, line: int) -> Iterator[None]:
+def _translate_errors(file: TableFile, line: int) -> Iterator[None]:
     try:
         yield
     except json.JSONDecodeError as error:
@@ -78,26 +86,26 @@ def _errors(file: TableFile, line: int) -> Iterator[None]:
         raise NotATable(f"{file.name}: {error}") from None
 
 
-def _see(shape: Shape, piece: bytes) -> int:
-    """Add the rows of a piece to a shape; return their number."""
+def _observe(shape: Shape, chunk: bytes) -> int:
+    """Add the rows of a chunk to a shape; return their number."""
     with suppress(pa.ArrowException):
-        table = _parse_with_arrow(piece, None)
+        table = _parse_with_arrow(chunk, None)
         kind = pa.struct(table.schema)
         if (textual := with_times_as_text(kind)) != kind:
-            table = _parse_with_arrow(piece, textual)
-        if table.num_columns and is_faithful(rows := table.to_struct_array().combine_chunks(), piece):
-            shape.see_array(rows)
+            table = _parse_with_arrow(chunk, textual)
+        if table.num_columns and is_lossless(rows := table.to_struct_array().combine_chunks(), chunk):
+            shape.add_array(rows)
             return len(rows)
     count = 0
-    for row in parse_rows(piece):
-        shape.see_value(row)
+    for row in parse_rows(chunk):
+        shape.add_value(row)
         count += 1
     return count
 
 
-def _parse_with_arrow(piece: bytes, kind: Any) -> Any:
-    """The rows of a piece with the fields of a struct type, or with inferred ones."""
-    if not piece.lstrip().startswith(b"{"):
+def _parse_with_arrow(chunk: bytes, kind: Any) -> Any:
+    """Parse a chunk with the fields of the struct type ``kind``, or infer them if it is None."""
+    if not chunk.lstrip().startswith(b"{"):
         raise pa.ArrowInvalid("a row is not an object")
     parse = arrow_json.ParseOptions(
         explicit_schema=None if kind is None else pa.schema(kind),
@@ -105,17 +113,17 @@ def _parse_with_arrow(piece: bytes, kind: Any) -> Any:
     )
     # Threads would order inferred columns by which thread meets one first.
     read = arrow_json.ReadOptions(use_threads=kind is not None)
-    table = arrow_json.read_json(pa.BufferReader(piece), parse_options=parse, read_options=read)
+    table = arrow_json.read_json(pa.BufferReader(chunk), parse_options=parse, read_options=read)
     table.validate(full=True)  # the parser passes invalid UTF-8, and builds wrong lists around leading nulls
     return table
 
 
-def _pieces(file: TableFile, encoding: str | None) -> Iterator[tuple[int, bytes]]:
-    """Whole rows in UTF-8, each piece with the number of lines before it."""
+def _read_chunks(file: TableFile, encoding: str | None) -> Iterator[tuple[int, bytes]]:
+    """Yield UTF-8 chunks of whole rows, each with the number of lines before it."""
     with file.open() as stream:
-        piece = stream.read(PIECE_BYTES)
-        marked = piece.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        decoder = codecs.getincrementaldecoder(encoding or "utf-16")() if encoding or marked else None
+        chunk = stream.read(CHUNK_BYTES)
+        has_bom = chunk.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        decoder = codecs.getincrementaldecoder(encoding or "utf-16")() if encoding or has_bom else None
 
         def utf8(raw: bytes) -> bytes:
             try:
@@ -123,19 +131,19 @@ def _pieces(file: TableFile, encoding: str | None) -> Iterator[tuple[int, bytes]
             except UnicodeError as error:
                 raise NotATable(f"{file.name}: {error}: set the option encoding") from None
 
-        piece, line = utf8(piece).removeprefix(codecs.BOM_UTF8), 0
-        first = io.BytesIO(piece.lstrip()).readline()
+        chunk, line = utf8(chunk).removeprefix(codecs.BOM_UTF8), 0
+        first = io.BytesIO(chunk.lstrip()).readline()
         document = first.startswith(b"[") or (first.endswith(b"\n") and not first.rstrip().endswith(b"}"))
-        while more := utf8(stream.read(PIECE_BYTES)):
-            if document and len(piece) + len(more) > DOCUMENT_BYTES_MAX:
-                raise NotATable(f"{file.name} is one document above {DOCUMENT_BYTES_MAX} bytes: write an object a line")
-            end = 0 if document else piece.rfind(b"\n") + 1
-            if piece[:end].strip():
-                yield line, piece[:end]
-            line, piece = line + piece.count(b"\n", 0, end), piece[end:] + more
+        while more := utf8(stream.read(CHUNK_BYTES)):
+            if document and len(chunk) + len(more) > DOCUMENT_BYTES_MAX:
+                raise NotATable(f"{file.name} is one document above {DOCUMENT_BYTES_MAX} bytes: use JSON Lines")
+            end = 0 if document else chunk.rfind(b"\n") + 1
+            if chunk[:end].strip():
+                yield line, chunk[:end]
+            line, chunk = line + chunk.count(b"\n", 0, end), chunk[end:] + more
     if first.startswith(b"["):
         with suppress(msgspec.DecodeError, RecursionError):  # Python's parser then reads it, or names the line
-            items = msgspec.json.decode(piece, type=list[msgspec.Raw])
-            piece = b"\n".join(bytes(item).replace(b"\n", b" ").replace(b"\r", b" ") for item in items)
-    if piece.strip():
-        yield line, piece
+            items = msgspec.json.decode(chunk, type=list[msgspec.Raw])
+            chunk = b"\n".join(bytes(item).replace(b"\n", b" ").replace(b"\r", b" ") for item in items)
+    if chunk.strip():
+        yield line, chunk

@@ -1,4 +1,4 @@
-"""Arrow schemas as text for a manifest, and batches conformed to a schema."""
+"""Arrow schema helpers: encoding for the manifest, and casting batches to a schema."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pyarrow as pa
 
 
 def encode_schema(schema: Any) -> str:
-    """A schema in Arrow's own encoding, as Base64."""
+    """Serialize a schema as Base64 of Arrow's IPC encoding."""
     return base64.b64encode(schema.serialize()).decode()
 
 
@@ -18,13 +18,13 @@ def decode_schema(text: str) -> Any:
     return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text)))
 
 
-def batch_of(columns: dict[str, Any], rows: int) -> Any:
-    """A batch that keeps its number of rows even without columns."""
+def make_batch(columns: dict[str, Any], rows: int) -> Any:
+    """Build a batch that keeps its row count even if it has no columns."""
     return pa.record_batch(columns) if columns else pa.record_batch({"": pa.nulls(rows)}).select([])
 
 
 def conform(batch: Any, schema: Any) -> Any:
-    """The batch with exactly this schema: missing columns are null. A cast that would change a value raises."""
+    """Cast a batch to a schema, filling missing columns with nulls. A lossy cast raises."""
     if batch.schema.equals(schema):
         return batch
     if not len(schema):

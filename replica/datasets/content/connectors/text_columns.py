@@ -1,4 +1,4 @@
-"""What the connectors of CSV and workbooks share: rows of strings as batches, and the columns of several files."""
+"""Batching and type inference for rows of strings, shared by the CSV and Excel connectors."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from replica.datasets.content.connectors.type_inference import Kind
+from replica.datasets.content.connectors.type_inference import TypeInference
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
@@ -17,40 +17,40 @@ BATCH_CELLS: Final = 1 << 18
 
 
 def text_batches(names: Sequence[str], rows: Iterable[list[str]]) -> Iterator[Any]:
-    """Rows of strings as batches of string columns."""
+    """Convert rows of strings to batches of string columns."""
     remaining = iter(rows)
     while chunk := list(islice(remaining, max(BATCH_CELLS // len(names), 1))):
         yield pa.record_batch([pa.array(column, pa.string()) for column in zip(*chunk, strict=True)], names=names)
 
 
-class Columns:
+class TextColumns:
     """The columns of a table's files. Files of one split must agree; a test split may lack the label."""
 
     def __init__(self, options: ReadOptions) -> None:
         self._options = options
         self._first: dict[str, tuple[str, Sequence[str]]] = {}
-        self.kinds: dict[str, Kind] = {}
+        self.inferences: dict[str, TypeInference] = {}
 
     def add(self, file: TableFile, names: Sequence[str]) -> None:
         """Register a file's column names. Raises `NotATable`."""
         if len(set(names)) < len(names):
-            twice = ", ".join(sorted({name for name in names if names.count(name) > 1}))
-            raise NotATable(f"{file.name}: two columns are called {twice}: rename one, or set names and header")
+            duplicates = ", ".join(sorted({name for name in names if names.count(name) > 1}))
+            raise NotATable(f"{file.name}: two columns are called {duplicates}: rename one, or set names and header")
         other, expected = self._first.setdefault(file.split, (file.name, names))
         if set(names) != set(expected):
             raise NotATable(f"{file.name} has the columns {list(names)}, and {other} has {list(expected)}")
         for name in names:
-            if name not in self.kinds:
-                self.kinds[name] = Kind(name, self._options)
+            if name not in self.inferences:
+                self.inferences[name] = TypeInference(name, self._options)
 
-    def see(self, file: TableFile, batches: Iterable[Any]) -> int:
+    def observe(self, file: TableFile, batches: Iterable[Any]) -> int:
         """Infer types from batches of strings; return the number of rows."""
         rows = 0
         for batch in batches:
             rows += len(batch)
             for name, column in zip(batch.schema.names, batch.columns, strict=True):
                 try:
-                    self.kinds[name].see(column)
+                    self.inferences[name].observe(column)
                 except NotATable as error:
                     raise NotATable(f"{file.name}: {error}") from None
         return rows

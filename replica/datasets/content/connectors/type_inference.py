@@ -1,7 +1,7 @@
-"""Type inference for columns of text.
+"""Lossless type inference for columns of text.
 
-A column gets another type only if every cell of every file fits it and nothing is lost. The postcode 00123, the code
-1E5, an id of twenty digits, the version 3.10 and the ambiguous 1.200 stay text.
+A column is converted only if every cell of every file fits the type without loss. The postcode 00123, the code 1E5, a
+twenty-digit id, the version 3.10 and the ambiguous 1.200 stay text.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from replica.datasets.content.errors import NotATable
 from replica.datasets.content.options import ReadOptions
 
 COMMA: Final = "comma"
-"""Numbers with a decimal comma."""
+"""The pseudo-type of numbers with a decimal comma."""
 
 TYPES: Final[dict[str, Any]] = {
     "int64": pa.int64(),
@@ -35,7 +35,7 @@ TYPES: Final[dict[str, Any]] = {
 # An exponent needs a decimal mark or a sign, or the cell is a code. A double holds 15 digits for certain.
 _NUMBER: Final = r"^-?(0|inf|[1-9]\d{0,14}|((0|[1-9]\d{0,14})M\d*|M\d+)([eE][-+]?\d{1,3})?|\d[eE][-+]\d{1,3})$"
 
-FORMS: Final = {
+PATTERNS: Final = {
     "int64": r"^(0|-?[1-9]\d{0,17})$",  # 18 digits fit into 64 bits
     "double": _NUMBER.replace("M", r"\."),
     COMMA: r"^-?(0|[1-9]\d{0,14})(,\d+([eE][-+]?\d{1,3})?)?$",
@@ -44,12 +44,12 @@ FORMS: Final = {
     "timestamp": r"^\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?$",
 }
 
-SPELLINGS_MAX: Final = 10_000
+DISTINCT_VALUES_MAX: Final = 10_000
 """A column with more distinct decimals holds measurements, not versions or codes."""
 
 MINOR_VERSION_MAX: Final = 40
 
-_ABSENT: Final = pa.array(["", None, *MISSING], pa.string())
+_NULL_VALUES: Final = pa.array(["", None, *MISSING], pa.string())
 _GROUPED: Final = r"^-?(0|[1-9]\d{0,2}([.,]\d{3})?)$"
 _CODE_NAME: Final = re.compile(
     r"(?i)(^|[^a-z])(version|ver|release|firmware|code|id|icd|section|chapter|clause)s?[-_ .]?(\d*|no|nr|num|number)$"
@@ -73,12 +73,12 @@ def is_exact(number: str) -> bool:
     return written in (Decimal(repr(value)), Decimal(f"{value:.{max(digits - 1, 0)}e}"))
 
 
-def _all(cells: Any, pattern: str) -> bool:
+def _all_match(cells: Any, pattern: str) -> bool:
     return pc.all(pc.match_substring_regex(cells, pattern)).as_py() is not False
 
 
-class Kind:
-    """The types that a column can still have, given the cells seen so far."""
+class TypeInference:
+    """Tracks the candidate types of one column, given the cells seen so far."""
 
     def __init__(self, name: str, options: ReadOptions) -> None:
         self._name, self._thousands = name, options.thousands
@@ -86,73 +86,77 @@ class Kind:
         self._decimal = options.decimal or {".": ",", ",": "."}.get(options.thousands or "")
         self._declared = options.types.get(name)
         excluded = {".": COMMA, ",": "double"}.get(self._decimal or "")
-        self._open = [] if self._declared else [each for each in FORMS if each != excluded]
+        self._candidates = [] if self._declared else [each for each in PATTERNS if each != excluded]
         self._seen = False
         self._grouped = True
         """Every cell could be an integer with a thousands separator."""
-        self._spellings: set[str] | None = set()
+        self._distinct: set[str] | None = set()
         """The distinct cells, while they are few."""
 
-    def see(self, cells: Any) -> None:
-        """Take more cells into account. Raises `NotATable` if they do not fit a declared type."""
+    def observe(self, cells: Any) -> None:
+        """Narrow the candidates with more cells. Raises `NotATable` if they do not fit a declared type."""
         if self._declared:
             try:
-                converted(cells, self.resolve(continental=False), self._thousands)
+                convert_column(cells, self.resolve(continental=False), self._thousands)
             except pa.ArrowInvalid as error:
                 raise NotATable(f"the column {self._name!r} is not {self._declared}: {error}") from None
-        if not self._open:
+        if not self._candidates:
             return
-        cells = pc.filter(cells, pc.invert(pc.is_in(cells, _ABSENT)))
+        cells = pc.filter(cells, pc.invert(pc.is_in(cells, _NULL_VALUES)))
         if not len(cells):
             return
-        cells, self._seen = _ungrouped(cells, self._thousands), True
-        self._open = [each for each in self._open if _all(cells[:16], FORMS[each]) and _all(cells, FORMS[each])]
-        if not self._open:
+        cells, self._seen = _strip_thousands(cells, self._thousands), True
+        self._candidates = [
+            each
+            for each in self._candidates
+            if _all_match(cells[:16], PATTERNS[each]) and _all_match(cells, PATTERNS[each])
+        ]
+        if not self._candidates:
             return
-        if self._open[0] in {"date32", "timestamp"}:
+        if self._candidates[0] in {"date32", "timestamp"}:
             try:
-                pc.cast(cells, TYPES[self._open[0]])
+                pc.cast(cells, TYPES[self._candidates[0]])
             except pa.ArrowInvalid:  # the 30th of February
-                self._open = []
+                self._candidates = []
             if pc.any(pc.starts_with(cells, "0000")).as_py():  # Python has no year 0
-                self._open = []
-        elif self._open[0] != "bool":
-            self._see_numbers(cells)
+                self._candidates = []
+        elif self._candidates[0] != "bool":
+            self._observe_numbers(cells)
 
-    def _see_numbers(self, cells: Any) -> None:
-        self._grouped = self._grouped and _all(cells, _GROUPED)
-        if self._open[0] == "int64":
+    def _observe_numbers(self, cells: Any) -> None:
+        self._grouped = self._grouped and _all_match(cells, _GROUPED)
+        if self._candidates[0] == "int64":
             cells = cells[:1]  # one integer shows that the column has some
-        elif not fit_doubles(pc.replace_substring(cells, ",", ".") if self._open[0] == COMMA else cells):
-            self._open = []
-        if self._spellings is not None:
+        elif not fit_doubles(pc.replace_substring(cells, ",", ".") if self._candidates[0] == COMMA else cells):
+            self._candidates = []
+        if self._distinct is not None:
             distinct = pc.unique(cells)
-            self._spellings.update(distinct[: SPELLINGS_MAX + 1].to_pylist())
-            if len(self._spellings) > SPELLINGS_MAX:
-                self._spellings = None
+            self._distinct.update(distinct[: DISTINCT_VALUES_MAX + 1].to_pylist())
+            if len(self._distinct) > DISTINCT_VALUES_MAX:
+                self._distinct = None
 
     @property
-    def evident_mark(self) -> str | None:
+    def decimal_mark(self) -> str | None:
         """The decimal mark, if the column has one that cannot be a thousands separator."""
-        return None if self._grouped or not self._open else {"double": ".", COMMA: ","}.get(self._open[0])
+        return None if self._grouped or not self._candidates else {"double": ".", COMMA: ","}.get(self._candidates[0])
 
     def resolve(self, *, continental: bool) -> str:
-        """The column's type, a key of `TYPES`. In a ``continental`` table a point may separate thousands."""
+        """Return the column's type, a key of `TYPES`. In a ``continental`` table a point may separate thousands."""
         if self._declared:
             return COMMA if (self._declared, self._decimal) == ("double", ",") else self._declared
-        if not self._seen or not self._open:
+        if not self._seen or not self._candidates:
             return "string"
-        kind = self._open[0]
+        kind = self._candidates[0]
         if kind not in {"double", COMMA}:
             return kind
-        spellings = self._spellings or set()
+        values = self._distinct or set()
         ambiguous = self._grouped and not self._decimal
         counts = _COUNT_NAME.search(self._words)
-        if ambiguous and (kind == COMMA or continental or counts or _look_like_thousands(spellings)):
+        if ambiguous and (kind == COMMA or continental or counts or _look_like_thousands(values)):
             return "string"
         if kind == COMMA:  # only the name can tell: no program writes a version with a comma
-            spellings = {each.replace(",", ".") for each in spellings if _CODE_NAME.search(self._words)}
-        return "string" if _are_codes(self._words, spellings) else kind
+            values = {each.replace(",", ".") for each in values if _CODE_NAME.search(self._words)}
+        return "string" if _are_codes(self._words, values) else kind
 
 
 def fit_doubles(cells: Any) -> bool:
@@ -162,15 +166,15 @@ def fit_doubles(cells: Any) -> bool:
     return all(map(is_exact, pc.filter(suspects, pc.not_equal(suspects, shortest)).to_pylist()))
 
 
-def _look_like_thousands(spellings: set[str]) -> bool:
+def _look_like_thousands(values: set[str]) -> bool:
     """Return True for 1.200 beside 950: a program would write 1.2 and 950, or 1.200 and 950.000."""
-    padded = [each.endswith("0") for each in spellings if "." in each]
-    return any(padded) and (all(padded) or len(padded) < len(spellings))
+    padded = [each.endswith("0") for each in values if "." in each]
+    return any(padded) and (all(padded) or len(padded) < len(values))
 
 
-def _are_codes(name: str, spellings: Iterable[str]) -> bool:
+def _are_codes(name: str, values: Iterable[str]) -> bool:
     """Return True if trailing zeros carry meaning, as in the version 3.10, rather than pad, as in the price 3.10."""
-    pairs = [each.split(".") for each in spellings if "." in each]
+    pairs = [each.split(".") for each in values if "." in each]
     if not all(whole.isdecimal() and fraction.isdecimal() for whole, fraction in pairs):
         return False
     fractions = {fraction for _, fraction in pairs}
@@ -185,15 +189,15 @@ def _are_codes(name: str, spellings: Iterable[str]) -> bool:
     return collide or all(len(each) < 3 and int(each) <= MINOR_VERSION_MAX for each in fractions)
 
 
-def resolve_kinds(kinds: dict[str, Kind], *, semicolons: bool = False) -> dict[str, str]:
-    """The type of each column of a table."""
-    marks = {kind.evident_mark for kind in kinds.values()}
+def resolve_types(inferences: dict[str, TypeInference], *, semicolons: bool = False) -> dict[str, str]:
+    """Return the type of each column, using the decimal marks of the whole table to resolve ambiguity."""
+    marks = {kind.decimal_mark for kind in inferences.values()}
     continental = "," in marks or (semicolons and "." not in marks)
-    return {name: kind.resolve(continental=continental) for name, kind in kinds.items()}
+    return {name: kind.resolve(continental=continental) for name, kind in inferences.items()}
 
 
-def _ungrouped(cells: Any, thousands: str | None) -> Any:
-    """The cells without thousands separators, where those stand between groups of three digits."""
+def _strip_thousands(cells: Any, thousands: str | None) -> Any:
+    """Remove thousands separators that lie between groups of three digits."""
     if thousands is None:
         return cells
     mark = "[ \u00a0\u202f]" if thousands == " " else f"[{thousands}]"
@@ -201,12 +205,12 @@ def _ungrouped(cells: Any, thousands: str | None) -> Any:
     return pc.if_else(grouped, pc.replace_substring_regex(cells, mark, ""), cells)
 
 
-def converted(cells: Any, kind: str, thousands: str | None = None) -> Any:
-    """An array of text as one of `TYPES`. An empty cell is null."""
-    absent = pc.equal(cells, "") if kind == "string" else pc.is_in(cells, _ABSENT)
-    cells = pc.if_else(absent, pa.scalar(None, pa.string()), cells)
+def convert_column(cells: Any, kind: str, thousands: str | None = None) -> Any:
+    """Cast an array of text to one of `TYPES`. Empty cells become null."""
+    is_null = pc.equal(cells, "") if kind == "string" else pc.is_in(cells, _NULL_VALUES)
+    cells = pc.if_else(is_null, pa.scalar(None, pa.string()), cells)
     if kind in {"int64", "double", COMMA}:
-        cells = _ungrouped(cells, thousands)
+        cells = _strip_thousands(cells, thousands)
     if kind == COMMA:
         if pc.any(pc.match_substring(cells, ".")).as_py():
             raise pa.ArrowInvalid("a cell has a point, and the decimal mark is a comma: set thousands")

@@ -1,4 +1,4 @@
-"""Detection of a file's dialect: a guess from its first lines, then a strict pass over all of it."""
+"""CSV dialect detection: a guess from the first lines, verified by a strict pass over the whole file."""
 
 from __future__ import annotations
 
@@ -14,11 +14,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.datasets.content.delimited.dialect import FENCE, Dialect, is_blank, is_empty, open_lines, parse, read_rows
-from replica.datasets.content.delimited.headers import MISSING, find_header, is_evident_header, named, shape
+from replica.datasets.content.delimited.headers import (
+    MISSING,
+    classify_cell,
+    fill_names,
+    find_header,
+    is_evident_header,
+)
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile, suffix_of
 from replica.datasets.content.options import ReadOptions, Warn
-from replica.datasets.non_data_rows import ROWS_LOOKED_AT, may_be_totals, misplaced
+from replica.datasets.non_data_rows import SAMPLE_ROWS, describe_non_data_row, may_be_totals
 
 SAMPLE_LINES: Final = 300
 SAMPLE_BYTES: Final = 1 << 16
@@ -28,7 +34,7 @@ SEPARATORS: Final = "\t;,|"
 LINES: Final = Dialect(names=("text",), separator="", quoting=False)
 """Plain text: each line is a row."""
 
-_MARKS: Final = (
+_BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),  # begins like the mark of UTF-16, so it comes first
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -43,7 +49,7 @@ class MalformedRow(NotATable):
 
 
 @dataclass(slots=True)
-class Scan:
+class ScanResult:
     """The result of reading a whole file in one dialect."""
 
     dialect: Dialect
@@ -51,11 +57,11 @@ class Scan:
     warnings: list[str]
     ragged: bool
     merged: list[tuple[int, bool]]
-    """The first lines of quoted cells that seem to swallow whole rows, and whether their numbers show it."""
+    """For each quoted cell that seems to swallow whole rows: its first line, and whether a typed column confirms it."""
 
 
 def detect(file: TableFile, options: ReadOptions, warn: Warn) -> tuple[Dialect, int]:
-    """A file's dialect and its number of rows. Raises `NotATable`, naming the file and the line."""
+    """Return a file's dialect and row count. Raises `NotATable`, naming the file and the line."""
     for encoding, guessed in _encodings(file, options):
         try:
             scan = _detect_quoting(file, Dialect(encoding=encoding), options)
@@ -72,19 +78,19 @@ def detect(file: TableFile, options: ReadOptions, warn: Warn) -> tuple[Dialect, 
 
 
 def _encodings(file: TableFile, options: ReadOptions) -> list[tuple[str, bool]]:
-    """The encodings to try, each with whether it is a guess."""
+    """Return the encodings to try, each with whether it is a guess."""
     if options.encoding is not None:
         name = codecs.lookup(options.encoding).name
         return [("utf-8-sig" if name == "utf-8" else name, False)]
     with file.open() as stream:
         head = stream.read(SAMPLE_BYTES)
-    for mark, encoding in _MARKS:
+    for mark, encoding in _BYTE_ORDER_MARKS:
         if head.startswith(mark):
             return [(encoding, False)]
     if b"\0" in head:
         even, odd = head[0::2].count(0), head[1::2].count(0)
         if max(even, odd) < len(head) / 4 or min(even, odd) > len(head) / 32:
-            raise NotATable(f"{file.name}: has zero bytes, and is no text. If it is, set the option encoding")
+            raise NotATable(f"{file.name}: has zero bytes, so it is not text. If it is, set the option encoding")
         return [("utf-16-le" if odd > even else "utf-16-be", True)]
     valid = head.decode(errors="ignore")
     if len(valid) - len(valid.encode("ascii", "ignore")) > len(head) - len(valid.encode()):
@@ -92,7 +98,7 @@ def _encodings(file: TableFile, options: ReadOptions) -> list[tuple[str, bool]]:
     return [("utf-8-sig", False), ("windows-1252", True), ("latin-1", True)]
 
 
-def _detect_quoting(file: TableFile, base: Dialect, options: ReadOptions) -> Scan:
+def _detect_quoting(file: TableFile, base: Dialect, options: ReadOptions) -> ScanResult:
     if options.quoting is not None:
         return _scan(file, replace(base, quoting=options.quoting), options)
     literal = "quotes were read as ordinary characters, because {}: set quoting to confirm or change that"
@@ -140,7 +146,7 @@ def _has_bare_quotes(file: TableFile, dialect: Dialect) -> bool:
     )
 
 
-def _try_scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan | None:
+def _try_scan(file: TableFile, base: Dialect, options: ReadOptions) -> ScanResult | None:
     try:
         scan = _scan(file, base, options)
     except NotATable:
@@ -148,7 +154,7 @@ def _try_scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan | No
     return None if scan.ragged else scan
 
 
-def _may_be_unquoted(file: TableFile, scan: Scan) -> bool:
+def _may_be_unquoted(file: TableFile, scan: ScanResult) -> bool:
     """Return False for a file that quotes its header, or that is cut off inside its last quoted cell."""
     if any(len(name) > 1 and name[0] == name[-1] == '"' for name in scan.dialect.names):
         return False
@@ -166,7 +172,7 @@ def _may_be_unquoted(file: TableFile, scan: Scan) -> bool:
 
 
 def _guess(file: TableFile, dialect: Dialect, options: ReadOptions, warn: Warn) -> Dialect:
-    """The dialect that the first lines suggest; names may be empty."""
+    """Guess the dialect from the first lines. Column names may be empty."""
     dialect = replace(dialect, skip=options.skip_rows or 0, drop_empty=options.empty_rows == "drop")
     text = replace(LINES, encoding=dialect.encoding, skip=dialect.skip, drop_empty=dialect.drop_empty)
     if options.format == "text":
@@ -174,7 +180,7 @@ def _guess(file: TableFile, dialect: Dialect, options: ReadOptions, warn: Warn) 
     with open_lines(file, dialect) as lines:
         sample = list(islice(lines, SAMPLE_LINES))
     if options.format is None:
-        _refuse_placeholder(sample)
+        _reject_placeholder(sample)
     separator = options.separator
     if sample and sample[0].startswith(FENCE):
         dialect = replace(dialect, fenced=True)
@@ -182,7 +188,7 @@ def _guess(file: TableFile, dialect: Dialect, options: ReadOptions, warn: Warn) 
     if sample and (declared := re.fullmatch(r'(?i)sep=([^"\r\n])\r?\n?', sample[0])):
         separator, sample, dialect = separator or declared[1], sample[1:], replace(dialect, skip=dialect.skip + 1)
     detected = separator is None
-    dialect = replace(dialect, separator=separator or _separator(sample, dialect, options))
+    dialect = replace(dialect, separator=separator or _detect_separator(sample, dialect, options))
     rows = [row for row, _ in _records(sample, dialect) if not is_blank(row)]
     undeclared = detected and options.format is None and options.header is None and options.names is None
     if undeclared and suffix_of(file.name) == "txt" and not _is_table(rows, dialect.separator):
@@ -199,8 +205,8 @@ def _guess(file: TableFile, dialect: Dialect, options: ReadOptions, warn: Warn) 
     return replace(dialect, names=tuple(names), skip=dialect.skip + (records[start - 1][1] if start else 0))
 
 
-def _refuse_placeholder(sample: Sequence[str]) -> None:
-    """Raise `NotATable` for what a clone or a download leaves in place of the data."""
+def _reject_placeholder(sample: Sequence[str]) -> None:
+    """Raise `NotATable` for a Git LFS pointer, or for a web page that was downloaded instead of the data."""
     first = next((line.strip().lower() for line in sample if line.strip()), "")
     if first.startswith("version https://git-lfs."):
         raise NotATable("is a Git LFS pointer, not the data: run git lfs pull")
@@ -209,7 +215,7 @@ def _refuse_placeholder(sample: Sequence[str]) -> None:
 
 
 def _records(sample: Sequence[str], dialect: Dialect) -> list[tuple[list[str], int]]:
-    """Leniently parsed rows, each with the number of its last line."""
+    """Parse rows leniently, and return each with the number of its last line."""
     reader = parse(sample, dialect, strict=False)
     try:
         return [(row, reader.line_num) for row in reader]
@@ -217,8 +223,8 @@ def _records(sample: Sequence[str], dialect: Dialect) -> list[tuple[list[str], i
         raise MalformedRow(f"line {dialect.skip + reader.line_num} is not CSV: {error}") from None
 
 
-def _separator(sample: Sequence[str], dialect: Dialect, options: ReadOptions) -> str:
-    """The separator that gives most rows the same number of cells; empty if there is one column."""
+def _detect_separator(sample: Sequence[str], dialect: Dialect, options: ReadOptions) -> str:
+    """Return the separator that gives most rows the same width; empty if there is one column."""
     best, found = (0.0, False, 0), ""
     for separator in SEPARATORS:
         if (separator == "," == options.decimal) and any(other in "".join(sample) for other in "\t;"):
@@ -227,9 +233,9 @@ def _separator(sample: Sequence[str], dialect: Dialect, options: ReadOptions) ->
         counted = Counter(width for width in widths if width > 1)
         if not counted:
             continue
-        usual, count = counted.most_common(1)[0]
+        modal_width, count = counted.most_common(1)[0]
         if widths[0] > 1 or 2 * count >= len(widths):
-            score = (count / len(widths), separator in "\t;", usual)
+            score = (count / len(widths), separator in "\t;", modal_width)
             if score > best:
                 best, found = score, separator
     return found
@@ -243,7 +249,7 @@ def _is_table(rows: Sequence[list[str]], separator: str) -> bool:
     if len(rows) < 2 or len({len(row) for row in body}) > 1:
         return False
     spaced = all(cell.startswith(" ") for row in body for cell in row[1:])
-    return not spaced or any(all(map(shape, column)) for column in zip(*body[1:] or body, strict=True))
+    return not spaced or any(all(map(classify_cell, column)) for column in zip(*body[1:] or body, strict=True))
 
 
 def _is_one_column(rows: Sequence[list[str]], separator: str, options: ReadOptions, warn: Warn) -> bool:
@@ -267,7 +273,7 @@ def _is_one_column(rows: Sequence[list[str]], separator: str, options: ReadOptio
     return True
 
 
-def _scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan:
+def _scan(file: TableFile, base: Dialect, options: ReadOptions) -> ScanResult:
     """Guess the rest of the dialect, and check every row against it."""
     warnings: list[str] = []
     dialect = _guess(file, base, options, warnings.append)
@@ -307,27 +313,27 @@ def _scan(file: TableFile, base: Dialect, options: ReadOptions) -> Scan:
                     if len(merged) < 3 and (numbered := _merges_rows(row, dialect)) is not None:
                         merged.append((dialect.skip + start, numbered))
         except csv.Error as error:
-            raise MalformedRow(f"line {dialect.skip + end + 1} is not CSV: {error}. Mend it, or set quoting") from None
+            raise MalformedRow(f"line {dialect.skip + end + 1} is not CSV: {error}. Fix it, or set quoting") from None
     if empty and options.empty_rows != "keep":
         rows -= empty
         if used == width > 1:  # with empty columns too, they are the unused cells of a spreadsheet
             warnings.append("rows of separators alone at the end were left out: set empty_rows to keep or drop")
     plain = not (ragged or blank or dialect.spaced or dialect.fenced or dialect.drop_empty or dialect.escape)
     regular = plain and used == width > 1 and dialect.separator.isascii()
-    dialect = replace(dialect, names=named(names[:used]), regular=regular, multiline=multiline)
+    dialect = replace(dialect, names=fill_names(names[:used]), regular=regular, multiline=multiline)
     if used > 1 and options.header is not False:
-        count = rows if may_be_totals(last) else min(rows, ROWS_LOOKED_AT)
-        if problem := misplaced(dialect.names, list(read_rows(file, dialect, count))):
+        count = rows if may_be_totals(last) else min(rows, SAMPLE_ROWS)
+        if problem := describe_non_data_row(dialect.names, list(read_rows(file, dialect, count))):
             raise NotATable(problem)
-    return Scan(dialect, rows, warnings, ragged, merged)
+    return ScanResult(dialect, rows, warnings, ragged, merged)
 
 
 def _merges_rows(row: list[str], dialect: Dialect) -> bool | None:
-    """None unless the lines of a multi-line row look like whole rows; then, whether they have a number in common."""
+    """Return None unless a multi-line row's lines look like whole rows; else whether they share a typed column."""
     lines = [line for line in re.split(r"\r\n?|\n", dialect.separator.join(row)) if line]
     split = [line.split(dialect.separator) if dialect.separator else [line] for line in lines]
     whole = [cells for cells in split if len(cells) == len(dialect.names)]
     # Tabs are rare inside cells, so two whole rows among the lines suffice.
     if len(whole) < 2 or (len(whole) < len(split) and dialect.separator != "\t"):
         return None
-    return any(all(map(shape, column)) for column in zip(*whole, strict=True))
+    return any(all(map(classify_cell, column)) for column in zip(*whole, strict=True))

@@ -1,4 +1,4 @@
-"""The dialect of a delimited file, and the streaming reader for it."""
+"""The `Dialect` of a CSV file, and streaming readers for a file whose dialect is known."""
 
 from __future__ import annotations
 
@@ -58,30 +58,30 @@ def _open_text(file: TableFile, dialect: Dialect) -> Iterator[io.TextIOWrapper]:
 
 @contextmanager
 def open_lines(file: TableFile, dialect: Dialect) -> Iterator[Iterator[str]]:
-    """The decoded lines of a file from line ``dialect.skip`` on, with their line ends."""
+    """Yield the decoded lines from line ``dialect.skip`` on, with their line ends."""
     with _open_text(file, dialect) as text:
         yield ("\n" if line.startswith(FENCE) else line for line in text) if dialect.fenced else text
 
 
-def read_pieces(file: TableFile, dialect: Dialect, characters: int) -> Iterator[bytes]:
-    """The data of a regular file in UTF-8, in pieces of about so many characters that end between rows."""
+def read_chunks(file: TableFile, dialect: Dialect, characters: int) -> Iterator[bytes]:
+    """Yield a regular file's data as UTF-8 chunks of about ``characters`` characters that end between rows."""
     # A quote opens a cell only at the cell's start; elsewhere it is an ordinary character.
     inside = f"[^{re.escape(dialect.separator)}\r\n]"
     closed = re.compile(rf'(?:[^"]*+(?:(?<!{inside})"[^"]*+(?:""[^"]*+)*+"|(?<={inside})"))*+[^"]*+')
     with _open_text(file, dialect) as text:
-        while piece := text.read(characters) + text.readline():
+        while chunk := text.read(characters) + text.readline():
             position = 0
-            while dialect.multiline and (found := closed.match(piece, position)) and found.end() < len(piece):
+            while dialect.multiline and (found := closed.match(chunk, position)) and found.end() < len(chunk):
                 position = found.end()  # of the quote that is still open
-                if not (more := text.read((len(piece) - position) // 8) + text.readline()):
+                if not (more := text.read((len(chunk) - position) // 8) + text.readline()):
                     break
-                piece += more
-            if piece.strip("\r\n"):
-                yield piece.encode()
+                chunk += more
+            if chunk.strip("\r\n"):
+                yield chunk.encode()
 
 
 def parse(lines: Iterable[str], dialect: Dialect, *, strict: bool = True) -> Any:
-    """A `csv.reader` of the lines."""
+    """Return a `csv.reader` for the lines."""
     if csv.field_size_limit() < CELL_CHARACTERS_MAX:
         # The limit is global, and readers interleave: it is raised once and never restored.
         csv.field_size_limit(CELL_CHARACTERS_MAX)
@@ -101,12 +101,12 @@ def is_blank(row: list[str]) -> bool:
 
 
 def is_empty(row: list[str]) -> bool:
-    """Return True for an empty line, or one of separators and spaces alone: what the option ``empty_rows`` is about."""
+    """Return True for a row that the option ``empty_rows`` applies to: no cells, or several blank ones."""
     return len(row) != 1 and not "".join(row).strip()
 
 
 def read_rows(file: TableFile, dialect: Dialect, count: int) -> Iterator[list[str]]:
-    """The first ``count`` rows of data, each with one cell per name."""
+    """Yield the first ``count`` data rows, each with one cell per column."""
     width = len(dialect.names)
 
     def rows(lines: Iterable[str]) -> Iterator[list[str]]:

@@ -9,7 +9,7 @@ from typing import Final
 
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.options import ReadOptions, Warn
-from replica.datasets.simple_csv import filled
+from replica.datasets.simple_csv import COLUMN_NAME, count_filled, is_group_row
 
 Row = list[str]
 
@@ -21,7 +21,7 @@ MISSING: Final = (
 
 TYPED_SHARE_MIN: Final = 0.8
 
-_SHAPES: Final = re.compile(
+_CELL_KINDS: Final = re.compile(
     r"(?P<date>\d{4}-\d\d(-\d\d([ T][\d:.]+(Z|[-+][\d:]+)?)?)?|\d\d?[./]\d\d?[./]\d{2,4}( [\d:]+)?)"
     r"|(?P<number>[-+]?[$€£]?[.,]?\d[\d.,]*([eE][-+]?\d+)?%?)"
     r"|(?P<bool>(?i:true|false))"
@@ -32,41 +32,43 @@ _SHAPES: Final = re.compile(
     r"|(?P<file>\S+\.(?i:png|jpe?g|gif|tiff?|wav|mp[34]|flac|npy|txt))"
 )
 _YEAR: Final = re.compile(r"(1[89]|2[01])\d\d")
-_NAME: Final = re.compile(r"[^\W\d][^\d]*\d{0,3}")
 _WORD: Final = re.compile(r"\w+")
 _PHRASES: Final = (re.compile(r".*[.!]"), re.compile(r"\d+ \D+"))
-_ABSENT: Final = frozenset(("", *MISSING))
+_NULL_VALUES: Final = frozenset(("", *MISSING))
 
 
-def shape(cell: str) -> str:
-    """The kind of value that a cell looks like, such as ``number``; empty for ordinary text."""
-    found = _SHAPES.fullmatch(cell.strip()) if len(cell) < 500 else None
+def classify_cell(cell: str) -> str:
+    """Return the kind of value that a cell looks like, such as ``number``; empty for ordinary text."""
+    found = _CELL_KINDS.fullmatch(cell.strip()) if len(cell) < 500 else None
     return (found.lastgroup or "") if found else ""
 
 
-def _columns(first: Row, body: Sequence[Row]) -> list[tuple[str, list[str], str]]:
-    """For each column: its first cell, the values below, and the shape that most of those have."""
+def _profile_columns(first: Row, body: Sequence[Row]) -> list[tuple[str, list[str], str]]:
+    """Return each column's first cell, the values below it, and their dominant kind."""
     found = []
     for index, cell in enumerate(first):
-        values = [value for row in body if index < len(row) and (value := row[index].strip()) not in _ABSENT]
-        shapes = [shape(value) for value in values]
-        usual = max(sorted(set(shapes)), key=shapes.count, default="")
-        found.append((cell.strip(), values, usual if shapes.count(usual) >= TYPED_SHARE_MIN * len(shapes) else ""))
+        values = [value for row in body if index < len(row) and (value := row[index].strip()) not in _NULL_VALUES]
+        kinds = [classify_cell(value) for value in values]
+        dominant = max(sorted(set(kinds)), key=kinds.count, default="")
+        found.append((cell.strip(), values, dominant if kinds.count(dominant) >= TYPED_SHARE_MIN * len(kinds) else ""))
     return found
 
 
 def is_evident_header(first: Row, body: Sequence[Row]) -> bool:
     """Return True if a cell of the row differs in kind from the numbers, dates or the like below it."""
-    return any(usual and cell not in _ABSENT and shape(cell) != usual for cell, _, usual in _columns(first, body))
+    return any(
+        dominant and cell not in _NULL_VALUES and classify_cell(cell) != dominant
+        for cell, _, dominant in _profile_columns(first, body)
+    )
 
 
 def find_header(rows: Sequence[Row], options: ReadOptions, warn: Warn) -> tuple[int, list[str]]:
-    """The index of the first row of data, and the column names; a name may be empty."""
+    """Return the index of the first data row, and the column names, which may be empty."""
     header = False if options.header is None and options.names is not None else options.header
-    start = 0 if header is False else next((index for index, row in enumerate(rows) if filled(row)), len(rows))
+    start = 0 if header is False else next((index for index, row in enumerate(rows) if count_filled(row)), len(rows))
     if header is None and options.skip_rows is None:
         start = _skip_titles(rows, start, warn)
-    if not (table := [row for row in rows[start:] if filled(row)]):
+    if not (table := [row for row in rows[start:] if count_filled(row)]):
         raise NotATable("is empty")
     if header is None:
         header = _is_header(table[0], table[1:], warn)
@@ -78,31 +80,32 @@ def find_header(rows: Sequence[Row], options: ReadOptions, warn: Warn) -> tuple[
     return start + bool(header), names
 
 
-def named(names: Sequence[str]) -> tuple[str, ...]:
-    """The names, with ``column N`` for those that are empty."""
+def fill_names(names: Sequence[str]) -> tuple[str, ...]:
+    """Replace empty names with ``column N``."""
     return tuple(name or f"column {number}" for number, name in enumerate(names, 1))
 
 
 def _skip_titles(rows: Sequence[Row], start: int, warn: Warn) -> int:
     """Skip titles, comments and names of column groups."""
-    places = [index for index in range(start, len(rows)) if filled(rows[index])]
-    width = max((filled(rows[index]) for index in places if not rows[index][0].startswith("#")), default=0)
+    indexes = [index for index in range(start, len(rows)) if count_filled(rows[index])]
+    width = max((count_filled(rows[index]) for index in indexes if not rows[index][0].startswith("#")), default=0)
     count = 0
-    while count + 1 < len(places) and _is_title(rows[places[count]], rows[places[count + 1]], width):
+    while count + 1 < len(indexes) and _is_title(rows[indexes[count]], rows[indexes[count + 1]], width):
         count += 1
     if not count:
         return start
-    first, *body = (rows[index] for index in places[count:])
-    set_apart = places[count] > places[count - 1] + 1
-    groups = filled(rows[places[count - 1]]) > 1 and all(map(_NAME.fullmatch, first))
+    first, *body = (rows[index] for index in indexes[count:])
+    set_apart = indexes[count] > indexes[count - 1] + 1
+    groups = count_filled(rows[indexes[count - 1]]) > 1 and all(map(COLUMN_NAME.fullmatch, first))
     # A single word may name the first column, and a row that also holds a value of its column's kind may be data.
     word = count == 1 and _WORD.fullmatch(rows[start][0].strip()) is not None
     valued = any(
-        usual and shape(cell) == usual and not _YEAR.fullmatch(cell) for cell, _, usual in _columns(first, body)
+        dominant and classify_cell(cell) == dominant and not _YEAR.fullmatch(cell)
+        for cell, _, dominant in _profile_columns(first, body)
     )
     if not ((is_evident_header(first, body) and not word and not valued) or set_apart or groups):
         warn(f"the first {count} row(s) were taken for a title and left out: set skip_rows to confirm, or header")
-    return places[count]
+    return indexes[count]
 
 
 def _is_title(row: Row, below: Row, width: int) -> bool:
@@ -110,36 +113,41 @@ def _is_title(row: Row, below: Row, width: int) -> bool:
         return False
     if row[0].startswith("#") and len(row) != width:
         return True
-    if filled(row) == 1 and row[0].strip():
-        return len(row) == 1 or not shape(row[0])
-    names = {cell.strip() for cell in below if cell.strip()}
-    return 2 * filled(row) <= width == len(names) and all(map(_NAME.fullmatch, names))
+    if count_filled(row) == 1 and row[0].strip():
+        return len(row) == 1 or not classify_cell(row[0])
+    return is_group_row(row, below, width)
 
 
 def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
     if is_evident_header(first, body):
         return True
-    columns = _columns(first, body)
-    typed = [(cell, values) for cell, values, usual in columns if shape(cell) and (usual or not values)]
+    columns = _profile_columns(first, body)
+    typed = [(cell, values) for cell, values, dominant in columns if classify_cell(cell) and (dominant or not values)]
     cells = [cell for cell, _ in typed]
     if typed and all(_YEAR.fullmatch(cell) and not any(map(_YEAR.fullmatch, values)) for cell, values in typed):
         if len(cells) > 1 and cells in (sorted(set(cells)), sorted(set(cells), reverse=True)):
             return True  # one column per year
         header = True
-    elif len(cells) > 1 and all(cell.isdecimal() and len(cell) < 9 for cell in cells) and _counts(cells, first):
+    elif (
+        len(cells) > 1
+        and all(cell.isdecimal() and len(cell) < 9 for cell in cells)
+        and _are_column_numbers(cells, first)
+    ):
         if not first[0].strip():
             return True  # a frame with an index and numbered columns
         header = True
-    elif typed or any(usual and cell in MISSING for cell, _, usual in columns):
+    elif typed or any(dominant and cell in MISSING for cell, _, dominant in columns):
         header = False
-    elif any(usual and not cell for cell, _, usual in columns[1:]):  # only an index has no name, and it comes first
+    elif any(
+        dominant and not cell for cell, _, dominant in columns[1:]
+    ):  # only an index has no name, and it comes first
         header = True
     else:
         others = [row for row in body if row != first]
-        echoes = max(_echoes(cell, values) for cell, values, _ in _columns(first, others))
-        if not echoes and not any(_is_prose(cell, values) for cell, values, _ in columns):
+        lookalikes = max(_count_lookalikes(cell, values) for cell, values, _ in _profile_columns(first, others))
+        if not lookalikes and not any(_is_prose(cell, values) for cell, values, _ in columns):
             return True
-        header = echoes < 2
+        header = lookalikes < 2
     if header:
         warn("the first row looks like data, and was taken for the header: set header to confirm or change that")
     else:
@@ -147,14 +155,14 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
     return header
 
 
-def _counts(cells: Sequence[str], first: Row) -> bool:
+def _are_column_numbers(cells: Sequence[str], first: Row) -> bool:
     """Return True if the cells number the columns: 0, 1, 2."""
     consecutive = all(int(after) == int(before) + 1 for before, after in pairwise(cells))
     return consecutive and (cells[0] == "0" or (cells[0] == "1" and len(first) > len(cells) > 2))
 
 
 def _is_prose(cell: str, values: Sequence[str]) -> bool:
-    """Return True for a sentence or an address above others; a survey's question stands above short answers."""
+    """Return True if the cell and its column are sentences or addresses; not for a question above short answers."""
     if any(
         pattern.fullmatch(cell) and 2 * sum(map(bool, map(pattern.fullmatch, values))) > len(values)
         for pattern in _PHRASES
@@ -165,7 +173,7 @@ def _is_prose(cell: str, values: Sequence[str]) -> bool:
     return sentence and 2 * sum(" " in value for value in values) > len(values)
 
 
-def _echoes(cell: str, values: Sequence[str]) -> int:
-    """How many values of a column repeat its first cell, apart from digits."""
+def _count_lookalikes(cell: str, values: Sequence[str]) -> int:
+    """Count the values that equal the column's first cell apart from their digits."""
     pattern = re.sub(r"\d", "0", cell)
     return sum(len(value) == len(cell) and re.sub(r"\d", "0", value) == pattern for value in values)

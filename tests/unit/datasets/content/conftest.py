@@ -1,4 +1,4 @@
-"""A web server that counts what it sends, a metadata store, and a cache of the test's own."""
+"""Fixtures: a local web server that records what it sends, a metadata store, and an isolated cache."""
 
 import http.server
 import re
@@ -16,28 +16,28 @@ for needed in ("pyarrow", "pandas", "fsspec", "aiohttp"):
     pytest.importorskip(needed, reason="the extra `data` is not installed")
 
 
-class Served(http.server.ThreadingHTTPServer):
-    """A folder in the web."""
+class FileServer(http.server.ThreadingHTTPServer):
+    """Serves a directory over HTTP, with range requests and injected failures."""
 
     daemon_threads = True
 
-    def __init__(self, folder):
+    def __init__(self, root):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.folder = folder
+        self.root = root
         self.ranges = True
         self.sent = []
         self.failures = []
         """Statuses for the next requests; "cut" ends a body halfway."""
         self.requests = []
         self.hold = None
-        """A semaphore: so many answers are sent, and the others wait."""
+        """If set, a semaphore that each response must acquire before it is sent."""
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def url(self, name):
         return f"http://127.0.0.1:{self.server_port}/{name}"
 
     def handle_error(self, request, client_address):
-        pass  # whoever hangs up has read enough
+        pass  # clients may disconnect early
 
     @property
     def bytes_sent(self):
@@ -48,26 +48,26 @@ class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_HEAD(self):
-        self._answer(body=False)
+        self._respond(body=False)
 
     def do_GET(self):
-        self._answer(body=True)
+        self._respond(body=True)
 
-    def _answer(self, body):
+    def _respond(self, body):
         self.server.requests.append(self.path)
-        path = Path(self.server.folder, unquote(urlsplit(self.path).path).strip("/"))
+        path = Path(self.server.root, unquote(urlsplit(self.path).path).strip("/"))
         failures = self.server.failures
         failure = failures.pop(0) if failures and (body or failures[0] != "cut") else None
         if isinstance(failure, int) or not path.is_file():
             self.send_error(failure or 404)
             return
         content = path.read_bytes()
-        asked = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range", "")) if self.server.ranges else None
-        start, end = (int(asked[1]), min(int(asked[2]) + 1, len(content))) if asked else (0, len(content))
+        requested = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range", "")) if self.server.ranges else None
+        start, end = (int(requested[1]), min(int(requested[2]) + 1, len(content))) if requested else (0, len(content))
         if body and self.server.hold is not None:
             self.server.hold.acquire(timeout=60)
-        self.send_response(206 if asked else 200)
-        if asked:
+        self.send_response(206 if requested else 200)
+        if requested:
             self.send_header("Content-Range", f"bytes {start}-{end - 1}/{len(content)}")
         self.send_header("Content-Length", str(end - start))
         self.end_headers()
@@ -75,7 +75,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.wfile.write(content[start : (start + end) // 2])
             self.close_connection = True
         elif body:
-            # First noted, then sent: whoever has got it finds it noted.
+            # Record before sending, so that the record exists once the client has the bytes.
             self.server.sent.append((start, end))
             self.wfile.write(content[start:end])
 
@@ -86,13 +86,13 @@ class Handler(http.server.BaseHTTPRequestHandler):
 @pytest.fixture
 def web(tmp_path):
     (tmp_path / "web").mkdir()
-    with Served(tmp_path / "web") as server:
+    with FileServer(tmp_path / "web") as server:
         yield server
         server.shutdown()
 
 
 @pytest.fixture(autouse=True)
-def places(tmp_path, monkeypatch):
+def isolated_directories(tmp_path, monkeypatch):
     monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
     monkeypatch.setenv("SYNOD_DATA_FOLDER", str(tmp_path / "data"))
 
@@ -107,12 +107,12 @@ def md():
 def table(md, tmp_path):
     """Publishes a file with read options, and opens it."""
 
-    def opened(name, content, **options):
+    def publish_and_open(name, content, **options):
         path = tmp_path / name
         path.write_bytes(content.encode() if isinstance(content, str) else content)
         return md.open(md.draft("dataset", "t", data=path, options=options))
 
-    return opened
+    return publish_and_open
 
 
 @pytest.fixture
@@ -121,7 +121,7 @@ def directory(md, tmp_path):
     import pyarrow as pa
     import pyarrow.parquet as pq
 
-    def opened(files, **options):
+    def publish_and_open(files, **options):
         root = Path(tempfile.mkdtemp(dir=tmp_path))
         for name, content in files.items():
             (root / name).parent.mkdir(parents=True, exist_ok=True)
@@ -131,4 +131,4 @@ def directory(md, tmp_path):
                 (root / name).write_bytes(content.encode() if isinstance(content, str) else content)
         return md.open(md.draft("dataset", "d", data=root, options=options))
 
-    return opened
+    return publish_and_open

@@ -1,4 +1,4 @@
-"""Files read by version from elsewhere: fetched once, compared with their digest, shared, and whole after a kill."""
+"""Remote reads through the block cache: deduplication, verification, eviction and crash safety."""
 
 import os
 import pickle
@@ -26,15 +26,15 @@ print(hashlib.sha256(data.open().read()).hexdigest())
 
 @pytest.fixture
 def version(md, web):
-    return published(md, web, "net.bin", CONTENT)
+    return publish(md, web, "net.bin", CONTENT)
 
 
-def published(md, web, name, content):
-    path = web.folder / name
+def publish(md, web, name, content):
+    path = web.root / name
     path.write_bytes(content)
-    made = md.publish(md.draft("dataset", name.partition(".")[0], data=path, uri=web.url(name)))
+    artifact = md.publish(md.draft("dataset", name.partition(".")[0], data=path, uri=web.url(name)))
     web.sent.clear()
-    return made
+    return artifact
 
 
 def test_a_version_is_fetched_once(md, web, version):
@@ -52,7 +52,7 @@ def test_a_part_is_read_without_the_rest(md, web, version):
     assert web.bytes_sent < len(CONTENT) / 2
 
 
-def test_what_a_reader_will_want_next_is_on_its_way(md, web, version):
+def test_a_sequential_read_prefetches_later_blocks(md, web, version):
     with md.open(version).open() as file:
         assert file.read(10) == CONTENT[:10]
         for _ in range(3000):
@@ -62,7 +62,7 @@ def test_what_a_reader_will_want_next_is_on_its_way(md, web, version):
         assert web.bytes_sent == len(CONTENT)
 
 
-def test_two_at_once_fetch_each_block_once(md, web, version):
+def test_concurrent_readers_fetch_each_block_once(md, web, version):
     datas = [md.open(version, cache=Cache()) for _ in range(2)]
     together = threading.Barrier(2)
 
@@ -78,21 +78,21 @@ def test_two_at_once_fetch_each_block_once(md, web, version):
 
 def test_versions_share_the_blocks_that_they_have_in_common(md, web, version):
     md.open(version).open().read()
-    newer = published(md, web, "newer.bin", CONTENT[:3_000_000] + b"one more row" + CONTENT[3_000_000:])
+    newer = publish(md, web, "newer.bin", CONTENT[:3_000_000] + b"one more row" + CONTENT[3_000_000:])
     web.sent.clear()
     assert len(md.open(newer).open().read()) == len(CONTENT) + 12
     assert 0 < web.bytes_sent <= 4 << 20
 
 
-def test_a_file_that_changed_under_its_digest_is_refused(md, web, version):
+def test_a_modified_remote_file_is_rejected(md, web, version):
     other = bytearray(CONTENT)
     other[-1] ^= 1
-    (web.folder / "net.bin").write_bytes(other)
+    (web.root / "net.bin").write_bytes(other)
     with pytest.raises(Changed, match=r"net@1\.0\.0"):
         md.open(version).open().read()
 
 
-def test_a_file_on_this_machine_that_changed_is_refused_too(md, tmp_path):
+def test_a_modified_local_file_is_rejected(md, tmp_path):
     path = tmp_path / "notes.txt"
     path.write_text("as it was")
     version = md.publish(md.draft("dataset", "notes", data=path))
@@ -102,25 +102,25 @@ def test_a_file_on_this_machine_that_changed_is_refused_too(md, tmp_path):
         md.open(version).open().read()
 
 
-def kept_blocks(folder):
-    return [path for path in (folder / "cache" / "blocks").glob("*/*") if not path.suffix]
+def cached_blocks(root):
+    return [path for path in (root / "cache" / "blocks").glob("*/*") if not path.suffix]
 
 
-def test_a_reader_that_is_killed_leaves_a_cache_that_is_whole(md, web, version, tmp_path):
+def test_a_killed_reader_leaves_a_consistent_cache(md, web, version, tmp_path):
     stored = tmp_path / "data.pickle"
     stored.write_bytes(pickle.dumps(md.open(version)))
     web.hold = threading.Semaphore(2)
     reader = subprocess.Popen([sys.executable, "-c", READ, str(stored)])
-    while not kept_blocks(tmp_path) and reader.poll() is None:
+    while not cached_blocks(tmp_path) and reader.poll() is None:
         time.sleep(0.01)
     reader.send_signal(signal.SIGKILL)
     reader.wait()
     web.hold.release(100)
-    kept = sum(path.stat().st_size for path in kept_blocks(tmp_path))
+    kept = sum(path.stat().st_size for path in cached_blocks(tmp_path))
     assert 0 < kept < len(CONTENT)
     web.sent.clear()
     assert md.open(version).open().read() == CONTENT
-    # What the killed one had asked for may be answered only now, to nobody.
+    # Requests of the killed process may still be served, so count each range once.
     assert sum(end - start for start, end in set(web.sent)) == len(CONTENT) - kept
 
 
@@ -134,7 +134,7 @@ def test_a_damaged_block_is_fetched_again(md, web, version, tmp_path, caplog):
     assert "damaged" in caplog.text
 
 
-def test_a_cache_stays_within_its_bound_and_reading_goes_on(md, web, version, tmp_path):
+def test_a_file_larger_than_the_cache_is_read_within_the_size_limit(md, web, version, tmp_path):
     cache = Cache(tmp_path / "small", bytes_max=4 << 20)
     assert md.open(version, cache=cache).open().read() == CONTENT
     assert 0 < sum(path.stat().st_size for path in (tmp_path / "small" / "blocks").glob("*/*")) <= 4 << 20
@@ -149,7 +149,7 @@ def test_a_server_without_ranges_sends_the_file_once_from_its_beginning(md, web,
     assert web.sent == []
 
 
-def test_a_child_of_the_process_can_go_on_reading(md, version):
+def test_a_forked_child_can_continue_reading(md, version):
     file = md.open(version).open()
     assert file.read(10) == CONTENT[:10]
     reading, writing = os.pipe()
@@ -161,10 +161,10 @@ def test_a_child_of_the_process_can_go_on_reading(md, version):
     assert os.read(reading, 10) == b"same"
 
 
-def test_a_version_that_names_a_digest_alone_is_checked_as_a_whole(md, web):
+def test_a_version_without_a_manifest_is_verified_by_its_file_digest(md, web):
     import hashlib
 
-    (web.folder / "old.bin").write_bytes(CONTENT)
+    (web.root / "old.bin").write_bytes(CONTENT)
     for algorithm in ("sha256", "md5"):
         digest = f"{algorithm}:{hashlib.new(algorithm, CONTENT).hexdigest()}"
         version = md.publish(md.draft("dataset", algorithm, uri=web.url("old.bin"), digest=digest))
@@ -176,22 +176,22 @@ def test_a_version_that_names_a_digest_alone_is_checked_as_a_whole(md, web):
 
 
 @pytest.mark.parametrize(
-    ("given", "error", "says"),
+    ("given", "error", "message"),
     [
         ({}, NoData, "names no data"),
         ({"uri": "file:///nowhere/x"}, Unchecked, "names no digest"),
         ({"uri": "file:///nowhere/x", "digest": "sha256:" + 64 * "0"}, NoData, "there is no file"),
         ({"uri": "file:///nowhere/x", "digest": "what?"}, ContentError, "hexadecimal"),
-        ({"uri": "file:///nowhere/", "digest": "sha256:" + 64 * "0"}, NoData, "folder"),
+        ({"uri": "file:///nowhere/", "digest": "sha256:" + 64 * "0"}, NoData, "directory"),
     ],
 )
-def test_a_version_without_data_within_reach_says_why(md, given, error, says):
+def test_an_unreadable_version_reports_the_cause(md, given, error, message):
     version = md.publish(md.draft("dataset", "poor", **given))
-    with pytest.raises(error, match=says):
+    with pytest.raises(error, match=message):
         md.open(version).open()
 
 
-def test_a_cache_that_cannot_be_kept_says_what_to_do(md, tmp_path, monkeypatch):
+def test_an_unusable_cache_directory_names_the_environment_variable(md, tmp_path, monkeypatch):
     (tmp_path / "taken").write_text("a file")
     monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "taken"))
     with pytest.raises(ContentError, match="SYNOD_DATA_CACHE"):

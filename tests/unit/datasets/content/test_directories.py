@@ -120,7 +120,7 @@ def test_a_card_declares_configurations_and_splits(directory):
         assert not directory(files).is_table
 
 
-def test_a_mixed_directory_says_what_it_made_of_the_files(directory):
+def test_a_mixed_directory_warns_about_skipped_files(directory):
     files = {"a.csv": "x\n1\n", "b.csv": "x\n2\n", "plot.png": "?"}
     with pytest.warns(DataWarning, match=r"plot\.png: not csv"):
         assert len(directory(files)) == 2
@@ -153,27 +153,27 @@ def test_a_remote_directory_is_listed(md, tmp_path):
     assert list(md.open(md.draft("dataset", "d", data=f"memory://{tmp_path.name}"))) == [{"x": 5, "y": 1}]
 
 
-def test_a_large_manifest_that_cannot_lie_beside_the_data_goes_to_the_default_location(md, web, tmp_path, monkeypatch):
+def test_a_large_manifest_falls_back_to_the_default_location(md, web, tmp_path, monkeypatch):
     monkeypatch.setattr(manifest.Manifest, "fits", lambda _: False)
-    (web.folder / "a.csv").write_text("x\n1\n")
+    (web.root / "a.csv").write_text("x\n1\n")
     with pytest.warns(DataWarning, match="every reader needs"):
-        remote = md.draft("dataset", "d", data=web.folder, uri=web.url(""))
+        remote = md.draft("dataset", "d", data=web.root, uri=web.url(""))
     frame = md.draft("dataset", "d", data={"x": [1]})
     assert list(md.open(remote)) == list(md.open(frame)) == [{"x": 1}]
     assert len(list(local_path(frame.uri).parent.glob(".synod-manifest-*"))) == 2
 
 
 @pytest.mark.parametrize(
-    ("names", "says"),
+    ("names", "message"),
     [
         (["train_test.csv", "test.csv"], "train_test.csv: in several splits"),
         (["train/a.csv", "test/a.csv", "train/test/b.csv"], "train/test/b.csv: in several splits"),
         (["train.csv", "holdout.csv"], "train.csv: .*merged"),
     ],
 )
-def test_splits_that_overlap_or_are_merged_are_named(directory, names, says):
+def test_overlapping_or_merged_splits_give_a_warning(directory, names, message):
     files = dict.fromkeys(names, "x\n1\n")
-    with pytest.warns(DataWarning, match=says):
+    with pytest.warns(DataWarning, match=message):
         directory(files)
     assert len(directory(files, splits=False)) == len(names)
 

@@ -1,4 +1,4 @@
-"""What a training pins is one table: rows of the data, beside them their annotations and the split, found by key."""
+"""Packages: annotations and splits are joined to the data set's rows by key."""
 
 import random
 
@@ -19,7 +19,7 @@ def annotation(md, of, name, data, **arguments):
     return md.publish(md.draft(arguments.pop("kind", "annotation"), name, of=[of], data=data, **arguments))
 
 
-def test_annotations_and_splits_stand_beside_the_rows_that_they_are_about(md, people):
+def test_annotations_and_splits_are_joined_by_key(md, people):
     labels = annotation(md, people, "labels", {"id": [1, 3, 9], "label": ["x", "y", "z"]})
     parts = annotation(md, people, "parts", {"id": [1, 2, 3], "part": ["test", "train", "train"]}, kind="split")
     data = md.open(md.package("all", [people, labels, parts]))
@@ -29,12 +29,12 @@ def test_annotations_and_splits_stand_beside_the_rows_that_they_are_about(md, pe
     assert data.parts["labels@1.0.0"].to_arrow().num_rows == 3
 
 
-def test_a_split_of_keys_alone_leaves_the_others_out(md, people):
+def test_a_split_with_only_keys_filters_the_rows(md, people):
     chosen = annotation(md, people, "chosen", {"id": [2, 3]}, kind="split")
     assert md.open(md.package("some", [people, chosen])).to_arrow()["id"].to_pylist() == [3, 2]
 
 
-def test_columns_of_the_same_name_are_told_apart(md, people):
+def test_clashing_column_names_are_prefixed(md, people):
     names = annotation(md, people, "nicknames", {"id": [1], "name": ["al"]})
     data = md.open(md.package("named", [people, names]))
     assert data.to_arrow().to_pydict() == {**PEOPLE, "nicknames.name": [None, "al", None]}
@@ -55,26 +55,26 @@ def test_a_key_may_have_several_columns(md):
     ]
 
 
-def test_an_annotation_without_data_is_a_part_and_no_column(md, people):
+def test_an_annotation_without_data_adds_no_column(md, people):
     note = md.publish(md.draft("annotation", "note", of=[people], properties={"by": "me"}))
     assert md.open(md.package("noted", [people, note])).to_arrow().to_pydict() == PEOPLE
 
 
 @pytest.mark.parametrize(
-    ("data", "says"),
+    ("data", "message"),
     [
         ({"name": ["a"], "label": [1]}, "no column 'id'"),
         ({"id": [1, 1], "label": [1, 2]}, "two have the same"),
         ({"id": [1, None], "label": [1, 2]}, "has no id"),
     ],
 )
-def test_an_annotation_that_could_not_be_joined_is_refused_before_it_is_published(md, people, data, says):
-    with pytest.raises(WrongKey, match=says):
+def test_an_annotation_with_an_invalid_key_is_rejected_before_publication(md, people, data, message):
+    with pytest.raises(WrongKey, match=message):
         md.draft("annotation", "labels", of=[people], data=data)
     assert [each.name for each in md.assets()] == ["people"]
 
 
-def test_keys_of_other_types_are_compared_or_refused(md, people):
+def test_keys_of_other_types_are_cast_or_rejected(md, people):
     texts = annotation(md, people, "texts", {"id": ["1", "3"], "label": [1, 2]})
     assert md.open(md.package("t", [people, texts])).to_arrow()["label"].to_pylist() == [2, 1, None]
     lists = annotation(md, people, "lists", {"id": [True], "label": [1]})
@@ -83,7 +83,7 @@ def test_keys_of_other_types_are_compared_or_refused(md, people):
         md.open(md.package("o", [odd, lists])).to_arrow()
 
 
-def test_a_package_of_two_data_sets_has_no_one_table(md, people):
+def test_a_package_of_two_data_sets_has_no_single_table(md, people):
     other = md.publish(md.draft("dataset", "other", data={"x": [1]}))
     data = md.open(md.package("two", [people, other]))
     with pytest.raises(ContentError, match=r"other@1\.0\.0"):

@@ -1,4 +1,4 @@
-"""Data given to a draft: written, digested and described in one step."""
+"""Publishing frames and files with `md.draft(data=...)`."""
 
 import hashlib
 from pathlib import Path
@@ -18,14 +18,14 @@ def path_of(artifact):
 
 
 def test_a_frame_is_written_with_its_digest(md, tmp_path):
-    made = md.draft("dataset", "näme/x", data=FRAME)
-    assert path_of(made).parent == tmp_path / "data"
-    assert made.digest == f"sha256:{hashlib.sha256(path_of(made).read_bytes()).hexdigest()}"
-    assert md.open(made).to_arrow().to_pylist() == [{"x": 1, "y": "a"}, {"x": 2, "y": None}]
-    assert [path.name for path in (tmp_path / "data").iterdir()] == [path_of(made).name]
+    artifact = md.draft("dataset", "näme/x", data=FRAME)
+    assert path_of(artifact).parent == tmp_path / "data"
+    assert artifact.digest == f"sha256:{hashlib.sha256(path_of(artifact).read_bytes()).hexdigest()}"
+    assert md.open(artifact).to_arrow().to_pylist() == [{"x": 1, "y": "a"}, {"x": 2, "y": None}]
+    assert [path.name for path in (tmp_path / "data").iterdir()] == [path_of(artifact).name]
 
 
-def test_versions_never_write_over_each_other(md):
+def test_versions_never_overwrite_each_other(md):
     first = md.draft("dataset", "d", data=FRAME)
     second = md.draft("dataset", "d", data=FRAME.head(1))
     again = md.draft("dataset", "d", data=FRAME)
@@ -33,44 +33,44 @@ def test_versions_never_write_over_each_other(md):
     assert len(md.open(first).to_arrow()) == 2
 
 
-def test_a_file_is_left_where_it_is_or_put_where_it_is_to_be(md, tmp_path):
+def test_a_file_stays_in_place_or_is_copied_to_the_uri(md, tmp_path):
     path = tmp_path / "my rows.csv"
     path.write_text("a\n1\n")
     assert md.draft("dataset", "d", data=path).uri == path.as_uri()
-    folder = tmp_path / "shared"
-    folder.mkdir()
-    copied = md.draft("dataset", "d", data=str(path), uri=str(folder))
-    exact = md.draft("dataset", "d", data=path, uri=(folder / "exact.csv").as_uri())
+    root = tmp_path / "shared"
+    root.mkdir()
+    copied = md.draft("dataset", "d", data=str(path), uri=str(root))
+    exact = md.draft("dataset", "d", data=path, uri=(root / "exact.csv").as_uri())
     path.unlink()
-    for made in (copied, exact):
-        assert path_of(made).parent == folder
-        assert md.open(made).to_arrow().to_pydict() == {"a": [1]}
+    for artifact in (copied, exact):
+        assert path_of(artifact).parent == root
+        assert md.open(artifact).to_arrow().to_pydict() == {"a": [1]}
 
 
-def test_another_file_is_never_written_over(md, tmp_path):
+def test_an_unrelated_file_is_never_overwritten(md, tmp_path):
     taken = tmp_path / "taken.parquet"
-    taken.write_text("of somebody else")
+    taken.write_text("unrelated content")
     with pytest.raises(Changed, match="another file"):
         md.draft("dataset", "d", data=FRAME, uri=taken.as_uri())
-    assert taken.read_text() == "of somebody else"
+    assert taken.read_text() == "unrelated content"
     assert md.assets() == []
 
 
-def test_files_go_to_and_come_from_other_places_than_this_machine(md):
-    made = md.draft("dataset", "d", data=FRAME, uri="memory://bucket/")
-    assert made.uri.startswith("memory://bucket/d-")
-    assert md.open(made).to_arrow(["x"]).to_pydict() == {"x": [1, 2]}
-    linked = md.draft("dataset", "e", data=made.uri)
-    assert (linked.uri, linked.digest) == (made.uri, made.digest)
+def test_remote_locations_are_written_and_read(md):
+    artifact = md.draft("dataset", "d", data=FRAME, uri="memory://bucket/")
+    assert artifact.uri.startswith("memory://bucket/d-")
+    assert md.open(artifact).to_arrow(["x"]).to_pydict() == {"x": [1, 2]}
+    linked = md.draft("dataset", "e", data=artifact.uri)
+    assert (linked.uri, linked.digest) == (artifact.uri, artifact.digest)
 
 
-def test_a_file_in_the_web_must_be_the_one_that_is_given(md, web, tmp_path):
+def test_a_file_on_a_web_server_must_match_the_local_one(md, web, tmp_path):
     path = tmp_path / "t.csv"
     path.write_text("a\n1\n")
-    (web.folder / "t.csv").write_text("a\n2\n")
+    (web.root / "t.csv").write_text("a\n2\n")
     with pytest.raises(Changed):
         md.draft("dataset", "d", data=path, uri=web.url("t.csv"))
-    (web.folder / "t.csv").write_text("a\n1\n")
+    (web.root / "t.csv").write_text("a\n1\n")
     assert md.draft("dataset", "d", data=path, uri=web.url("t.csv")).uri == web.url("t.csv")
     assert md.open(md.draft("dataset", "d", data=web.url("t.csv"))).to_arrow().to_pydict() == {"a": [1]}
 
@@ -83,7 +83,7 @@ def test_an_index_that_has_a_name_is_a_column(md):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "error", "says"),
+    ("arguments", "error", "message"),
     [
         ({"data": "/nowhere/x.csv"}, NoData, "no file"),
         ({"data": 7}, ContentError, "neither a frame nor a path"),
@@ -92,13 +92,13 @@ def test_an_index_that_has_a_name_is_a_column(md):
         ({"key": "x"}, InvalidValue, "data="),
     ],
 )
-def test_data_that_make_no_sense_leave_no_draft(md, arguments, error, says):
-    with pytest.raises(error, match=says):
+def test_invalid_data_leaves_no_draft(md, arguments, error, message):
+    with pytest.raises(error, match=message):
         md.draft("dataset", "d", **arguments)
     assert md.assets() == []
 
 
-def test_a_version_has_bounds_and_says_so(md, tmp_path, monkeypatch):
+def test_too_many_files_are_rejected(md, tmp_path, monkeypatch):
     for number in range(3):
         (tmp_path / "many").mkdir(exist_ok=True)
         (tmp_path / "many" / f"{number}.txt").write_text(str(number))

@@ -22,7 +22,7 @@ def numbers(samples):
     return [each["n"] for each in samples]
 
 
-def test_rows_are_reached_by_index(data):
+def test_rows_are_accessible_by_index(data):
     assert (len(data), data[40], data[-1]) == (COUNT, {"n": 40, "odd": 0}, {"n": 100, "odd": 0})
     assert numbers(data[38:42]) == [38, 39, 40, 41]
     assert numbers(data) == list(range(COUNT))
@@ -40,7 +40,7 @@ def test_the_length_is_known_without_reading(data):
         data[0]
 
 
-def test_a_damaged_or_evicted_copy_is_made_again(md, data, tmp_path):
+def test_a_damaged_or_evicted_copy_is_rebuilt(md, data, tmp_path):
     small = md.open(data.artifact, cache=Cache(tmp_path / "small", bytes_max=10))
     pickled = pickle.dumps(small.by_row())
     (path,) = tmp_path.glob("small/blocks/derived/*")
@@ -59,7 +59,7 @@ def test_a_package_has_the_rows_that_its_split_selects(md):
         assert (len(data), numbers(data[:])) == (len(chosen), sorted(chosen))
 
 
-def test_files_are_reached_by_index_and_by_split(directory):
+def test_files_are_accessible_by_index_and_by_split(directory):
     data = directory({"README.md": "# Card", "train/cat/1.png": "c", "train/dog/2.png": "d", "test/cat/3.png": "t"})
     assert (len(data), data[0]) == (3, {"name": "test/cat/3.png", "content": b"t"})
     assert sorted(data.split("train").by_file(transform=itemgetter("content")).shard(seed=1)) == [b"c", b"d"]

@@ -1,4 +1,4 @@
-"""Tables of versions: every cell as it was meant, whoever saved the file."""
+"""Reading tables: formats, type inference, column selection and filters."""
 
 import datetime as dt
 import json
@@ -10,7 +10,7 @@ import pyarrow.compute as pc
 import pytest
 
 from replica.datasets.content import ContentError, NotATable
-from replica.datasets.content.file_reader import Reader
+from replica.datasets.content.file_reader import FileReader
 
 ROWS = """id,postcode,size,city,joined,member
 1,00123,1.50,Oslo,2024-01-05,true
@@ -66,9 +66,9 @@ def test_other_separators_are_found(table, delimiter):
         (["1E5", "2E7"], ["1E5", "2E7"]),  # likewise
         (["+47123", "+46234"], ["+47123", "+46234"]),
         (["1e-05", "1.5E+10"], [1e-05, 1.5e10]),
-        (["12345678901234567890", "1"], ["12345678901234567890", "1"]),  # no number has so many digits
+        (["12345678901234567890", "1"], ["12345678901234567890", "1"]),  # too many digits for int64
         (["1,5", "2,25"], [1.5, 2.25]),
-        (["1,500", "2,250"], ["1,500", "2,250"]),  # thousands to some, and no guess is made
+        (["1,500", "2,250"], ["1,500", "2,250"]),  # ambiguous: the comma may separate thousands
         (["1.5", "2,5"], ["1.5", "2,5"]),
         (["2024-02-30", "2024-02-01"], ["2024-02-30", "2024-02-01"]),  # there is no such day
         (["03/04/2024", "01/02/2024"], ["03/04/2024", "01/02/2024"]),
@@ -84,12 +84,12 @@ def test_a_column_is_turned_into_numbers_only_if_nothing_is_lost(table, cells, r
     assert [each.isoformat() if isinstance(each, dt.datetime) else each for each in found] == read
 
 
-def test_the_last_row_counts_as_much_as_the_first(table):
+def test_the_last_row_affects_type_inference(table):
     rows = "".join(f"{number},{number}\n" for number in range(1, 400_000))
     assert table("t.csv", f"n,code\n{rows}0,007\n").to_arrow(["code"])["code"][-1].as_py() == "007"
 
 
-def test_lines_within_a_cell_belong_to_it(table):
+def test_a_cell_may_span_lines(table):
     note = "first\nsecond\n"
     rows = "".join(f'{number},"{note}"\n' for number in range(60_000))
     found = table("t.csv", f"n,note\n{rows}").to_arrow()
@@ -97,7 +97,7 @@ def test_lines_within_a_cell_belong_to_it(table):
 
 
 @pytest.mark.parametrize(
-    ("name", "content", "says"),
+    ("name", "content", "message"),
     [
         ("t.csv", "a,b\n1,2\n1,2,3\n", "line 3 has 3 cells"),
         ("t.csv", "a,a\n1,2\n", "two columns are called a"),
@@ -113,8 +113,8 @@ def test_lines_within_a_cell_belong_to_it(table):
         ("t.parquet", "PAR1", "Parquet|parquet"),
     ],
 )
-def test_what_is_no_table_is_refused_by_name(table, name, content, says):
-    with pytest.raises(NotATable, match=says) as refused:
+def test_a_malformed_table_is_rejected_with_its_file_name(table, name, content, message):
+    with pytest.raises(NotATable, match=message) as refused:
         table(name, content)
     assert name in str(refused.value)
 
@@ -132,7 +132,7 @@ FOUND.append({"id": 3, "city": None, "tags": None, "x": 1.5})
         json.dumps(RECORDS, indent=2),
     ],
 )
-def test_json_is_an_object_a_line_or_one_list(table, content):
+def test_json_lines_and_json_lists_are_read(table, content):
     assert table("t.jsonl", content).to_arrow().to_pylist() == FOUND
 
 
@@ -156,7 +156,7 @@ def test_a_long_line_changes_nothing_about_the_other_fields(table, long):
 
 
 @pytest.mark.parametrize("wrong", ['{"a": ', "7"])
-def test_what_is_wrong_behind_a_long_line_is_refused_with_the_name_of_the_file(table, wrong):
+def test_an_error_after_a_long_line_names_the_file(table, wrong):
     with pytest.raises(NotATable, match=r"t\.jsonl"):
         table("t.jsonl", json.dumps({"a": "x" * 3_000_000}) + "\n" + wrong).to_arrow()
 
@@ -188,44 +188,44 @@ def test_columns_and_filters_mean_the_same_in_every_format(table, tmp_path, kind
         data.to_arrow(filters=[("nmae", "==", 1)])
 
 
-def test_columns_that_nobody_asks_for_are_not_fetched(md, web):
+def test_unrequested_columns_are_not_fetched(md, web):
     import numpy as np
 
     chance = np.random.default_rng(0)
     frame = pd.DataFrame({name: chance.normal(size=400_000) for name in "abcd"})
-    frame.to_parquet(web.folder / "t.parquet", index=False)
-    data = md.open(md.draft("dataset", "t", data=web.folder / "t.parquet", uri=web.url("t.parquet")))
+    frame.to_parquet(web.root / "t.parquet", index=False)
+    data = md.open(md.draft("dataset", "t", data=web.root / "t.parquet", uri=web.url("t.parquet")))
     web.sent.clear()
     assert data.to_pandas(["c"]).equals(frame[["c"]])
-    assert web.bytes_sent < (web.folder / "t.parquet").stat().st_size * 0.7
+    assert web.bytes_sent < (web.root / "t.parquet").stat().st_size * 0.7
 
 
-def test_a_look_at_the_signature_starts_no_read_ahead():
+def test_reading_the_signature_starts_no_read_ahead():
     loaded = []
     blocks = [SimpleNamespace(start=start, size=10) for start in range(0, 100, 10)]
     fetcher = SimpleNamespace(
         blocks=blocks, file=SimpleNamespace(size=100), load=lambda n: loaded.append(n) or bytes(10)
     )
-    with Reader(fetcher) as reader:
+    with FileReader(fetcher) as reader:
         reader.read(4)
         reader.seek(90)
         reader.read(4)
     assert loaded == [0, 9]
 
 
-def test_the_files_of_a_folder_are_one_table(md, tmp_path):
-    folder = tmp_path / "days"
-    (folder / "b").mkdir(parents=True)
-    (folder / "a.csv").write_text("x,y\n1,2\n")
-    (folder / "b" / "ü 1%.csv").write_text("x,y\n1.5,q\n")
-    (folder / ".hidden").write_text("no")
-    data = md.open(md.draft("dataset", "days", data=folder))
+def test_the_files_of_a_directory_form_one_table(md, tmp_path):
+    root = tmp_path / "days"
+    (root / "b").mkdir(parents=True)
+    (root / "a.csv").write_text("x,y\n1,2\n")
+    (root / "b" / "ü 1%.csv").write_text("x,y\n1.5,q\n")
+    (root / ".hidden").write_text("no")
+    data = md.open(md.draft("dataset", "days", data=root))
     assert [each.name for each in data.files] == ["a.csv", "b/ü 1%.csv"]
     assert data.to_arrow().to_pydict() == {"x": [1.0, 1.5], "y": ["2", "q"]}
     assert data.open("a.csv").read() == b"x,y\n1,2\n"
 
 
-def test_a_file_that_was_published_by_digest_alone_is_a_table_as_well(md, tmp_path):
+def test_a_file_without_a_manifest_is_read_as_a_table(md, tmp_path):
     import hashlib
 
     path = tmp_path / "old.csv"

@@ -47,7 +47,7 @@ def location(request, tmp_path):
 
 
 @pytest.mark.parametrize("inline_bytes_max", [0, 10_000])
-def test_a_directory_and_a_file_come_back_with_progress(tmp_path, location, inline_bytes_max):
+def test_a_directory_and_a_file_round_trip_with_progress(tmp_path, location, inline_bytes_max):
     origin, up, down = make(tmp_path / "model", FILES), [], []
     stored = upload(origin, location, progress=lambda *seen: up.append(seen), inline_bytes_max=inline_bytes_max)
     assert ("external" in stored.properties[MANIFEST]) == (inline_bytes_max == 0)
@@ -113,7 +113,7 @@ def test_links_are_followed_broken_ones_reported_and_cycles_refused(tmp_path):
         (tmp_path / "other" / "back").unlink()
 
 
-def test_a_location_that_cannot_be_written_is_named(tmp_path):
+def test_an_unwritable_location_is_reported(tmp_path):
     make(tmp_path, {"a": b"1", "taken": b""})
     with pytest.raises(WriteFailed, match="taken"):
         upload(tmp_path / "a", tmp_path / "taken")
@@ -151,7 +151,7 @@ download(stored.uri, stored.digest, stored.properties, sys.argv[3])
     assert contents(tmp_path / "out") == FILES
 
 
-def test_a_large_manifest_lies_beside_the_data_and_is_verified(md, tmp_path):
+def test_a_large_manifest_is_stored_externally_and_verified(md, tmp_path):
     root = make(tmp_path / "images", {f"{n % 3}/{n}.png": b"%d" % n for n in range(1600)})
     version = md.publish(md.draft("dataset", "images", data=root))
     assert len(str(version.custom)) < 1000
@@ -166,8 +166,8 @@ def test_a_large_manifest_lies_beside_the_data_and_is_verified(md, tmp_path):
 
 @pytest.fixture
 def served(web, monkeypatch):
-    monkeypatch.setattr(sources, "PAUSE_FIRST_S", 0.001)
-    make(web.folder, FILES)
+    monkeypatch.setattr(sources, "BACKOFF_INITIAL_S", 0.001)
+    make(web.root, FILES)
     return web.url("weights.bin")
 
 
@@ -182,13 +182,13 @@ def test_transient_failures_are_retried(md, web, served, tmp_path, monkeypatch, 
 
 
 @pytest.mark.parametrize(
-    ("status", "error", "says"),
+    ("status", "error", "message"),
     [(403, AccessDenied, "denied"), (401, AccessDenied, "denied"), (503, Unavailable, "503"), (404, NoData, "no file")],
 )
-def test_a_lasting_failure_is_named(md, web, served, *, status, error, says):
-    version = md.draft("dataset", "d", data=web.folder / "weights.bin", uri=served)
+def test_a_persistent_failure_raises_a_specific_error(md, web, served, *, status, error, message):
+    version = md.draft("dataset", "d", data=web.root / "weights.bin", uri=served)
     web.failures += [status] * 1000
-    with pytest.raises(error, match=says):
+    with pytest.raises(error, match=message):
         md.draft("dataset", "d", data=served)
-    with pytest.raises(error, match=says):
+    with pytest.raises(error, match=message):
         md.open(version).open().read()

@@ -121,7 +121,7 @@ RIGHT = {
 
 
 @pytest.mark.parametrize(("name", "content", "read"), RIGHT.values(), ids=RIGHT)
-def test_what_is_clear_is_read_without_a_warning(table, name, content, read):
+def test_an_unambiguous_file_is_read_without_a_warning(table, name, content, read):
     assert rows(table(name, content)) == read
 
 
@@ -179,7 +179,7 @@ GUESSED = {
 
 
 @pytest.mark.parametrize(("name", "content", "read", "options"), GUESSED.values(), ids=GUESSED)
-def test_a_guess_is_named_and_an_option_settles_it(table, name, content, read, options):
+def test_a_guess_gives_a_warning_unless_its_option_is_set(table, name, content, read, options):
     with pytest.warns(DataWarning, match=f"set {next(iter(options))}"):
         data = table(name, content)
     assert rows(data) == read
@@ -194,7 +194,7 @@ def test_a_title_that_may_be_the_header_is_not_left_out_silently(table, content)
 
 
 @pytest.mark.parametrize("body", ['1\t"a\tp\n2\tb\tc"\n3\tx\ty\n', 'x\t"a\tp\ny\tb\nz\tc"\tq\n'])
-def test_stray_quotes_in_other_columns_or_around_short_rows_are_named(table, body):
+def test_stray_quotes_in_other_columns_or_around_short_rows_give_a_warning(table, body):
     with pytest.warns(DataWarning, match="line 2.*set quoting"):
         table("t.tsv", "a\tb\tc\n" + body)
 
@@ -213,13 +213,13 @@ def test_a_frame_whose_times_would_lose_their_hour_or_gain_a_zone_is_refused(md,
         md.draft("dataset", "t", data=frame({"t": [first, None, dt.datetime.fromisoformat("2024-01-01 10:00")]}))
 
 
-def test_an_index_that_pandas_kept_out_of_the_parquet_columns_is_named(table):
+def test_a_pandas_range_index_in_parquet_gives_a_warning(table):
     with pytest.warns(DataWarning, match="index 'year'"):
         table("t.parquet", pd.DataFrame({"v": [1, 2]}, index=pd.RangeIndex(2020, 2022, name="year")).to_parquet())
     assert rows(table("t.parquet", pd.DataFrame({"v": [1]}).to_parquet())) == [["v"], [1]]
 
 
-def test_what_is_odd_far_into_a_file_is_found(table):
+def test_anomalies_deep_in_a_file_are_detected(table):
     head = "n\tt\n" + "1\tplain\n" * 50_000
     with pytest.warns(DataWarning, match="line 50002"):
         assert len(table("t.tsv", head + '2\t"a\n3\tb"\n')) == 50_002
@@ -228,8 +228,8 @@ def test_what_is_odd_far_into_a_file_is_found(table):
 
 
 @pytest.mark.parametrize("characters", range(1, 30, 4))
-def test_pieces_end_between_rows(table, monkeypatch, characters):
-    monkeypatch.setattr(delimited_text, "PIECE_CHARACTERS", characters)
+def test_chunks_end_between_rows(table, monkeypatch, characters):
+    monkeypatch.setattr(delimited_text, "CHUNK_CHARACTERS", characters)
     data = table("t.csv", "a,b\n" + '5" disk,"x\n""\ny"\r\n"\n",z\n' * 3)
     assert data.manifest.form["dialects"][0]["regular"]
     assert rows(data)[1:] == [['5" disk', 'x\n"\ny'], ["\n", "z"]] * 3
@@ -256,14 +256,14 @@ def test_quotes_escaped_as_spark_does_are_read(table):
         ("a,b\n1,東京\n".encode("shift_jis"), {"encoding": "shift_jis"}, [[*"ab"], [1, "東京"]]),
     ],
 )
-def test_options_decide_and_are_stored(table, content, options, read):
+def test_options_override_detection_and_are_stored(table, content, options, read):
     data = table("t.csv", content, **options)
     assert rows(data) == read
     assert all(getattr(data.options, name) != getattr(ReadOptions(), name) for name in options)
 
 
 @pytest.mark.parametrize(
-    ("options", "says"),
+    ("options", "message"),
     [
         ({"sep": ";"}, "unknown field `sep`"),
         ({"separator": ";;"}, "one character"),
@@ -274,8 +274,8 @@ def test_options_decide_and_are_stored(table, content, options, read):
         ({"names": ["a"]}, "2 columns"),
     ],
 )
-def test_wrong_options_leave_no_version(md, table, options, says):
-    with pytest.raises(ContentError, match=says):
+def test_wrong_options_leave_no_version(md, table, options, message):
+    with pytest.raises(ContentError, match=message):
         table("t.csv", "a,b\n1,x\n", **options)
     assert md.assets() == []
 
@@ -296,7 +296,7 @@ def test_wrong_options_leave_no_version(md, table, options, says):
     ],
 )
 def test_json_values_that_a_type_would_change_stay_text(table, monkeypatch, *, values, piece_bytes, wrap):
-    monkeypatch.setattr(jsonlines, "PIECE_BYTES", piece_bytes)
+    monkeypatch.setattr(jsonlines, "CHUNK_BYTES", piece_bytes)
     lines = [f'{{"x": {wrap.format(value)}}}' for value in values]
     expected = [json.loads(line, parse_int=str, parse_float=str) for line in lines]
     assert table("t.jsonl", "\n".join(lines)).to_arrow().to_pylist() == expected
@@ -383,9 +383,9 @@ def workbook(sheets):
 @pytest.mark.parametrize("name", ENCODED)
 def test_every_format_is_read_from_a_file_and_a_url_also_for_checking(md, web, name):
     read_table = pytest.importorskip("replica.datasets.detection").read_table
-    (web.folder / name).write_bytes(ENCODED[name]())
+    (web.root / name).write_bytes(ENCODED[name]())
     query = "?key=a%2Fb.png&dir=x/"
-    for place in (web.folder / name, web.url(name) + query):
+    for place in (web.root / name, web.url(name) + query):
         assert md.open(md.draft("dataset", "t", data=place)).to_arrow().equals(TABLE)
         checked = read_table(place)
         assert (checked.names, checked.value(1, 0), checked.value(1, 1)) == (("n", "name"), "2", "Zoë")
@@ -404,7 +404,7 @@ def test_a_workbook_keeps_text_as_text_and_names_the_sheet_it_chose(table):
         table("t.xlsx", content, sheet="third")
 
 
-def test_publishing_says_at_once_that_a_table_cannot_be_read(table):
+def test_an_unreadable_table_fails_at_publication(table):
     damaged = bytearray(written(lambda sink: pq.write_table(TABLE, sink)))
     damaged[4:40] = b"\xff" * 36
     with pytest.raises(NotATable, match="Nothing was published"):
@@ -414,10 +414,10 @@ def test_publishing_says_at_once_that_a_table_cannot_be_read(table):
         table("t.avro", b"Obj")
 
 
-def test_what_the_csv_module_writes_comes_back(table, monkeypatch):
+def test_output_of_the_csv_module_round_trips(table, monkeypatch):
     chance = random.Random(0)
     for _ in range(40):
-        monkeypatch.setattr(delimited_text, "PIECE_CHARACTERS", chance.randint(1, 40))
+        monkeypatch.setattr(delimited_text, "CHUNK_CHARACTERS", chance.randint(1, 40))
         width, separator = chance.randint(2, 4), chance.choice(",;\t|")
         cells = [["x" + "".join(chance.choices('a ,;\t|"\n\rü', k=4)) for _ in range(width)] for _ in range(5)]
         expected = [[f"name_{letter}" for letter in "abcd"[:width]], *cells]
@@ -430,7 +430,7 @@ def test_what_the_csv_module_writes_comes_back(table, monkeypatch):
 
 @pytest.mark.filterwarnings("ignore::replica.datasets.content.DataWarning")
 @pytest.mark.parametrize("name", ["t.csv", "t.txt", "t.json"])
-def test_any_bytes_are_refused_when_published_or_readable(table, name):
+def test_arbitrary_bytes_are_either_rejected_at_publication_or_readable(table, name):
     chance, read = random.Random(1), 0
     pieces = [*(bytes([each]) for each in b'a10.,;\t\n\n\r" -\\\xe9'), b"\xef\xbb\xbf", b"sep=", b"NA"]
     values = [
@@ -459,19 +459,19 @@ def test_any_bytes_are_refused_when_published_or_readable(table, name):
 
 
 @pytest.mark.parametrize(
-    ("content", "says"),
+    ("content", "message"),
     [
         ("version https://git-lfs.github.com/spec/v1\noid sha256:ab\nsize 12\n", "git lfs pull"),
         ("\n<!DOCTYPE html>\n<html>Sign in</html>\n", "web page"),
     ],
 )
-def test_what_a_failed_download_leaves_is_no_table(table, content, says):
-    with pytest.raises(NotATable, match=says):
+def test_download_placeholders_are_rejected(table, content, message):
+    with pytest.raises(NotATable, match=message):
         table("t.csv", content)
     assert len(table("t.csv", content, format="text")) == 3
 
 
 @pytest.mark.parametrize("name", ["t.csv.tar.gz", "t.jsonl.tgz", "t.csv.7z"])
-def test_a_table_in_an_archive_is_named_as_unreadable(table, name):
+def test_a_table_in_an_archive_gives_a_warning(table, name):
     with pytest.warns(DataWarning, match="unpack"):
         assert not table(name, b"archive").is_table

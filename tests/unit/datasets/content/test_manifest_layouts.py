@@ -1,4 +1,4 @@
-"""What earlier versions described opens whole: `tests/formats/content-N.json` was written when layout N was new."""
+"""Backward compatibility of manifests. `tests/formats/content-N.json` was written when layout N was introduced."""
 
 import base64
 import gzip
@@ -51,7 +51,7 @@ def layout_1(md, path, content, uri, **fields):
     return md.open(md.draft("dataset", "old", uri=uri, digest=digest, properties={MANIFEST: manifest}))
 
 
-def test_layout_1_keeps_the_reading_that_it_was_published_with(md, tmp_path):
+def test_layout_1_is_parsed_as_it_was_at_publication(md, tmp_path):
     form = {"way": "plain", "delimiter": ",", "columns": [["a\nb", "double"]]}
     path = tmp_path / "t.csv"
     data = layout_1(md, path, b'"a\nb"\n3.1\n3.10\n', path.as_uri(), format="csv", form=form)
@@ -59,5 +59,5 @@ def test_layout_1_keeps_the_reading_that_it_was_published_with(md, tmp_path):
 
 
 def test_a_table_that_layout_1_did_not_recognise_is_read(md, web):
-    data = layout_1(md, web.folder / "t.csv.gz", gzip.compress(b"a\n1\n"), web.url("t.csv.gz?key=1"))
+    data = layout_1(md, web.root / "t.csv.gz", gzip.compress(b"a\n1\n"), web.url("t.csv.gz?key=1"))
     assert list(data) == [{"a": 1}]

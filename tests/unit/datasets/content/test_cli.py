@@ -28,7 +28,7 @@ def published(run, tmp_path):
     return path
 
 
-def test_what_was_published_is_printed_and_written(run, published, tmp_path):
+def test_published_data_is_printed_and_exported(run, published, tmp_path):
     assert run("read", "people@1.0.0").splitlines() == [
         "id  name        since",
         "1   Ann         2024-01-05",
@@ -43,7 +43,7 @@ def test_what_was_published_is_printed_and_written(run, published, tmp_path):
     assert pq.read_table(written).column_names == ["name", "id"]
 
 
-def test_labels_are_published_beside_the_data(run, published, tmp_path):
+def test_labels_are_published_as_an_annotation(run, published, tmp_path):
     labels = tmp_path / "labels.jsonl"
     labels.write_text('{"id": 2, "good": true}\n')
     said = json.loads(run("publish", "labels", labels, "--kind", "annotation", "--of", "people@1.0.0", "--json"))
@@ -59,11 +59,11 @@ def test_changed_data_are_refused_in_one_line(run, published):
     assert json.loads(said)["error"] == "Changed"
 
 
-def test_an_unknown_ending_is_refused_before_anything_is_read(run):
+def test_an_unknown_output_suffix_is_rejected_before_reading(run):
     assert ".parquet" in run("read", "nothing", "--output", "x.xls", status=2)
 
 
-def test_a_guess_is_a_warning_and_flags_settle_it(run, tmp_path):
+def test_a_guess_gives_a_warning_unless_flags_are_set(run, tmp_path):
     path = tmp_path / "t.csv"
     path.write_bytes("1.200;José\n950;Zoë\n".encode("cp1252"))
     said = run("publish", "t", path)
@@ -76,8 +76,8 @@ def test_a_guess_is_a_warning_and_flags_settle_it(run, tmp_path):
     assert "money" in run("publish", "t", path, "--type", "n=money", status=2)
 
 
-def test_a_url_is_checked_and_a_refusal_is_one_line(run, web):
-    (web.folder / "t.csv").write_text("a,b\n1,2\n3,4\n")
+def test_a_url_is_checked_and_an_error_is_one_line(run, web):
+    (web.root / "t.csv").write_text("a,b\n1,2\n3,4\n")
     assert "of 4 cells" in run("check", web.url("t.csv?download=1"))
     web.failures += [403] * 9
     assert "is denied (HTTP 403)" in run("check", web.url("t.csv"), status=1)
@@ -99,7 +99,7 @@ def test_splits_are_read_by_name_and_files_are_listed(run, tmp_path):
     ["a,b\nx,1\n,\ny,2\nz,3\n", "a,b\nx,1\n , \ny,2\nz,3\n", 'a\n""\n\ny\nz\n'],
     ids=["empty", "spaces", "one"],
 )
-def test_labels_below_an_empty_row_need_to_say_how_rows_are_counted(run, tmp_path, content):
+def test_labels_below_an_empty_row_require_the_empty_rows_option(run, tmp_path, content):
     path, labels = tmp_path / "t.csv", tmp_path / "labels.csv"
     path.write_text(content)
     labels.write_text("row,a\n2,y\n")  # as counted by releases that skipped empty rows
