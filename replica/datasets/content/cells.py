@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from replica.datasets.content.connectors import connector
+from replica.datasets.content.connectors.registry import connector_class
 from replica.datasets.content.delimited.detection import detect
 from replica.datasets.content.delimited.dialect import read_rows
 from replica.datasets.content.errors import NotATable
@@ -43,8 +43,8 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
             rows = sheet.rows(start, drop_empty=options.empty_rows == "drop")
             count = len(rows)
         else:
-            form, (count,) = connector(found).learn([file], options, lambda _, message: warn(message))
-            reader = connector(found)([file], form)
+            form, (count,) = connector_class(found).learn([file], options, lambda _, message: warn(message))
+            reader = connector_class(found)([file], form)
             names = reader.schema.names
             rows = (row for batch in reader.batches(0, list(names), None) for row in _string_rows(batch))
         if count * len(names) > cells_max:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from replica.datasets.content.connectors import connector
+from replica.datasets.content.connectors.registry import connector_class
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
 from replica.datasets.content.listing import abbreviate
@@ -108,7 +108,7 @@ def _describe_table(
         for name in selection.names
     ]
     options = manifest.options
-    form, rows = connector(selection.format).learn(members, options, warnings.add)
+    form, rows = connector_class(selection.format).learn(members, options, warnings.add)
     layout = TableLayout(
         members=tuple(index[name] for name in selection.names),
         rows=tuple(rows),
@@ -130,7 +130,7 @@ def _select_file(openers: Mapping[str, Any], options: ReadOptions, warnings: War
         found = TableFile(name, opener).sniff()
         if found in {"csv", "json"} and not name.lower().endswith(".zip"):
             try:
-                connector(found).learn([TableFile(name, opener)], options, lambda *_: None)
+                connector_class(found).learn([TableFile(name, opener)], options, lambda *_: None)
             except NotATable as error:
                 warnings.add("", f"this is a file without a table, because {error}")
                 return None

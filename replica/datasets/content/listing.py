@@ -104,7 +104,7 @@ def _list_local(root: str, ignored: str) -> Listing:
 
 
 def _list_remote(directory: Source, ignored: str) -> Listing:
-    system, path = directory.opened()
+    system, path = directory.filesystem()
     listing, prefix = Listing(), path.rstrip("/") + "/"
     for found, info in directory.retry(lambda: system.find(path, detail=True)).items():
         name = found.removeprefix(prefix)

@@ -10,7 +10,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.connectors import FileWarn, connector
+from replica.datasets.content.connectors.registry import FileWarn, connector_class
 from replica.datasets.content.connectors.schemas import conform, make_batch
 from replica.datasets.content.connectors.type_inference import TYPES
 from replica.datasets.content.errors import NotATable
@@ -27,7 +27,7 @@ class Table:
         layout = manifest.table
         members = manifest.files if layout is None else [manifest.files[index] for index in layout.members]
         self._files = [TableFile(file.name, functools.partial(open_file, file)) for file in members]
-        self._connector = connector(manifest.format)(self._files, manifest.form)
+        self._connector = connector_class(manifest.format)(self._files, manifest.form)
         self._types = manifest.options.types
         stored = self._connector.schema
         partitions = {} if layout is None else layout.partitions

@@ -10,7 +10,7 @@ import pyarrow as pa
 import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 
-from replica.datasets.content.connectors import FileWarn, Form
+from replica.datasets.content.connectors.registry import FileWarn, Form
 from replica.datasets.content.connectors.schemas import conform, decode_schema, encode_schema
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile
@@ -21,7 +21,7 @@ Opener = Callable[[IO[bytes]], tuple[Any, Iterator[Any]]]
 
 
 class Parquet:
-    """A `Connector` that fetches neither unrequested columns nor row groups that a condition excludes."""
+    """A `FormatConnector` that fetches neither unrequested columns nor row groups that a condition excludes."""
 
     def __init__(self, files: Sequence[TableFile], form: Form) -> None:
         self._files = files
@@ -30,11 +30,11 @@ class Parquet:
 
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
-        """See `Connector`."""
+        """See `FormatConnector`."""
         return _learn(files, _open_parquet, warn)
 
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
-        """See `Connector`."""
+        """See `FormatConnector`."""
         with self._files[index].open(seekable=True) as stream:
             fragment = ds.ParquetFileFormat().make_fragment(stream)
             # One row group at a time: a scan that reads ahead calls into Python, and can abort a process that exits.
@@ -43,7 +43,7 @@ class Parquet:
 
 
 class ArrowIpc:
-    """A `Connector` for Arrow's file format, and for its stream format, which Hugging Face `datasets` writes."""
+    """A `FormatConnector` for Arrow's file format, and for its stream format, which Hugging Face `datasets` writes."""
 
     def __init__(self, files: Sequence[TableFile], form: Form) -> None:
         self._files = files
@@ -51,11 +51,11 @@ class ArrowIpc:
 
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
-        """See `Connector`."""
+        """See `FormatConnector`."""
         return _learn(files, _open_ipc, warn)
 
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
-        """See `Connector`."""
+        """See `FormatConnector`."""
         with self._files[index].open(seekable=True) as stream:
             yield from _open_ipc(stream)[1]
 

@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.csv as arrow_csv
 from msgspec.structs import replace
 
-from replica.datasets.content.connectors import FileWarn, Form
+from replica.datasets.content.connectors.registry import FileWarn, Form
 from replica.datasets.content.connectors.schemas import make_batch
 from replica.datasets.content.connectors.text_columns import TextColumns, text_batches
 from replica.datasets.content.connectors.type_inference import COMMA, TYPES, convert_column, resolve_types
@@ -28,7 +28,7 @@ CHUNK_CHARACTERS: Final = 4 << 20
 
 
 class DelimitedText:
-    """A `Connector` for delimited text.
+    """A `FormatConnector` for delimited text.
 
     The form has ``columns`` (name and kind), the distinct ``dialects``, and for each of the ``files`` the index of its
     dialect and its number of rows. In layout 1 it has ``columns``, ``way`` and ``delimiter``.
@@ -42,7 +42,7 @@ class DelimitedText:
 
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
-        """See `Connector`."""
+        """See `FormatConnector`."""
         columns, text = TextColumns(options), options.format == "text"
         dialects: dict[Dialect, int] = {}
         entries = []
@@ -63,7 +63,7 @@ class DelimitedText:
         return msgspec.to_builtins(form | form_options), [rows for _, rows in entries]
 
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
-        """See `Connector`."""
+        """See `FormatConnector`."""
         thousands = self._form.get("thousands")
         for batch in self._parse(index, columns):
             parsed = set(batch.schema.names)

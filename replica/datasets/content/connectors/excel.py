@@ -8,7 +8,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from replica.datasets.content.connectors import FileWarn, Form
+from replica.datasets.content.connectors.registry import FileWarn, Form
 from replica.datasets.content.connectors.schemas import make_batch
 from replica.datasets.content.connectors.text_columns import TextColumns, text_batches
 from replica.datasets.content.connectors.type_inference import TYPES, convert_column, resolve_types
@@ -18,7 +18,7 @@ from replica.datasets.content.workbooks import Sheet
 
 
 class Excel:
-    """A `Connector` for workbooks. The form has ``columns``, and the sheet, first row and names of the ``files``."""
+    """A `FormatConnector` for workbooks. The form has ``columns``, and the sheet, first row and names of the ``files``."""
 
     def __init__(self, files: Sequence[TableFile], form: Form) -> None:
         self._files, self._form = files, form
@@ -27,7 +27,7 @@ class Excel:
 
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
-        """See `Connector`."""
+        """See `FormatConnector`."""
         # A workbook stores numbers in binary, whichever decimal mark it displays.
         columns, drop_empty = TextColumns(ReadOptions(decimal=".", types=options.types)), options.empty_rows == "drop"
         entries, rows = [], []
@@ -43,7 +43,7 @@ class Excel:
         return {"columns": kinds, "files": entries, "drop_empty": drop_empty}, rows
 
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
-        """See `Connector`."""
+        """See `FormatConnector`."""
         name, start, names = self._form["files"][index]
         rows = Sheet(self._files[index], name, lambda _: None).rows(start, drop_empty=self._form["drop_empty"])
         for batch in text_batches(names, rows):

@@ -13,7 +13,6 @@ import msgspec
 import pyarrow as pa
 import pyarrow.json as arrow_json
 
-from replica.datasets.content.connectors import FileWarn, Form
 from replica.datasets.content.connectors.json_values import (
     Shape,
     convert_value,
@@ -21,6 +20,7 @@ from replica.datasets.content.connectors.json_values import (
     parse_rows,
     with_times_as_text,
 )
+from replica.datasets.content.connectors.registry import FileWarn, Form
 from replica.datasets.content.connectors.schemas import decode_schema, encode_schema
 from replica.datasets.content.errors import ContentError, NotATable
 from replica.datasets.content.formats import TableFile
@@ -33,7 +33,7 @@ DOCUMENT_BYTES_MAX: Final = 256 << 20
 
 
 class JsonLines:
-    """A `Connector` for JSON. The form has the Arrow ``schema``, and the ``encoding`` if one was given."""
+    """A `FormatConnector` for JSON. The form has the Arrow ``schema``, and the ``encoding`` if one was given."""
 
     def __init__(self, files: Sequence[TableFile], form: Form) -> None:
         self._files, self._encoding = files, form.get("encoding")
@@ -41,7 +41,7 @@ class JsonLines:
 
     @staticmethod
     def learn(files: Sequence[TableFile], options: ReadOptions, warn: FileWarn) -> tuple[Form, list[int]]:
-        """See `Connector`."""
+        """See `FormatConnector`."""
         shape, rows = Shape(), []
         for file in files:
             rows.append(0)
@@ -58,7 +58,7 @@ class JsonLines:
         return {"schema": encode_schema(pa.schema(fields)), "encoding": options.encoding}, rows
 
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
-        """See `Connector`."""
+        """See `FormatConnector`."""
         # Rows are counted by a column, so one is read even if none is wanted.
         kind = pa.struct([self.schema.field(name) for name in columns or self.schema.names[:1]])
         for line, chunk in _read_chunks(self._files[index], self._encoding):

@@ -45,6 +45,7 @@ class FileServer(http.server.ThreadingHTTPServer):
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
+    server: FileServer
     protocol_version = "HTTP/1.1"
 
     def do_HEAD(self):

@@ -66,10 +66,10 @@ MEASURED = "name,weight,height\nAda,60,1.6\nBo,80,1.8\nCy,70,1.7\nDi,65,1.75\n"
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        (MEASURED.replace("\nAda", "\n,kg,m\nAda"), r"holds units \(kg, m\), no data: delete it"),
+        (MEASURED.replace("\nAda", "\n,kg,m\nAda"), r"holds units \(kg, m\), not data: delete it"),
         (MEASURED.replace("\nAda", "\n,-,[m]\nAda"), "holds units"),
         (MEASURED.replace("\nAda", "\n,kg,\nAda"), "holds units"),
-        (MEASURED + "Total,275,6.85\n", r"holds totals \(that of weight, for one\), no data: delete it"),
+        (MEASURED + "Total,275,6.85\n", r"holds totals \(of weight, for example\), not data: delete it"),
         ("name;weight\nAda;60,5\nBo;80\nCy;70\nSumme:;210,5\n", "holds totals"),
     ],
 )
