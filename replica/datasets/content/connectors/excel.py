@@ -18,7 +18,7 @@ from replica.datasets.content.workbooks import Sheet
 
 
 class Excel:
-    """A `FormatConnector` for workbooks. The form has ``columns``, and the sheet, first row and names of the ``files``."""
+    """Reads workbooks. The form has ``columns``, and the sheet, first row and names of the ``files``."""
 
     def __init__(self, files: Sequence[TableFile], form: Form) -> None:
         self._files, self._form = files, form
