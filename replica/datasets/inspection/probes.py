@@ -90,7 +90,7 @@ class LogisticProbe:
 
     def __post_init__(self) -> None:
         if self.penalty not in get_args(Penalty) or self.judgement not in METRICS:
-            raise InspectionError(f"a probe's penalty must be l1 or l2, and its judgement one of {list(METRICS)}")
+            raise InspectionError(f"a probe's penalty must be l1 or l2, and its `judgement` one of {list(METRICS)}")
         if not (self.C > 0 and self.tolerance > 0 and self.precision > 0):
             raise InspectionError("a probe's C, tolerance and precision must be above 0")
 
