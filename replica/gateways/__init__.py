@@ -1,7 +1,7 @@
-"""Other people's interfaces, served on the store: each a client within the replica, and not a second store.
+"""Gateways: other systems' APIs, served on top of the replicated store.
 
-`store` is the way from a gateway to the replicated state, `etcd` serves the clients of etcd. Nothing here is imported
-unless the configuration turns it on.
+A gateway is a client that runs inside a replica and has no state of its own. `store` is its interface to the replicated
+state, and `etcd` serves etcd's v3 API. A gateway is imported only if the configuration enables it.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""The read barrier: linearizable reads on any replica, many to one read-index round.
+"""The read barrier: linearizable reads on any replica, batched into read-index rounds.
 
 A read is linearizable if it sees a state that includes every write acknowledged before the read arrived. The barrier
-asks the leader for its revision with a linearizable read, waits until this replica has applied as much, and then
-releases the reads that arrived *before the question was sent*. Later ones form the next batch, so at most one round is
-in flight. The question is an ordinary `Get`, which leaders of every release answer.
+queries the leader's revision with a linearizable read, waits until this replica has applied that revision, and then
+releases the reads that arrived *before the query was sent*. Later ones form the next batch, so at most one round is in
+flight. The query is an ordinary `Get`, which leaders of every release answer.
 
 No read has a task, future or timer of its own. With the encoding in `etcd.single_key`, that takes 40 % off the CPU time
-of a get on a single replica at 64 callers. Among three replicas the messages of the rounds cost more than the gets.
+of a get on a single replica at 64 callers. With three replicas, the messages of the rounds cost more than the gets.
 """
 
 from __future__ import annotations
@@ -37,32 +37,32 @@ _Read: TypeAlias = tuple[Waiter, bytes | None]
 
 
 class ReadBarrier:
-    """The linearizable reads of one gateway. It is itself the `Waiter` of its question to the leader."""
+    """Batches one gateway's linearizable reads. It is itself the `Waiter` of its query to the leader."""
 
     def __init__(
         self,
         engine: Engine,
         history: Callable[[], History],
-        ask: Callable[[Waiter, Get], None],
+        send_read: Callable[[Waiter, Get], None],
         timeout_s: float,
         check: Callable[[], None] = lambda: None,
     ) -> None:
-        """``ask`` sends a read to the leader, ``check`` runs before each answer. Both may raise `SynodError`."""
+        """``send_read`` queries the leader; ``check`` runs before each response. Both may raise `SynodError`."""
         self._check = check
         self._engine = engine
         self._history = history
-        self._ask = ask
+        self._send_read = send_read
         self._timeout_s = timeout_s
-        self._events = asyncio.get_running_loop()
+        self._loop = asyncio.get_running_loop()
         self._queued: list[_Read] = []
-        """Arrived after the question in flight was sent."""
+        """Reads that arrived after the query in flight was sent."""
         self._batch: list[_Read] = []
         """Covered by the round in flight."""
         self._released: deque[_Read] = deque()
         self._busy = False
         """A round is scheduled or in flight."""
         self._compacted = 1
-        """The leader has compacted at least so far. The question reads there, and so fails if that is outdated."""
+        """A lower bound of the leader's compacted revision. The query reads there, so it fails if this is stale."""
         self._applying: asyncio.Task[None] | None = None
 
     def wait(self, waiter: Waiter, key: bytes | None = None, *, alone: bool = False) -> None:
@@ -76,10 +76,10 @@ class ReadBarrier:
             if alone:
                 self._start_round()
             else:
-                self._events.call_soon(self._start_round)
+                self._loop.call_soon(self._start_round)
 
     async def wait_applied(self, revision: int, compacted: int) -> None:
-        """Return when this replica has applied a revision and a compaction. Raises `Unavailable` after the timeout."""
+        """Wait until this replica has applied a revision and a compaction. Raises `Unavailable` on timeout."""
         reached = partial(self._has_applied, revision, compacted)
         try:
             async with asyncio.timeout(self._timeout_s):
@@ -88,7 +88,7 @@ class ReadBarrier:
                         raise Unavailable("the replica has stopped")
                     await self._engine.loop.until(reached)
         except TimeoutError:
-            raise Unavailable("this replica does not follow the leader") from None
+            raise Unavailable("timed out waiting for this replica to catch up with the leader") from None
 
     def close(self) -> None:
         """Fail all waiting reads."""
@@ -98,18 +98,18 @@ class ReadBarrier:
         self._queued = []
         self.set_exception(Closed("the gateway was closed"))
 
-    # ------------------------------------------------------------------------------------------------------- a round
+    # ------------------------------------------------------------------------------------------------ read-index rounds
 
     def _start_round(self) -> None:
         self._batch, self._queued = self._queued, []
         self._busy = bool(self._batch)
         if self._busy:
-            self._send_question(1)
+            self._send_query(1)
 
-    def _send_question(self, compacted: int) -> None:
+    def _send_query(self, compacted: int) -> None:
         try:
             self._compacted = max(compacted, self._history().compacted)
-            self._ask(self, Get(PROBE_KEY, self._compacted))
+            self._send_read(self, Get(PROBE_KEY, self._compacted))
         except SynodError as error:
             self._fail(error)
 
@@ -118,18 +118,18 @@ class ReadBarrier:
         return not self._batch
 
     def set_result(self, result: Got, /) -> None:
-        """Take the leader's answer."""
+        """Handle the leader's response."""
         if self._has_applied(result.revision, self._compacted):
             self._release()
         else:
             # A follower defers applying for up to 5 ms while nothing waits for it.
             self._engine.loop.wake()
-            self._applying = self._events.create_task(self._release_when_applied(result.revision))
+            self._applying = self._loop.create_task(self._release_when_applied(result.revision))
 
     def set_exception(self, error: BaseException, /) -> None:
-        """Take the leader's refusal."""
+        """Handle a failed query."""
         if isinstance(error, Compacted):
-            self._send_question(error.revision)
+            self._send_query(error.revision)
         elif isinstance(error, FutureRevision):
             self._release()  # nothing has been written yet
         else:
@@ -152,7 +152,7 @@ class ReadBarrier:
         batch, self._batch = self._batch, []
         self._busy = bool(self._queued)
         if self._busy:
-            self._events.call_soon(self._start_round)
+            self._loop.call_soon(self._start_round)
         return batch
 
     def _fail(self, error: BaseException) -> None:
@@ -164,9 +164,9 @@ class ReadBarrier:
         answering = bool(self._released)
         self._released += self._end_round()
         if not answering:
-            self._answer()
+            self._answer_released()
 
-    def _answer(self) -> None:
+    def _answer_released(self) -> None:
         released, deadline = self._released, perf_counter() + RELEASE_S_MAX
         while released:
             waiter, key = released.popleft()
@@ -177,7 +177,7 @@ class ReadBarrier:
                 except Exception as error:  # noqa: BLE001 - one read's failure must not strand the others
                     waiter.set_exception(error)
             if released and perf_counter() > deadline:
-                self._events.call_soon(self._answer)
+                self._loop.call_soon(self._answer_released)
                 return
 
     def _get(self, key: bytes) -> Got:

@@ -1,10 +1,9 @@
-"""The replicated store, as what stands in front of it within a replica sees it.
+"""A gateway's interface to the replicated store: writes through the leader, and reads from local state.
 
-A gateway may run on any replica. What changes something goes, in a session like any client's, to the leader: by plain
-calls when that is this replica, else over a connection to where the leader listens for its peers. So a write takes
-effect once even when the leader is lost while it is under way. Reads are answered from this replica's own state, after
-`Store.read_barrier` has made sure that it reflects everything acknowledged before. A put that comes alone to the leader
-itself needs no session (`replica.gateways.direct_put`).
+A gateway may run on any replica. It sends writes to the leader in an ordinary client session: in-process if this
+replica leads, and otherwise over a connection to the leader's peer listener. Writes are therefore exactly-once, even
+across a leader change. Reads are served from this replica's state, after `Store.read_barrier` has ensured that it
+includes every acknowledged write. A lone put at the leader needs no session (`replica.gateways.direct_put`).
 """
 
 from __future__ import annotations
@@ -44,29 +43,29 @@ T = TypeVar("T")
 _LOG = logging.getLogger(__name__)
 
 REQUEST_TIMEOUT_S: Final = 7.0
-"""How long an operation may take before whoever asked is told that nobody knows what became of it."""
+"""After this long, an operation fails with an unknown outcome."""
 
 _LINEARIZABLE: Final = wire.Consistency.LINEARIZABLE
 
 
 class Peers(Protocol):
-    """The part of the transport that leads to other replicas."""
+    """The part of the peer transport that a gateway uses."""
 
     def reaches(self, peer: ReplicaId, /) -> bool:
-        """Can it be connected to?"""
+        """Return True if the peer is reachable."""
 
     def channel(self, peer: ReplicaId, /, *, message_bytes_max: int) -> Channel:
-        """A connection to its listener for peers."""
+        """Open a channel to the peer's listener."""
 
     def introduction(self) -> Metadata:
-        """What says there who calls."""
+        """Return the call metadata that identifies this replica to a peer."""
 
 
 class Storage(Protocol):
-    """The upkeep of a replica's data directory. Both methods raise `NodeFailure`."""
+    """Maintenance of a replica's data directory. The coroutines raise `NodeFailure`."""
 
     async def collect_garbage(self) -> None:
-        """Return when what has been compacted is gone from the state."""
+        """Wait until compacted revisions have been removed from the state."""
 
     async def defragment(self) -> object:
         """Give free space back to the file system."""
@@ -76,20 +75,20 @@ class Storage(Protocol):
 
 
 class Store:
-    """The state behind one gateway, on the event loop of its replica."""
+    """The replicated store as a gateway uses it. Runs on the replica's event loop."""
 
     def __init__(self, engine: Engine, peers: Peers, storage: Storage) -> None:
         self.engine = engine
         self.storage = storage
-        self.told = 0
-        """The highest revision that a client was told here. The leader's answer may come before it is applied here."""
-        self._port = _Port(engine, peers)
+        self.acknowledged = 0
+        """The highest revision reported to a client here. The leader may respond before this replica applies it."""
+        self._port = _GatewayPort(engine, peers)
         self._connection: Connection | None = None
         self._direct_put = DirectPut(engine, self.put_for, REQUEST_TIMEOUT_S)
         self._barrier = ReadBarrier(engine, lambda: self.history, self._read_for, REQUEST_TIMEOUT_S, self._check_import)
 
     async def close(self) -> None:
-        """Say goodbye to the cluster."""
+        """Fail waiting reads and close the session."""
         self._barrier.close()
         connection, self._connection = self._connection, None
         if connection is not None:
@@ -99,16 +98,16 @@ class Store:
 
     @property
     def history(self) -> History:
-        """All that this replica has applied, by revisions. Raises `Unsupported` where there is no such thing."""
+        """This replica's applied state, by revision. Raises `Unsupported` if the protocol has no total order."""
         machine = self.engine.state.ordered
         if machine is None:
             raise Unsupported(
-                f"the protocol {self.engine.config.protocol.name!r} orders commands by object, and this needs one order"
+                f"the protocol {self.engine.config.protocol.name!r} orders commands per object, but a total order is required"
             )
         return machine.history
 
     def check(self) -> None:
-        """Raises `SynodError` when nobody can be served here."""
+        """Raise `SynodError` if this replica cannot serve requests."""
         if problem := self.engine.availability.reason:
             raise Unavailable(problem)
         if self.engine.state.ordered is None:
@@ -116,14 +115,14 @@ class Store:
         self._check_import()
 
     def _check_import(self) -> None:
-        """Refuse while an import is open, which may have begun after a read was admitted."""
+        """Raise `Importing` while an import is open. One may begin after a read was admitted."""
         machine = self.engine.state.ordered
         if machine is not None and machine.importer.open:
             raise Importing(IMPORTING)
 
     @property
     def configuration(self) -> Configuration:
-        """The members as they are."""
+        """The current configuration."""
         return self.engine.driver.configuration
 
     async def run(self, history: History, steps: Steps[T], describe: Callable[[], str]) -> T:
@@ -136,9 +135,9 @@ class Store:
             raise Unavailable(str(error)) from None
 
     async def interval(self, first: bytes, last: bytes, revision: int) -> AsyncIterator[list[KeyValue]]:
-        """The keys of ``[first, last)`` as they were at a revision, some at a time; empty ``last``: to the end.
+        """Yield the keys of ``[first, last)`` at a revision, in pages. An empty ``last`` means no upper bound.
 
-        The replica goes on with its work in between. Raises `Compacted` when garbage collection overtakes it, which
+        The main loop runs between pages. Raises `Compacted` if garbage collection passes the revision, which
         `History.pinned` around the loop prevents.
         """
         history = self.history
@@ -147,13 +146,13 @@ class Store:
             if revision < history.gc_floor:
                 raise Compacted(f"revision {revision} was compacted while it was read", history.compacted)
             with history.pinned(revision):
-                piece = await self.run(history, scan.items(), partial(describe_keys, "scan", first, last))
-            if not piece:
+                items = await self.run(history, scan.items(), partial(describe_keys, "scan", first, last))
+            if not items:
                 return
-            yield piece
+            yield items
 
     async def collect_garbage(self, revision: int) -> None:
-        """Return when this replica has removed what a compaction at ``revision`` has freed. Raises `SynodError`."""
+        """Wait until this replica has garbage-collected the compaction at ``revision``. Raises `SynodError`."""
         await self._barrier.wait_applied(revision, revision)
         try:
             await self.storage.collect_garbage()
@@ -168,7 +167,7 @@ class Store:
             raise Refused(str(error)) from None
 
     async def read_barrier(self) -> None:
-        """Return when this replica's state reflects everything that was acknowledged before the call.
+        """Wait until this replica's state includes every write acknowledged before the call.
 
         Concurrent calls share a read-index round. Raises `SynodError`.
         """
@@ -181,33 +180,33 @@ class Store:
         self._barrier.wait(waiter, key, alone=alone)
 
     async def wait_applied(self, revision: int) -> None:
-        """Return when this replica has applied a revision that the leader has. Raises `SynodError`."""
+        """Wait until this replica has applied a revision that the leader has reached. Raises `SynodError`."""
         while self.history.revision < revision:
-            # By being asked, the leader tells everybody how far it has come; else they would learn of it by and by.
+            # A read makes the leader announce its decided position at once, instead of with a later message.
             await self.read_barrier()
 
     async def try_read_barrier(self) -> None:
-        """`read_barrier` for what is answered without a leader as well: a failure is no error."""
+        """Run `read_barrier` and ignore failure, for requests that are also served without a leader."""
         with suppress(SynodError):
             await self.read_barrier()
 
     async def wait_for_acknowledged(self) -> None:
-        """Have the state reflect what was acknowledged here. A replica that is cut off tries once, and goes on."""
-        told = self.told
-        if self.history.revision < told:
+        """Catch up with the revisions acknowledged here (read-your-writes). An isolated replica tries only once."""
+        acknowledged = self.acknowledged
+        if self.history.revision < acknowledged:
             await self.try_read_barrier()
-            if self.told == told:
-                self.told = 0
+            if self.acknowledged == acknowledged:
+                self.acknowledged = 0
 
     # --------------------------------------------------------------------------------------------------- operations
 
     def write(self, operation: AnyOperation, timeout_s: float = REQUEST_TIMEOUT_S) -> asyncio.Future[Any]:
-        """Have the operation take effect once. The future gets its result, or a `SynodError`."""
+        """Submit an operation, exactly-once. The future resolves to its result or a `SynodError`."""
         return self._connected().submit(operation, timeout_s)
 
     def put_for(self, waiter: Waiter, put: Put, *, alone: bool = False) -> None:
-        """The same for a put, without a future. ``alone``: no other is likely to follow. Raises `SynodError`."""
-        if not (alone and self._direct_put.take(waiter, put)):
+        """Submit a put without a future. ``alone``: no other write is likely to follow. Raises `SynodError`."""
+        if not (alone and self._direct_put.try_propose(waiter, put)):
             self.write_for(waiter, put, alone=alone)
 
     def write_for(self, waiter: Waiter, operation: AnyOperation, *, alone: bool) -> None:
@@ -215,7 +214,7 @@ class Store:
         self._connected().submit_for(waiter, operation, REQUEST_TIMEOUT_S, at_once=alone)
 
     def read(self, operation: ReadOperation, timeout_s: float = REQUEST_TIMEOUT_S) -> asyncio.Future[Any]:
-        """Have the leader answer a read."""
+        """Submit a linearizable read to the leader."""
         return self._connected().submit_read(operation, timeout_s, _LINEARIZABLE)
 
     def _read_for(self, waiter: Waiter, get: Get) -> None:
@@ -228,11 +227,11 @@ class Store:
         return self._connection
 
 
-# ---------------------------------------------------------------------------------------------------------- the way
+# ------------------------------------------------------------------------------------------------------------ transport
 
 
-class _Port:
-    """A client's port to the replicas, by the addresses at which they tell clients to find them."""
+class _GatewayPort:
+    """The client `Port` of a gateway. Endpoints are the members' advertised client addresses."""
 
     def __init__(self, engine: Engine, peers: Peers) -> None:
         self._engine = engine
@@ -240,7 +239,7 @@ class _Port:
 
     @property
     def endpoints(self) -> Sequence[str]:
-        """This replica first."""
+        """The members' endpoints, with this replica's first."""
         own = self._engine.config.replica
         members = sorted(self._engine.driver.configuration.members, key=lambda member: member.replica != own)
         return [self._name(member) for member in members]
@@ -248,109 +247,106 @@ class _Port:
     def _name(self, member: Member) -> str:
         return self._engine.address_of(member)[1] or f"replica {member.replica}"
 
-    async def attach(self, endpoint: str, hello: wire.Hello) -> _Inner | GrpcStream:
+    async def attach(self, endpoint: str, hello: wire.Hello) -> _LocalStream | GrpcStream:
         """Open a stream. Raises `StreamLost`."""
         members = self._engine.driver.configuration.members
         member = next((each for each in members if self._name(each) == endpoint), None)
         if member is None:
-            raise StreamLost(f"{endpoint}: no member listens there")
+            raise StreamLost(f"{endpoint}: no member has this address")
         if member.replica == self._engine.config.replica:
-            return _Inner(self._engine, hello)
+            return _LocalStream(self._engine, hello)
         if not self._peers.reaches(member.replica):
-            raise StreamLost(f"{endpoint}: it cannot be reached")
-        outer = _Outer(self._engine, self._peers, member.replica, endpoint)
-        outer.put(wire.ClientFrame(hello=hello))
-        return outer
+            raise StreamLost(f"{endpoint}: the replica is unreachable")
+        stream = _PeerStream(self._engine, self._peers, member.replica, endpoint)
+        stream.put(wire.ClientFrame(hello=hello))
+        return stream
 
     async def status(self, endpoint: str) -> wire.StatusReply:
-        """Nobody asks: the leader is followed."""
-        raise StreamLost(f"{endpoint}: not asked from within")
+        """Raise `StreamLost`: a gateway only follows the leader, and never requests a status."""
+        raise StreamLost(f"{endpoint}: a gateway cannot request a status")
 
     async def close(self) -> None:
-        """Nothing is held beyond the attachments."""
+        """Do nothing: the port holds no resources besides its streams."""
 
 
-class _Inner:
-    """An attachment to the sessions of this very replica."""
+class _LocalStream:
+    """An in-process client stream to this replica."""
 
     def __init__(self, engine: Engine, hello: wire.Hello) -> None:
         self._sessions = engine.sessions
-        self._attachment = engine.sessions.attach(on_wake=self._woken)
+        self._stream = engine.sessions.attach(on_wake=self._on_wake)
         self._listener: Listener | None = None
-        self._due = False
-        self._taking = False
-        """The listener is handing over a frame, or being handed one."""
+        self._delivery_scheduled = False
+        self._in_call = False
+        """A frame is being passed in either direction, so delivery must not re-enter the listener."""
         self._closed = False
         self.put(wire.ClientFrame(hello=hello))
 
     def listen(self, listener: Listener, /) -> None:
-        """Tell ``listener`` from here on."""
+        """Deliver frames to ``listener``."""
         self._listener = listener
-        self._woken()
+        self._on_wake()
 
     def put(self, frame: wire.ClientFrame, /) -> bool:
-        """Hand over a frame."""
-        taking, self._taking = self._taking, True
-        self._sessions.receive(self._attachment, frame)
-        self._taking = taking
+        """Pass a frame to the replica."""
+        taking, self._in_call = self._in_call, True
+        self._sessions.receive(self._stream, frame)
+        self._in_call = taking
         return True
 
-    def _woken(self) -> None:
-        if self._due or self._listener is None:
+    def _on_wake(self) -> None:
+        if self._delivery_scheduled or self._listener is None:
             return
-        if self._taking:
-            self._due = True
+        if self._in_call:
+            self._delivery_scheduled = True
             asyncio.get_running_loop().call_soon(self._deliver)
             return
         try:
             self._deliver()
-        except Exception:  # noqa: BLE001 - it is the replica that calls, and it must go on
-            _LOG.exception("a gateway failed on what its replica answered")
-            self._attachment.ended = self._due = True
-            asyncio.get_running_loop().call_soon(self._deliver)  # another attachment is made
+        except Exception:  # noqa: BLE001 - the caller is the main loop, which must keep running
+            _LOG.exception("the gateway failed to handle a response from its replica")
+            self._stream.ended = self._delivery_scheduled = True
+            asyncio.get_running_loop().call_soon(self._deliver)  # the session then reconnects
 
     def _deliver(self) -> None:
-        self._due = False
-        self._taking = True
+        self._delivery_scheduled = False
+        self._in_call = True
         try:
-            self._hand_over()
+            self._deliver_frames()
         finally:
-            self._taking = False
+            self._in_call = False
 
-    def _hand_over(self) -> None:
+    def _deliver_frames(self) -> None:
         listener = self._listener
         while listener is not None and not self._closed:
-            frame = self._attachment.take()
+            frame = self._stream.take()
             if frame is None:
                 break
             listener.received(frame)
-        if self._attachment.ended and listener is not None and not self._closed:
+        if self._stream.ended and listener is not None and not self._closed:
             self._listener = None
-            self._leave()
+            self._detach()
             listener.lost(StreamLost("the replica has ended the stream"))
 
-    def _leave(self) -> None:
+    def _detach(self) -> None:
         if not self._closed:
             self._closed = True
-            self._attachment.on_wake = None
-            self._sessions.detach(self._attachment)
+            self._stream.on_wake = None
+            self._sessions.detach(self._stream)
 
     async def send(self, frame: wire.ClientFrame, /) -> None:
-        """As `put`."""
         self.put(frame)
 
     async def receive(self) -> wire.ServerFrame:
-        """Frames go to the listener."""
-        raise StreamLost("this attachment works by plain calls")
+        raise StreamLost("an in-process stream delivers frames only to its listener")
 
     async def close(self) -> None:
-        """End the stream."""
         self._listener = None
-        self._leave()
+        self._detach()
 
 
-class _Outer(GrpcStream):
-    """An attachment to another replica, where it listens for its peers."""
+class _PeerStream(GrpcStream):
+    """A client stream to another replica's peer listener."""
 
     def __init__(self, engine: Engine, peers: Peers, peer: ReplicaId, endpoint: str) -> None:
         self._peers = peers
@@ -359,19 +355,18 @@ class _Outer(GrpcStream):
         super().__init__(peers.channel(peer, message_bytes_max=frames), endpoint, peers.introduction(), None)
 
     def listen(self, listener: Listener) -> None:
-        """Frames go to ``listener`` from here on."""
-        super().listen(_Narrowed(listener))
+        super().listen(_FrameLimitListener(listener))
 
     def put(self, frame: wire.ClientFrame) -> bool:
-        """Send a frame, unless a fault that was injected cuts the two replicas off from each other."""
+        """Send a frame, unless an injected fault has partitioned the two replicas."""
         if not self._peers.reaches(self._peer):
-            self._end(StreamLost(f"{self._endpoint}: it cannot be reached any more"))
+            self._end(StreamLost(f"{self._endpoint}: the replica is no longer reachable"))
             return False
         return super().put(frame)
 
 
-class _Narrowed:
-    """Tells a client what a listener for peers takes at once, which is less than one for clients does."""
+class _FrameLimitListener:
+    """Lowers the frame size limit in the welcome to that of the peer listener, which accepts smaller frames."""
 
     def __init__(self, listener: Listener) -> None:
         self._listener = listener
@@ -379,7 +374,6 @@ class _Narrowed:
         self.lost: Callable[[StreamLost], None] = listener.lost
 
     def received(self, frame: wire.ServerFrame, /) -> None:
-        """The next frame of the replica."""
         if frame.HasField("welcome"):
             limits = frame.welcome.limits
             limits.frame_bytes_max = min(limits.frame_bytes_max, FRAME_BYTES_MAX)

@@ -1,4 +1,4 @@
-"""etcd beside the gateway: seeded random requests, and what of two answers must be alike."""
+"""Helpers for differential tests against etcd: seeded random requests, response comparison, and etcd processes."""
 
 import asyncio
 import contextlib
@@ -27,7 +27,7 @@ READY_S = 20.0
 
 
 class RpcRequest(NamedTuple):
-    """One request."""
+    """A request, with its method path and response type."""
 
     path: str
     request: Any
@@ -35,7 +35,7 @@ class RpcRequest(NamedTuple):
 
 
 class Requests:
-    """Random requests, the same for the same seed and the same answers."""
+    """Generates random requests, deterministically for a seed and the responses so far."""
 
     def __init__(self, seed: int, *, large: bool = False) -> None:
         """``large``: with long keys and large values."""
@@ -44,7 +44,7 @@ class Requests:
         self._keys = KEYS + LONG_KEYS * large
         self._ends = ENDS + [*LONG_KEYS, b"b" * 5000] * large
         self.revision = 1
-        """As the last answer had it."""
+        """The revision of the last response."""
 
     def __iter__(self) -> Iterator[RpcRequest]:
         while True:
@@ -75,7 +75,7 @@ class Requests:
         return self._random.choice(self._ends) if self._maybe(0.5) else b""
 
     def _some_revision(self) -> int:
-        """Near the present one, mostly."""
+        """Return a revision, usually near the current one."""
         return self.revision + self._random.randint(-12, 2)
 
     def _single_put(self) -> pb.PutRequest:
@@ -112,10 +112,10 @@ class Requests:
                 setattr(request, bound, self._some_revision())
         return request
 
-    def _delete(self, *, alone: bool = True) -> pb.DeleteRangeRequest:
+    def _delete(self, *, top_level: bool = True) -> pb.DeleteRangeRequest:
         end = self._end() if self._maybe(0.5) else b""
-        if end == b"\x00" and not alone:
-            end = b""  # etcd overlooks that what is deleted to the end of all keys may not be put as well
+        if end == b"\x00" and not top_level:
+            end = b""  # etcd does not detect a put that overlaps an open-ended delete
         return pb.DeleteRangeRequest(key=self._key(), range_end=end, prev_kv=self._maybe(0.5))
 
     def _compare(self) -> pb.Compare:
@@ -152,7 +152,7 @@ class Requests:
             case "put":
                 return pb.RequestOp(request_put=self._put())
             case "delete":
-                return pb.RequestOp(request_delete_range=self._delete(alone=False))
+                return pb.RequestOp(request_delete_range=self._delete(top_level=False))
             case "txn":
                 return pb.RequestOp(request_txn=self._transaction(depth + 1))
             case _:
@@ -204,7 +204,7 @@ class SingleKeyRequests(Requests):
 
 
 def comparable(answer: Any) -> Any:
-    """An answer without what two clusters cannot have in common."""
+    """Return a response without the fields that differ between any two clusters."""
     if isinstance(answer, RpcError):
         return answer.status.name, answer.details()
     for header in _headers(answer):
@@ -225,23 +225,21 @@ def _headers(answer: Any) -> Iterator[pb.ResponseHeader]:
 
 
 async def call(channel: Channel, method: str, request: Any, answer: Any, **options: Any) -> Any:
-    """One call, its method as ``Service/Name``."""
+    """Make a unary call to ``Service/Name``."""
     package = {"Lock": "v3lockpb", "Election": "v3electionpb"}.get(method.partition("/")[0], "etcdserverpb")
     return answer.FromString(await channel.unary(f"/{package}.{method}", request.SerializeToString(), **options))
 
 
-async def ask(channel: Channel, asked: RpcRequest) -> Any:
-    """The answer, or the error."""
+async def try_call(channel: Channel, rpc: RpcRequest) -> Any:
+    """Return the response, or the error."""
     try:
-        return asked.answer.FromString(
-            await channel.unary(asked.path, asked.request.SerializeToString(), timeout_s=READY_S)
-        )
+        return rpc.answer.FromString(await channel.unary(rpc.path, rpc.request.SerializeToString(), timeout_s=READY_S))
     except RpcError as error:
         return error
 
 
 class Difference(NamedTuple):
-    """Where two answers parted."""
+    """A request to which the responses differ."""
 
     number: int
     request: Any
@@ -254,28 +252,28 @@ class Difference(NamedTuple):
         return "\n".join(line if len(line) < 200 else f"{line[:120]}... ({len(line)})" for line in text.splitlines())
 
 
-async def difference(
+async def first_difference(
     theirs: str, ours: list[str], seed: int, count: int, *, large: bool = False, kind: type[Requests] = Requests
 ) -> Difference | None:
-    """Ask both so many times, one request after the other, ours at any of its replicas; where do they part?
+    """Send the same requests to etcd and to any of Synod's replicas, one at a time. Return the first difference.
 
-    Both begin with no keys.
+    Both stores must start empty.
     """
     requests = kind(seed, large=large)
     latest = RpcRequest("/etcdserverpb.KV/Range", pb.RangeRequest(key=b"a"), pb.RangeResponse)
     channel = Channel(theirs, keepalive_s=None, message_bytes_max=RESPONSE_BYTES_MAX)
     others = [Channel(address, message_bytes_max=RESPONSE_BYTES_MAX) for address in ours]
     try:
-        for number, asked in zip(range(count), requests, strict=False):
+        for number, rpc in zip(range(count), requests, strict=False):
             other = others[number % len(others)]
-            if not isinstance(asked.request, pb.PutRequest) and "serializable" in str(asked.request):
-                await ask(other, latest)  # what may be stale is not compared
-            expected, actual = await asyncio.gather(ask(channel, asked), ask(other, asked))
+            if not isinstance(rpc.request, pb.PutRequest) and "serializable" in str(rpc.request):
+                await try_call(other, latest)  # catch up first: a stale read cannot be compared
+            expected, actual = await asyncio.gather(try_call(channel, rpc), try_call(other, rpc))
             if not isinstance(expected, RpcError):
                 requests.revision = expected.header.revision
             expected, actual = comparable(expected), comparable(actual)
             if expected != actual:
-                return Difference(number, asked.request, expected, actual)
+                return Difference(number, rpc.request, expected, actual)
     finally:
         for each in (channel, *others):
             await each.close()
@@ -283,7 +281,7 @@ async def difference(
 
 
 class StreamClient:
-    """A stream of watches, as its client sees it."""
+    """The client side of a streaming call, by default `Watch`."""
 
     def __init__(
         self, channel: Channel, path: str = "/etcdserverpb.Watch/Watch", answer: Any = pb.WatchResponse, **options: Any
@@ -293,15 +291,15 @@ class StreamClient:
         self._call = channel.open(path, self, **options)
 
     def ask(self, **request: Any) -> None:
-        """Create a watch, cancel one, or ask how far they are."""
+        """Send a watch request: create, cancel or progress."""
         self.send(pb.WatchRequest(**request))
 
     def send(self, request: Any) -> None:
-        """The same with the whole message."""
+        """Send a complete request message."""
         self._call.send(request.SerializeToString())
 
     async def next(self) -> Any:
-        """The next answer, or the status by which the stream ended."""
+        """Return the next response, or the status with which the stream ended."""
         async with asyncio.timeout(READY_S):
             return await self.responses.get()
 
@@ -323,7 +321,7 @@ INTERVALS = [
     (b"a/2", b"b\x00"),
     (b"b", b"a"),
 ]
-"""Each has the key that is written last, or is empty."""
+"""Each interval contains the key that is written last, or is empty."""
 
 LAST = pb.PutRequest(key=b"b", value=b"the last")
 
@@ -342,22 +340,22 @@ def watches(seed: int, revision: int, count: int = 12) -> list[pb.WatchCreateReq
     return made
 
 
-async def collect_watch_events(address: str, asked: list[pb.WatchCreateRequest]) -> dict[int, list[Any]]:
-    """What each of the watches is told until it has heard of `LAST`, or ends; -1: what is said of those refused."""
-    told: dict[int, list[Any]] = {}
+async def collect_watch_events(address: str, creates: list[pb.WatchCreateRequest]) -> dict[int, list[Any]]:
+    """Return what each watch receives until it sees `LAST` or ends. Rejected watches are under id -1."""
+    received: dict[int, list[Any]] = {}
     async with Channel(address, keepalive_s=None, message_bytes_max=RESPONSE_BYTES_MAX) as channel:
         watching = StreamClient(channel)
-        for create in asked:
+        for create in creates:
             watching.ask(create_request=create)
-        waiting = len(asked)
+        waiting = len(creates)
         while waiting:
             response = await watching.next()
-            about = told.setdefault(response.watch_id, [])
+            entries = received.setdefault(response.watch_id, [])
             if response.created or response.canceled:
-                about.append((response.created, response.canceled, response.compact_revision, response.cancel_reason))
-            about += response.events
+                entries.append((response.created, response.canceled, response.compact_revision, response.cancel_reason))
+            entries += response.events
             waiting -= response.canceled or any(event.kv.value == LAST.value for event in response.events)
-    return told
+    return received
 
 
 async def compact_and_watch(address: str, seed: int) -> dict[int, list[Any]]:
@@ -372,23 +370,23 @@ async def compact_and_watch(address: str, seed: int) -> dict[int, list[Any]]:
         revision = done[seed % len(steps)].header.revision
         await call(channel, "KV/Put", LAST, pb.PutResponse)
         await call(channel, "KV/Compact", pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse)
-    asked = watches(seed, 0)
-    for create in asked:
+    creates = watches(seed, 0)
+    for create in creates:
         create.start_revision = revision + create.watch_id % 3 - 1
-    asked.append(pb.WatchCreateRequest(watch_id=99, key=b"\x00", range_end=b"\x00", start_revision=revision))
-    return await collect_watch_events(address, asked)
+    creates.append(pb.WatchCreateRequest(watch_id=99, key=b"\x00", range_end=b"\x00", start_revision=revision))
+    return await collect_watch_events(address, creates)
 
 
 @contextlib.asynccontextmanager
-async def running_etcd(folder: Path) -> AsyncIterator[str]:
-    """An etcd of its own, where it is installed; its address."""
-    async with etcd_cluster(folder, 1) as (address,):
+async def running_etcd(directory: Path) -> AsyncIterator[str]:
+    """Run a single-member etcd, which must be installed, and yield its address."""
+    async with etcd_cluster(directory, 1) as (address,):
         yield address
 
 
 @contextlib.asynccontextmanager
-async def etcd_cluster(folder: Path, count: int) -> AsyncIterator[dict[str, int]]:
-    """An etcd cluster that answers. Yields the process id of each member by its client address."""
+async def etcd_cluster(directory: Path, count: int) -> AsyncIterator[dict[str, int]]:
+    """Start an etcd cluster and wait for it. Yields the process id of each member by its client address."""
     program = shutil.which("etcd")
     assert program is not None
     addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * count)]
@@ -397,9 +395,9 @@ async def etcd_cluster(folder: Path, count: int) -> AsyncIterator[dict[str, int]
     processes = {}
     try:
         for client, (name, peer) in zip(addresses, peers.items(), strict=False):
-            with (folder / f"{name}.log").open("wb") as log:
+            with (directory / f"{name}.log").open("wb") as log:
                 processes[client] = await asyncio.create_subprocess_exec(
-                    *(program, "--name", name, "--data-dir", str(folder / name)),
+                    *(program, "--name", name, "--data-dir", str(directory / name)),
                     *("--listen-client-urls", f"http://{client}", "--advertise-client-urls", f"http://{client}"),
                     *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
                     *("--initial-cluster", initial, "--logger", "zap", "--log-level", "error"),
@@ -407,7 +405,7 @@ async def etcd_cluster(folder: Path, count: int) -> AsyncIterator[dict[str, int]
                     stderr=log,
                 )
         for client in processes:
-            await until(partial(_answers, client))
+            await until(partial(_is_serving, client))
         yield {client: process.pid for client, process in processes.items()}
     finally:
         for process in processes.values():
@@ -415,14 +413,14 @@ async def etcd_cluster(folder: Path, count: int) -> AsyncIterator[dict[str, int]
             await process.wait()
 
 
-async def _answers(address: str) -> bool:
+async def _is_serving(address: str) -> bool:
     async with Channel(address, keepalive_s=None) as channel:
-        asked = RpcRequest("/etcdserverpb.Maintenance/Status", pb.StatusRequest(), pb.StatusResponse)
-        return not isinstance(await ask(channel, asked), RpcError)
+        rpc = RpcRequest("/etcdserverpb.Maintenance/Status", pb.StatusRequest(), pb.StatusResponse)
+        return not isinstance(await try_call(channel, rpc), RpcError)
 
 
 async def until(condition: Callable[[], Awaitable[bool]]) -> None:
-    """Return once it holds."""
+    """Poll until the condition holds."""
     async with asyncio.timeout(READY_S):
-        while not await condition():  # noqa: ASYNC110 - it is found out by asking
+        while not await condition():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.02)

@@ -67,7 +67,7 @@ class ControlPlane:
         self.directory = directory
         self.kubeconfig = directory / "kubeconfig"
         self.processes: dict[str, asyncio.subprocess.Process] = {}
-        """What runs, by name. Each logs to ``NAME.log`` in the directory."""
+        """The running processes, by name. Each logs to ``NAME.log`` in the directory."""
         self._etcd_tls = etcd_tls
         self._flags = flags
         (self._port,) = free_ports(1)
@@ -162,7 +162,7 @@ class ControlPlane:
             return False
 
     def log(self, name: str = "apiserver") -> str:
-        """All that a process has logged, over all its starts."""
+        """Return a process's log, across restarts."""
         return (self.directory / f"{name}.log").read_text(errors="replace")
 
     def storage_errors(self) -> list[str]:
@@ -211,7 +211,7 @@ async def _events(response: httpx.Response) -> AsyncIterator[Any]:
 async def control_plane(
     directory: Path, endpoints: Sequence[str], *, controller_manager: bool = True, **options: Any
 ) -> AsyncIterator[ControlPlane]:
-    """A control plane that is ready, and gone at the end. ``options`` are those of `ControlPlane`."""
+    """Start a control plane, and stop it on exit. ``options`` are those of `ControlPlane`."""
     kube = ControlPlane(directory, **options)
     try:
         await kube.start(endpoints)

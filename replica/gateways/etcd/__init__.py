@@ -1,5 +1,5 @@
-"""etcd's v3 interface, served on the store: its clients work unchanged, on any protocol with one order.
+"""The etcd v3 API gateway: unmodified etcd clients work on any protocol with a total order.
 
-`gateway` adds the services to the listener of a replica's clients. README.md says which calls there are, how they
-differ from etcd's, and how to point clients at them.
+`gateway` registers the services on a replica's client listener. `docs/how-to/etcd.md` lists the differences from etcd
+and shows how to connect clients.
 """

@@ -1,6 +1,6 @@
-"""Refusals of etcd's calls that change members, users and roles. Each names the ``synod`` command that does the job.
+"""Errors for etcd's unsupported member, user and role changes. Each names the equivalent `synod` command.
 
-What the request says goes into the command quoted for a shell. Words in capitals are for the operator to fill in.
+Values from the request are shell-quoted. Words in capitals are placeholders for the operator.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from replica.rpc import RpcError, Status
 from replica.wire.etcd import auth_pb2
 from replica.wire.etcd import rpc_pb2 as pb
 
-__all__ = ["refuse_auth_change", "refuse_member_change"]
+__all__ = ["auth_change_error", "member_change_error"]
 
 _ROLES: Final = {"root": "admin", **{role.name.lower(): role.name.lower() for role in Role}}
 
 
-def refuse_member_change(request: Any, endpoints: Sequence[str]) -> RpcError:
-    """The refusal of a member change in the cluster with these client addresses."""
+def member_change_error(request: Any, endpoints: Sequence[str]) -> RpcError:
+    """Return the error for a member change. ``endpoints`` are the cluster's client addresses."""
     where = _option("endpoints", ",".join(endpoints) or "HOST:PORT")
     if isinstance(request, pb.MemberPromoteRequest):
-        return _refusal(
+        return _unsupported(
             f"a new replica votes once it has caught up, without promotion: see `synod member list {where}`"
         )
     if isinstance(request, pb.MemberRemoveRequest):
-        return _refusal(f"to remove this member, run `synod member remove {request.ID} {where}`")
+        return _unsupported(f"to remove this member, run `synod member remove {request.ID} {where}`")
     adding = isinstance(request, pb.MemberAddRequest)
     command = "synod member add" if adding else f"synod member replace {request.ID}"
-    return _refusal(
+    return _unsupported(
         f"to {'add a member' if adding else 'move a member to another address'}, start the new replica with "
         f"`synod serve --join` and run `{command} {where} {'--id' if adding else '--with'} NEW_ID "
         f"{_option('peer', _address(request.peerURLs))} --client HOST:PORT`, or only `{command}` for a cluster that "
@@ -40,22 +40,22 @@ def refuse_member_change(request: Any, endpoints: Sequence[str]) -> RpcError:
     )
 
 
-def refuse_auth_change(request: Any, tokens_file: str) -> RpcError:
-    """The refusal of a change of users or roles. ``tokens_file`` is empty where the replica asks for no tokens."""
+def auth_change_error(request: Any, tokens_file: str) -> RpcError:
+    """Return the error for a user or role change. ``tokens_file`` is empty if tokens are disabled."""
     token = f"synod token {shlex.quote(tokens_file or 'tokens.toml')}"
     if isinstance(request, pb.AuthDisableRequest):
-        return _refusal("to stop asking for tokens, restart each replica with `synod serve --set security.tokens=`")
+        return _unsupported("to disable authentication, restart each replica with `synod serve --set security.tokens=`")
     if isinstance(request, pb.AuthEnableRequest) and tokens_file:
-        return _refusal("authentication is enabled already, by the setting security.tokens")
+        return _unsupported("authentication is enabled already, by the setting security.tokens")
     purpose, options = _token_change(request)
     afterwards = "copy the file to the other replicas"
     if not tokens_file:
         afterwards = "restart each replica with `synod serve --set security.tokens=tokens.toml`"
-    return _refusal(f"{purpose}, run `{token} {options}`, then {afterwards}")
+    return _unsupported(f"{purpose}, run `{token} {options}`, then {afterwards}")
 
 
 def _token_change(request: Any) -> tuple[str, str]:
-    """What a request is meant to achieve, and the options of ``synod token`` that achieve it."""
+    """Return the purpose of a request, and the equivalent options of `synod token`."""
     fixed = "the roles are read, write and admin, and key prefixes belong to a token"
     match request:
         case pb.AuthEnableRequest():
@@ -91,5 +91,5 @@ def _option(name: str, value: str) -> str:
     return f"--{name}={shlex.quote(value)}"
 
 
-def _refusal(text: str) -> RpcError:
+def _unsupported(text: str) -> RpcError:
     return RpcError(Status.UNIMPLEMENTED, printable(f"synod: nothing was changed; {text}"))

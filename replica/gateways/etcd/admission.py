@@ -1,6 +1,7 @@
-"""Who is let in: to a call once, to a stream for as long as the token holds that came with it.
+"""Admission control for etcd calls: authentication, write rate limits and stream limits.
 
-A stream counts among those of its client, as one of the store's own clients does.
+A unary call is checked once. A stream ends when its token expires or is revoked, and counts toward its client's stream
+limit like a Synod client stream.
 """
 
 from __future__ import annotations
@@ -22,89 +23,89 @@ from .services import Caller, Method, retrieve_exception
 __all__ = ["AdmissionController"]
 
 REQUIRE_LEADER: Final = ("hasleader", "true")
-"""The metadata by which a client asks to be refused at once where no leader is known, so that it can try elsewhere."""
+"""Metadata with which a client asks to fail fast if there is no leader, so that it can try another replica."""
 
-LOOK_S: Final = 1.0
-"""How often the token of a stream is looked at that says nothing."""
+TOKEN_CHECK_INTERVAL_S: Final = 1.0
+"""How often the token of an idle stream is revalidated."""
 
-PAUSE_S: Final = 0.05
-"""Between two looks whether a client may write again."""
+RATE_LIMIT_POLL_S: Final = 0.05
+"""How often a throttled stream rechecks its rate limit."""
 
 
 class AdmissionController:
-    """Judges who calls one replica."""
+    """Admits or rejects the calls to one replica."""
 
     def __init__(self, store: Store, access: AuthService) -> None:
         self._store = store
         self._access = access
 
     def admit(self, method: Method, caller: Caller) -> Grant | None:
-        """What the caller of a method may do; None: everything. Raises `RpcError` or `SynodError`."""
+        """Return the caller's grant (None: unrestricted). Raises `RpcError` or `SynodError`."""
         self._store.check()
         if self._store.engine.availability.message(Condition.ISOLATED) and REQUIRE_LEADER in caller.metadata:
             raise errors.NO_LEADER.error()
         grant = None if method.open else self._access.admit(caller.metadata)
-        if method.writes and not self._has_room(caller, grant):
+        if method.writes and not self._allow_write(caller, grant):
             raise errors.TOO_MANY_REQUESTS.error()
         return grant
 
-    def _has_room(self, caller: Caller, grant: Grant | None) -> bool:
-        """May the caller write once more now?"""
+    def _allow_write(self, caller: Caller, grant: Grant | None) -> bool:
+        """Charge one write to the caller's rate limit. Return False if the limit is reached."""
         callers = self._store.engine.sessions.callers
         return callers is None or not callers.rate or callers.allow_unary_write(caller.auth, caller.peer, grant)
 
-    async def _held_back(self, requests: AsyncIterator[Any], caller: Caller, grant: Grant | None) -> AsyncIterator[Any]:
-        """The requests of a stream, each when its caller may write once more."""
+    async def _throttle(self, requests: AsyncIterator[Any], caller: Caller, grant: Grant | None) -> AsyncIterator[Any]:
+        """Yield a stream's requests no faster than the caller's write rate limit."""
         async for request in requests:
-            while not self._has_room(caller, grant):  # noqa: ASYNC110 - it is time that makes room
-                await asyncio.sleep(PAUSE_S)
+            while not self._allow_write(caller, grant):  # noqa: ASYNC110 - the limit refills over time
+                await asyncio.sleep(RATE_LIMIT_POLL_S)
             yield request
 
-    async def answers(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
-        """The answers of a method with many. Raises `RpcError`, and nothing of the store's own."""
+    async def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
+        """Admit a streaming call and yield its responses. Converts `SynodError` to `RpcError`."""
         assert method.stream is not None
         callers = self._store.engine.sessions.callers
         streams_max = self._store.engine.config.limits.client_streams_max
-        known = None
+        client = None
         try:
             grant = self.admit(method, caller)
             if callers is not None:
-                known = callers.enter(caller.auth, caller.peer, grant)
-                if known.streams > streams_max:
-                    problem = f"synod: {known.name} has {streams_max} streams to this replica already"
+                client = callers.enter(caller.auth, caller.peer, grant)
+                if client.streams > streams_max:
+                    problem = f"synod: {client.name} has {streams_max} streams to this replica already"
                     raise RpcError(Status.RESOURCE_EXHAUSTED, problem)
             if method.writes and method.takes_stream:
-                request = self._held_back(request, caller, grant)
-            answers = method.stream(request, grant)
+                request = self._throttle(request, caller, grant)
+            responses = method.stream(request, grant)
             try:
-                async for message in answers if grant is None else self._while_it_holds(grant, answers):
+                async for message in responses if grant is None else self._while_authorized(grant, responses):
                     yield message
             finally:
-                await answers.aclose()  # type: ignore[attr-defined]  # it is a generator
+                await responses.aclose()  # type: ignore[attr-defined]  # it is a generator
         except SynodError as error:
             raise errors.to_rpc_error(error) from None
         finally:
-            if callers is not None and known is not None:
-                callers.leave(known)
+            if callers is not None and client is not None:
+                callers.leave(client)
 
-    async def _while_it_holds(self, grant: Grant, answers: AsyncIterator[Any]) -> AsyncIterator[Any]:
-        """The same answers until the token was withdrawn or has expired. Raises `RpcError` then."""
+    async def _while_authorized(self, grant: Grant, responses: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        """Yield the responses. Raises `RpcError` once the token expires or is revoked."""
         while True:
-            coming = asyncio.ensure_future(_next(answers))
-            coming.add_done_callback(retrieve_exception)
+            pending = asyncio.ensure_future(_next(responses))
+            pending.add_done_callback(retrieve_exception)
             try:
-                while not coming.done():
-                    await asyncio.wait([coming], timeout=LOOK_S)
+                while not pending.done():
+                    await asyncio.wait([pending], timeout=TOKEN_CHECK_INTERVAL_S)
                     self._access.check(grant)
             finally:
-                if not coming.done():
-                    coming.cancel()
-                    await asyncio.wait([coming])
-            message = coming.result()
+                if not pending.done():
+                    pending.cancel()
+                    await asyncio.wait([pending])
+            message = pending.result()
             if message is None:
                 return
             yield message
 
 
-async def _next(answers: AsyncIterator[Any]) -> Any:
-    return await anext(answers, None)
+async def _next(responses: AsyncIterator[Any]) -> Any:
+    return await anext(responses, None)

@@ -1,8 +1,8 @@
-"""Alarms. A replica that is short of space knows it, and goes on by itself once there is room.
+"""etcd's `NOSPACE` alarm: listing, raising and disarming it.
 
-An operator may raise ``NOSPACE`` as well. Until it is disarmed, `KV` takes no put and `Lease` grants none. For whom it
-is raised stands in one key of the system. No client may write those, so the request is handed to the leader's gateway,
-where that listens for its peers.
+A replica detects low disk space itself, and resumes when space is free. An operator can also raise the alarm manually,
+which rejects puts and lease grants until it is disarmed. Manual alarms are stored in one system key. Clients cannot
+write system keys, so the request is forwarded to the gateway on the leader's peer listener.
 """
 
 from __future__ import annotations
@@ -31,38 +31,38 @@ from .services import Method, add_peer_method
 __all__ = ["Alarms"]
 
 KEY: Final = kv.SYSTEM_PREFIX + b"etcd/nospace"
-"""Holds the ids of members as a list in MessagePack; 0 stands for all."""
+"""Holds the member ids with an alarm, as a MessagePack list. 0 means all members."""
 
-FRESH_S: Final = 0.1
-"""So long an alarm that was raised or disarmed at another replica may go unnoticed here, once it is applied."""
+CACHE_S: Final = 0.1
+"""How long the alarm state is cached, and so how late a change made at another replica may be noticed."""
 
 
 class Alarms:
-    """The alarms of the cluster, as one replica knows them."""
+    """The cluster's alarms, as seen by one replica."""
 
     def __init__(self, store: Store, headers: Headers, peers: Peers) -> None:
         self._store = store
         self._headers = headers
         self._peers = peers
         self._raised = False
-        self._fresh_until = 0.0
+        self._cached_until = 0.0
 
     def check_space(self) -> None:
-        """Raises `RpcError` while nothing may be added."""
-        if monotonic() >= self._fresh_until:
+        """Raise `RpcError` while a manual alarm is active."""
+        if monotonic() >= self._cached_until:
             self._read()
         if self._raised:
             raise errors.NO_SPACE.error()
 
     def raised(self) -> bool:
-        """Return True if ``NOSPACE`` was raised by hand for any member, or this replica is short of space."""
+        """Return True if a manual alarm is active for any member, or this replica is low on disk space."""
         return bool(self._read()[0] or self._store.engine.availability.nearly_full())
 
     def _read(self) -> tuple[set[int], int]:
-        """For whom an alarm is raised, and the revision since which that is so."""
+        """Return the members with an alarm and the revision of the alarm key, and refresh the cache."""
         item = self._store.history.latest(KEY)
         members = set() if item is None else msgspec.msgpack.decode(item.value, type=set[int])
-        self._raised, self._fresh_until = bool(members), monotonic() + FRESH_S
+        self._raised, self._cached_until = bool(members), monotonic() + CACHE_S
         return members, 0 if item is None else item.mod_revision
 
     async def alarm(self, request: pb.AlarmRequest, grant: Grant | None) -> pb.AlarmResponse:
@@ -71,22 +71,24 @@ class Alarms:
         require_role(grant, Role.READ if request.action == request.GET else Role.ADMIN, "alarms")
         if request.action == request.ACTIVATE:
             if request.alarm != pb.NOSPACE:
-                raise RpcError(Status.UNIMPLEMENTED, "synod: only NOSPACE is raised by hand; nothing was changed")
+                raise RpcError(Status.UNIMPLEMENTED, "synod: only NOSPACE can be raised manually; nothing was changed")
             if request.memberID and self._store.configuration.member(request.memberID) is None:
                 raise errors.MEMBER_NOT_FOUND.error()
         await self._store.read_barrier()
         if request.action == request.GET and request.alarm in {pb.NONE, pb.NOSPACE}:
-            return self._answer(
+            return self._response(
                 self._read()[0] | ({engine.config.replica} if engine.availability.nearly_full() else set())
             )
         if request.action not in {request.ACTIVATE, request.DEACTIVATE} or request.alarm != pb.NOSPACE:
-            return self._answer(set())
-        changed = await (self._change(request, None) if engine.driver.status().accepting else self._hand_on(request))
+            return self._response(set())
+        changed = await (
+            self._change(request, None) if engine.driver.status().accepting else self._forward_to_leader(request)
+        )
         await self._store.try_read_barrier()
         self._read()
-        return self._answer({each.memberID for each in changed.alarms})
+        return self._response({each.memberID for each in changed.alarms})
 
-    async def _hand_on(self, request: pb.AlarmRequest) -> pb.AlarmResponse:
+    async def _forward_to_leader(self, request: pb.AlarmRequest) -> pb.AlarmResponse:
         leader, _ = self._store.engine.leader()
         if not self._peers.reaches(leader):
             raise errors.NO_LEADER.error()
@@ -100,17 +102,17 @@ class Alarms:
         return pb.AlarmResponse.FromString(answer)
 
     async def _change(self, request: pb.AlarmRequest, _grant: Grant | None) -> pb.AlarmResponse:
-        """Raise or disarm one, at a replica that may propose."""
-        meant, raising = {request.memberID}, request.action == request.ACTIVATE
+        """Raise or disarm an alarm. This replica must be accepting proposals."""
+        requested, raising = {request.memberID}, request.action == request.ACTIVATE
         await self._store.read_barrier()
         while True:
             members, revision = self._read()
-            wanted = members | meant if raising else members - meant
+            wanted = members | requested if raising else members - requested
             if wanted == members or await self._write(wanted, revision):
-                return self._answer(meant if raising else meant & members)
+                return self._response(requested if raising else requested & members)
 
     async def _write(self, members: set[int], revision: int) -> bool:
-        """False if somebody else has written since ``revision``."""
+        """Write the alarm key. Return False if it has changed since ``revision``."""
         put = kv.Put(KEY, msgspec.msgpack.encode(sorted(members)), if_revision=revision)
         done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._store.engine.propose_detached(encode_operations([put]), 1, done.set_result, system=True)
@@ -119,17 +121,17 @@ class Alarms:
             raise errors.TIMED_OUT.error()
         return isinstance(decode_results(done.result(), 1)[0], kv.Written)
 
-    def _answer(self, members: set[int]) -> pb.AlarmResponse:
+    def _response(self, members: set[int]) -> pb.AlarmResponse:
         alarms = [pb.AlarmMember(memberID=each, alarm=pb.NOSPACE) for each in sorted(members)]
         return pb.AlarmResponse(header=self._headers.now(), alarms=alarms)
 
     def methods(self) -> list[Method]:
-        """What clients call."""
+        """Return the methods served to clients."""
         return [
             Method(service=SERVICE, name="Alarm", request=pb.AlarmRequest, answer=self.alarm, json="/maintenance/alarm")
         ]
 
-    def serve_peers(self, server: Server, vouch: Callable[[Call], None]) -> None:
-        """Take what other replicas hand on; ``vouch`` raises `RpcError` for whoever is none."""
+    def serve_peers(self, server: Server, authorize: Callable[[Call], None]) -> None:
+        """Serve alarm requests forwarded by peers. ``authorize`` raises `RpcError` for any other caller."""
         method = Method(service=SERVICE, name="Alarm", request=pb.AlarmRequest, answer=self._change)
-        add_peer_method(server, method, vouch)
+        add_peer_method(server, method, authorize)

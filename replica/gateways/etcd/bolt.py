@@ -107,8 +107,8 @@ class Writer:
         self._file.seek(0)
         for number in (0, 1):
             meta = _META.pack(MAGIC, VERSION, PAGE_BYTES, 0, root, 0, 2, self._next, number)
-            page_of_meta = _PAGE.pack(number, META, 0, 0) + meta + _SUM.pack(_checksum(meta))
-            self._file.write(page_of_meta.ljust(PAGE_BYTES, b"\0"))
+            meta_page = _PAGE.pack(number, META, 0, 0) + meta + _SUM.pack(_checksum(meta))
+            self._file.write(meta_page.ljust(PAGE_BYTES, b"\0"))
         self._file.write(_PAGE.pack(2, FREE, 0, 0).ljust(PAGE_BYTES, b"\0"))
         return self._next * PAGE_BYTES
 
@@ -127,7 +127,7 @@ class _Level:
     def __init__(self) -> None:
         self.children: list[tuple[bytes, int]] = []
         self.size = _PAGE.size
-        """Of a branch page that holds all but the last `CHILDREN_MIN` - 1 of them."""
+        """The size of a branch page that holds all but the last `CHILDREN_MIN` - 1 children."""
 
 
 class _TreeBuilder:
@@ -163,13 +163,13 @@ class _TreeBuilder:
 
     def _write_leaf(self) -> None:
         items = self._items
-        heads, data = bytearray(), bytearray()
+        headers, data = bytearray(), bytearray()
         for index, (key, value) in enumerate(items):
             position = _LEAF_ITEM.size * (len(items) - index) + len(data)
-            heads += _LEAF_ITEM.pack(self._flags, position, len(key), len(value))
+            headers += _LEAF_ITEM.pack(self._flags, position, len(key), len(value))
             data += key + value
         self._items, self._size = [], _PAGE.size
-        self._add_child(0, items[0][0] if items else b"", self._write_page(LEAF, len(items), bytes(heads + data)))
+        self._add_child(0, items[0][0] if items else b"", self._write_page(LEAF, len(items), bytes(headers + data)))
 
     def _add_child(self, height: int, key: bytes, page: int) -> None:
         """Queue a child. A full branch is written only once enough children follow it to make another."""
@@ -187,12 +187,12 @@ class _TreeBuilder:
 
     def _write_branch(self, height: int, children: list[tuple[bytes, int]]) -> None:
         assert len(children) >= CHILDREN_MIN
-        heads, data = bytearray(), bytearray()
+        headers, data = bytearray(), bytearray()
         for index, (key, page) in enumerate(children):
             position = _BRANCH_ITEM.size * (len(children) - index) + len(data)
-            heads += _BRANCH_ITEM.pack(position, len(key), page)
+            headers += _BRANCH_ITEM.pack(position, len(key), page)
             data += key
-        self._add_child(height + 1, children[0][0], self._write_page(BRANCH, len(children), bytes(heads + data)))
+        self._add_child(height + 1, children[0][0], self._write_page(BRANCH, len(children), bytes(headers + data)))
 
 
 # ------------------------------------------------------------------------------------------------------------- reading
@@ -236,15 +236,12 @@ class Reader:
         self.is_export = first[1:] == second[1:] and size // self._page_bytes == self._pages
         """True if the file has the shape of a copy made by bbolt: identical meta pages and no preallocated space."""
 
-    def close(self) -> None:
-        """Do nothing: the file belongs to the caller."""
-
     def _read(self, offset: int, size: int) -> bytes:
         self._file.seek(offset)
         return self._file.read(size)
 
     def _meta(self, offset: int) -> _Meta | None:
-        """The meta page at ``offset``; None if it is not valid."""
+        """Return the meta page at ``offset``, or None if it is not valid."""
         data = self._read(offset + _PAGE.size, _META.size + _SUM.size)
         if len(data) < _META.size + _SUM.size or _SUM.unpack_from(data, _META.size)[0] != _checksum(data[: _META.size]):
             return None
@@ -254,11 +251,11 @@ class Reader:
         return _Meta(transaction, page_bytes, root, pages)
 
     def buckets(self) -> list[bytes]:
-        """The names of the top-level buckets. Raises `CorruptFile`."""
+        """Return the names of the top-level buckets. Raises `CorruptFile`."""
         return [entry.key for entry in self._top_level(bytearray(self._pages))]
 
     def items(self, bucket: bytes) -> Iterator[Item]:
-        """The items of a bucket in key order; none if there is no such bucket. Raises `CorruptFile`."""
+        """Yield a bucket's items in key order, or nothing if it does not exist. Raises `CorruptFile`."""
         visited = bytearray(self._pages)
         for entry in self._top_level(visited):
             if entry.key == bucket:
@@ -288,7 +285,7 @@ class Reader:
         return iter(_leaf_entries(node, where))
 
     def _walk(self, root: int, visited: bytearray) -> Iterator[_Entry]:
-        """The entries of a tree in key order."""
+        """Yield the entries of a tree in key order."""
         stack: list[tuple[int, bytes | None, int]] = [(root, None, 1)]
         last = b""
         leaf_depth = 0
@@ -316,7 +313,7 @@ class Reader:
                 yield from entries
 
     def _node(self, page: int, visited: bytearray) -> tuple[int, bytes]:
-        """The type and bytes of the node that starts at ``page``, whose pages are marked as visited."""
+        """Return the type and bytes of the node that starts at ``page``, and mark its pages as visited."""
         if not 2 <= page < self._pages or visited[page]:
             raise CorruptFile(f"page {page} is referred to wrongly")
         node = self._read(page * self._page_bytes, self._page_bytes)
@@ -331,7 +328,7 @@ class Reader:
 
 
 def _headers(node: bytes, layout: Struct, where: str) -> tuple[list[tuple[int, ...]], int]:
-    """The item headers of a node, and the offset of its first key."""
+    """Return the item headers of a node, and the offset of its first key."""
     end = _PAGE.size + _PAGE.unpack_from(node)[2] * layout.size
     if end > len(node):
         raise CorruptFile(f"{where} counts more items than it can hold")

@@ -1,6 +1,4 @@
-"""etcd's service `ClusterService`: who the members are. They are changed by `synod member`, which does it without a
-gap.
-"""
+"""etcd's `Cluster` service: lists members. Membership changes are rejected in favour of `synod member`."""
 
 from __future__ import annotations
 
@@ -13,7 +11,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
 from .access import require_role
-from .administration import refuse_member_change
+from .administration import member_change_error
 from .headers import Headers
 from .services import Method
 
@@ -23,21 +21,21 @@ SERVICE: Final = "etcdserverpb.Cluster"
 
 
 class ClusterService:
-    """The members as etcd's clients see them: the id of a replica is that of the member."""
+    """The `Cluster` service. Member ids are replica ids."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
         self._store = store
         self._headers = headers
 
-    async def known(self, request: pb.MemberListRequest, grant: Grant | None) -> pb.MemberListResponse:
-        """All members."""
+    async def list_members(self, request: pb.MemberListRequest, grant: Grant | None) -> pb.MemberListResponse:
+        """List the members of the current configuration."""
         require_role(grant, Role.READ, "listing members")
         if request.linearizable:
             await self._store.read_barrier()
-        members = [self._told(member) for member in self._store.configuration.members]
+        members = [self._to_etcd_member(member) for member in self._store.configuration.members]
         return pb.MemberListResponse(header=self._headers.now(), members=members)
 
-    def _told(self, member: Member) -> pb.Member:
+    def _to_etcd_member(self, member: Member) -> pb.Member:
         engine = self._store.engine
         peer, client = engine.address_of(member)
         security = engine.config.security
@@ -48,25 +46,25 @@ class ClusterService:
             clientURLs=[_url(client, secured=bool(security.client.certificate))] if client else [],
         )
 
-    async def refuse(self, request: Any, grant: Grant | None) -> NoReturn:
-        """Refuse a change of members, and name the command that makes it."""
+    async def reject_change(self, request: Any, grant: Grant | None) -> NoReturn:
+        """Reject a membership change, and name the `synod` command that makes it."""
         require_role(grant, Role.ADMIN, "changing members")
         configuration = self._store.configuration
         if not isinstance(request, pb.MemberAddRequest) and configuration.member(request.ID) is None:
             raise errors.MEMBER_NOT_FOUND.error()
         addresses = (self._store.engine.address_of(member)[1] for member in configuration.members)
-        raise refuse_member_change(request, [each for each in addresses if each])
+        raise member_change_error(request, [each for each in addresses if each])
 
     def methods(self) -> list[Method]:
-        """The service."""
+        """Return the service's methods."""
         return [
             Method(service=SERVICE, name=name, request=request, answer=answer, json=f"/cluster/member/{path}")
             for name, request, answer, path in (
-                ("MemberList", pb.MemberListRequest, self.known, "list"),
-                ("MemberAdd", pb.MemberAddRequest, self.refuse, "add"),
-                ("MemberRemove", pb.MemberRemoveRequest, self.refuse, "remove"),
-                ("MemberUpdate", pb.MemberUpdateRequest, self.refuse, "update"),
-                ("MemberPromote", pb.MemberPromoteRequest, self.refuse, "promote"),
+                ("MemberList", pb.MemberListRequest, self.list_members, "list"),
+                ("MemberAdd", pb.MemberAddRequest, self.reject_change, "add"),
+                ("MemberRemove", pb.MemberRemoveRequest, self.reject_change, "remove"),
+                ("MemberUpdate", pb.MemberUpdateRequest, self.reject_change, "update"),
+                ("MemberPromote", pb.MemberPromoteRequest, self.reject_change, "promote"),
             )
         ]
 

@@ -39,7 +39,7 @@ _LEASE_ID: Final = Struct(">q")
 
 
 class Record(NamedTuple):
-    """One write. Of a deletion, ``item`` has only the key."""
+    """One write. For a deletion, ``item`` has only the key."""
 
     revision: int
     item: kv_pb2.KeyValue
@@ -47,12 +47,12 @@ class Record(NamedTuple):
 
 
 def encode_revision(revision: int, index: int = 0, *, tombstone: bool = False) -> bytes:
-    """The bbolt key of a write."""
+    """Return the bbolt key of a write."""
     return _REVISION.pack(revision, _SEPARATOR, index) + (_TOMBSTONE if tombstone else b"")
 
 
 def decode_revision(data: bytes) -> tuple[int, bool]:
-    """The revision in a bbolt key, and whether it marks a tombstone. Raises `CorruptFile`."""
+    """Return the revision in a bbolt key, and whether it marks a tombstone. Raises `CorruptFile`."""
     if len(data) >= _REVISION.size and (suffix := data[_REVISION.size :]) in {b"", _TOMBSTONE}:
         revision, separator, index = _REVISION.unpack_from(data)
         if separator == _SEPARATOR and revision >= 0 and index >= 0:
@@ -61,12 +61,12 @@ def decode_revision(data: bytes) -> tuple[int, bool]:
 
 
 def encode_lease_id(lease: int) -> bytes:
-    """The bbolt key of a lease."""
+    """Return the bbolt key of a lease."""
     return _LEASE_ID.pack(lease)
 
 
 def decode_value(data: bytes) -> kv_pb2.KeyValue:
-    """A value of the bucket ``key``. Raises `CorruptFile`."""
+    """Decode a value of the bucket ``key``. Raises `CorruptFile`."""
     try:
         return kv_pb2.KeyValue.FromString(data)
     except DecodeError:
@@ -74,7 +74,7 @@ def decode_value(data: bytes) -> kv_pb2.KeyValue:
 
 
 def records_of(reader: Reader) -> Iterator[Record]:
-    """Every write in a database, oldest first. Raises `CorruptFile` for one that contradicts its revision."""
+    """Yield every write in a database, oldest first. Raises `CorruptFile` for one that contradicts its revision."""
     compacted = compacted_revision(reader)
     for encoded, data in reader.items(KEYS):
         revision, deleted = decode_revision(encoded)
@@ -91,7 +91,7 @@ def records_of(reader: Reader) -> Iterator[Record]:
 
 
 def leases_of(reader: Reader) -> list[lease_pb2.Lease]:
-    """The leases in a database. Raises `CorruptFile`."""
+    """Return the leases in a database. Raises `CorruptFile`."""
     leases = []
     for key, data in reader.items(LEASES):
         try:
@@ -105,5 +105,5 @@ def leases_of(reader: Reader) -> list[lease_pb2.Lease]:
 
 
 def compacted_revision(reader: Reader) -> int:
-    """The revision of the last compaction, or 0. It may be above every record. Raises `CorruptFile`."""
+    """Return the revision of the last compaction, or 0. It may be above every record. Raises `CorruptFile`."""
     return max((decode_revision(value)[0] for key, value in reader.items(META) if key in COMPACTION_KEYS), default=0)

@@ -1,4 +1,4 @@
-"""etcd's service `Election`: one of those who campaign leads, until it resigns or its lease ends."""
+"""etcd's `Election` service: the oldest candidate leads until it resigns or its lease expires."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SERVICE: Final = "v3electionpb.Election"
 
 
 class ElectionService:
-    """Elections by name."""
+    """The `Election` service. Each election name has a wait queue."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
         self._store = store
@@ -32,14 +32,14 @@ class ElectionService:
         self._queues = WaitQueues(store, headers)
 
     async def campaign(self, request: pb.CampaignRequest, grant: Grant | None) -> pb.CampaignResponse:
-        """Return when the caller leads."""
-        place = await self._queues.join(request.name, request.lease, request.value, grant)
-        await self._queues.wait(request.name, place)
-        leader = pb.LeaderKey(name=request.name, key=place.key, rev=to_etcd_revision(place.created), lease=place.lease)
+        """Wait until the caller is elected."""
+        entry = await self._queues.join(request.name, request.lease, request.value, grant)
+        await self._queues.wait(request.name, entry)
+        leader = pb.LeaderKey(name=request.name, key=entry.key, rev=to_etcd_revision(entry.created), lease=entry.lease)
         return pb.CampaignResponse(header=self._headers.now(), leader=leader)
 
     async def proclaim(self, request: pb.ProclaimRequest, grant: Grant | None) -> pb.ProclaimResponse:
-        """A leader says something new."""
+        """Update the leader's value without a new election."""
         leader = _leader_of(request)
         done = await self._as_leader(leader, kv.Put(leader.key, request.value, max(0, leader.lease)), grant)
         if not done.succeeded:
@@ -47,12 +47,12 @@ class ElectionService:
         return pb.ProclaimResponse(header=self._headers.at(done.revision))
 
     async def resign(self, request: pb.ResignRequest, grant: Grant | None) -> pb.ResignResponse:
-        """A leader leaves; one that does not lead any more has left already."""
+        """Give up leadership. Does nothing if the caller no longer leads."""
         done = await self._as_leader(_leader_of(request), kv.Delete(request.leader.key), grant)
         return pb.ResignResponse(header=self._headers.at(done.revision))
 
     async def _as_leader(self, leader: pb.LeaderKey, operation: kv.Simple, grant: Grant | None) -> kv.Transacted:
-        """Do it if the key is still that of the same campaign."""
+        """Execute the operation if the leader key still belongs to the same campaign."""
         transaction = kv.Transaction(
             (kv.Compare(leader.key, "create", "=", from_etcd_revision(leader.rev)),), (operation,)
         )
@@ -61,8 +61,8 @@ class ElectionService:
         return done
 
     async def leader(self, request: pb.LeaderRequest, grant: Grant | None) -> pb.LeaderResponse:
-        """Who leads."""
-        self._check_reading(request, grant)
+        """Return the current leader's key."""
+        self._check_read_permission(request, grant)
         await self._store.read_barrier()
         found = await self._queues.first(request.name)
         if found is None:
@@ -70,30 +70,30 @@ class ElectionService:
         return pb.LeaderResponse(header=self._headers.now(), kv=to_etcd_kv(found))
 
     async def observe(self, request: pb.LeaderRequest, grant: Grant | None) -> AsyncIterator[pb.LeaderResponse]:
-        """What leaders say, beginning with the present one. Of what comes at once, the last may stand for all."""
-        self._check_reading(request, grant)
+        """Stream the leaders' values, starting with the current one. Rapid updates may be coalesced."""
+        self._check_read_permission(request, grant)
         await self._store.read_barrier()
-        told = 0
+        reported = 0
         prefix = request.name + b"/"
         while True:
             revision = self._store.history.revision
             changes = self._queues.changes(prefix, prefix_end(prefix), revision)
             try:
                 found = await self._queues.first(request.name)
-                if found is not None and found.mod_revision != told:
-                    told = found.mod_revision
+                if found is not None and found.mod_revision != reported:
+                    reported = found.mod_revision
                     yield pb.LeaderResponse(header=self._headers.now(), kv=to_etcd_kv(found))
                 async for _ in changes:
                     break
             finally:
                 await changes.aclose()  # type: ignore[attr-defined]  # it is a generator
 
-    def _check_reading(self, request: pb.LeaderRequest, grant: Grant | None) -> None:
+    def _check_read_permission(self, request: pb.LeaderRequest, grant: Grant | None) -> None:
         prefix = request.name + b"/"
         check_permissions(grant, [kv.Range(prefix, prefix_end(prefix))])
 
     def methods(self) -> list[Method]:
-        """The service."""
+        """Return the service's methods."""
         unary = [
             Method(
                 service=SERVICE,

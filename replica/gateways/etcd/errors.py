@@ -1,6 +1,6 @@
-"""What etcd's clients are told when something is refused: its own codes and texts, because clients match on them.
+"""etcd's gRPC error codes and texts, and the mapping from Synod's errors to them.
 
-Where Synod refuses what etcd would take, the text is ours and says why.
+Clients match on etcd's texts, so they must stay exact. Errors that etcd does not have begin with `synod:`.
 """
 
 from __future__ import annotations
@@ -14,56 +14,56 @@ __all__ = ["to_rpc_error"]
 
 
 class EtcdError(NamedTuple):
-    """One reason to refuse."""
+    """The status and text of one of etcd's errors."""
 
     status: Status
     text: str
 
     def error(self) -> RpcError:
-        """It, for one caller: where an error is raised, a traceback is added to it."""
+        """Return a new exception. Instances cannot be shared, because raising one attaches a traceback."""
         return RpcError(self.status, self.text)
 
 
-def _refuse(status: Status, text: str) -> EtcdError:
+def _etcd_error(status: Status, text: str) -> EtcdError:
     return EtcdError(status, f"etcdserver: {text}")
 
 
-# What is wrong with a request.
-EMPTY_KEY: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "key is not provided")
-KEY_NOT_FOUND: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "key not found")
-VALUE_PROVIDED: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "value is provided")
-LEASE_PROVIDED: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "lease is provided")
-TOO_MANY_OPERATIONS: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "too many operations in txn request")
-DUPLICATE_KEY: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "duplicate key given in txn request")
-TOO_LARGE: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "request is too large")
-COMPACTED: Final[EtcdError] = _refuse(Status.OUT_OF_RANGE, "mvcc: required revision has been compacted")
-FUTURE_REVISION: Final[EtcdError] = _refuse(Status.OUT_OF_RANGE, "mvcc: required revision is a future revision")
+# Invalid requests.
+EMPTY_KEY: Final = _etcd_error(Status.INVALID_ARGUMENT, "key is not provided")
+KEY_NOT_FOUND: Final = _etcd_error(Status.INVALID_ARGUMENT, "key not found")
+VALUE_PROVIDED: Final = _etcd_error(Status.INVALID_ARGUMENT, "value is provided")
+LEASE_PROVIDED: Final = _etcd_error(Status.INVALID_ARGUMENT, "lease is provided")
+TOO_MANY_OPERATIONS: Final = _etcd_error(Status.INVALID_ARGUMENT, "too many operations in txn request")
+DUPLICATE_KEY: Final = _etcd_error(Status.INVALID_ARGUMENT, "duplicate key given in txn request")
+TOO_LARGE: Final = _etcd_error(Status.INVALID_ARGUMENT, "request is too large")
+COMPACTED: Final = _etcd_error(Status.OUT_OF_RANGE, "mvcc: required revision has been compacted")
+FUTURE_REVISION: Final = _etcd_error(Status.OUT_OF_RANGE, "mvcc: required revision is a future revision")
 
 # Leases.
-LEASE_NOT_FOUND: Final[EtcdError] = _refuse(Status.NOT_FOUND, "requested lease not found")
-LEASE_EXISTS: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "lease already exists")
-LEASE_TTL_TOO_LARGE: Final[EtcdError] = _refuse(Status.OUT_OF_RANGE, "too large lease TTL")
+LEASE_NOT_FOUND: Final = _etcd_error(Status.NOT_FOUND, "requested lease not found")
+LEASE_EXISTS: Final = _etcd_error(Status.FAILED_PRECONDITION, "lease already exists")
+LEASE_TTL_TOO_LARGE: Final = _etcd_error(Status.OUT_OF_RANGE, "too large lease TTL")
 
 # Members.
-MEMBER_NOT_FOUND: Final[EtcdError] = _refuse(Status.NOT_FOUND, "member not found")
-NOT_LEADER: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "not leader")
-BAD_LEADER_TRANSFEREE: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "bad leader transferee")
+MEMBER_NOT_FOUND: Final = _etcd_error(Status.NOT_FOUND, "member not found")
+NOT_LEADER: Final = _etcd_error(Status.FAILED_PRECONDITION, "not leader")
+BAD_LEADER_TRANSFEREE: Final = _etcd_error(Status.FAILED_PRECONDITION, "bad leader transferee")
 
-# Who asks.
-AUTH_NOT_ENABLED: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "authentication is not enabled")
-AUTH_FAILED: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "authentication failed, invalid user ID or password")
-USER_EMPTY: Final[EtcdError] = _refuse(Status.INVALID_ARGUMENT, "user name is empty")
-USER_NOT_FOUND: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "user name not found")
-ROLE_NOT_FOUND: Final[EtcdError] = _refuse(Status.FAILED_PRECONDITION, "role name not found")
-PERMISSION_DENIED: Final[EtcdError] = _refuse(Status.PERMISSION_DENIED, "permission denied")
-INVALID_TOKEN: Final[EtcdError] = _refuse(Status.UNAUTHENTICATED, "invalid auth token")
+# Authentication.
+AUTH_NOT_ENABLED: Final = _etcd_error(Status.FAILED_PRECONDITION, "authentication is not enabled")
+AUTH_FAILED: Final = _etcd_error(Status.INVALID_ARGUMENT, "authentication failed, invalid user ID or password")
+USER_EMPTY: Final = _etcd_error(Status.INVALID_ARGUMENT, "user name is empty")
+USER_NOT_FOUND: Final = _etcd_error(Status.FAILED_PRECONDITION, "user name not found")
+ROLE_NOT_FOUND: Final = _etcd_error(Status.FAILED_PRECONDITION, "role name not found")
+PERMISSION_DENIED: Final = _etcd_error(Status.PERMISSION_DENIED, "permission denied")
+INVALID_TOKEN: Final = _etcd_error(Status.UNAUTHENTICATED, "invalid auth token")
 
-# The cluster.
-NO_LEADER: Final[EtcdError] = _refuse(Status.UNAVAILABLE, "no leader")
-STOPPED: Final[EtcdError] = _refuse(Status.UNAVAILABLE, "server stopped")
-TIMED_OUT: Final[EtcdError] = _refuse(Status.UNAVAILABLE, "request timed out, possibly due to previous leader failure")
-NO_SPACE: Final[EtcdError] = _refuse(Status.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
-TOO_MANY_REQUESTS: Final[EtcdError] = _refuse(Status.RESOURCE_EXHAUSTED, "too many requests")
+# Availability.
+NO_LEADER: Final = _etcd_error(Status.UNAVAILABLE, "no leader")
+STOPPED: Final = _etcd_error(Status.UNAVAILABLE, "server stopped")
+TIMED_OUT: Final = _etcd_error(Status.UNAVAILABLE, "request timed out, possibly due to previous leader failure")
+NO_SPACE: Final = _etcd_error(Status.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
+TOO_MANY_REQUESTS: Final = _etcd_error(Status.RESOURCE_EXHAUSTED, "too many requests")
 
 _BY_KIND: Final[tuple[tuple[type[client.SynodError], EtcdError], ...]] = (
     (client.Compacted, COMPACTED),
@@ -80,12 +80,12 @@ _BY_KIND: Final[tuple[tuple[type[client.SynodError], EtcdError], ...]] = (
 
 
 def to_rpc_error(error: client.SynodError) -> RpcError:
-    """What a client of etcd is told of an operation that failed."""
+    """Convert a Synod error to the error that an etcd client receives."""
     if isinstance(error, client.Importing):
         return RpcError(Status.UNAVAILABLE, f"synod: {error.reason}")
-    for kind, refusal in _BY_KIND:
+    for kind, etcd_error in _BY_KIND:
         if isinstance(error, kind):
-            return refusal.error()
+            return etcd_error.error()
     if isinstance(error, client.Unsupported):
         return RpcError(Status.UNIMPLEMENTED, f"synod: {error.reason}")
     if isinstance(error, client.InvalidArgument):

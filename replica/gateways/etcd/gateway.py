@@ -1,4 +1,4 @@
-"""Everything that clients of etcd may ask of one replica, put together."""
+"""The etcd gateway's entry point: assembles its gRPC services and HTTP routes for one replica."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ __all__ = ["Gateway"]
 
 
 class Gateway:
-    """Everything that clients of etcd may ask of one replica."""
+    """The etcd API of one replica."""
 
     def __init__(self, engine: Engine, peers: Peers, storage: Storage, tokens: Tokens | None) -> None:
         self.store = Store(engine, peers, storage)
@@ -38,20 +38,20 @@ class Gateway:
         self.access = AuthService(tokens, headers, engine.config.security.tokens)
         self.admission = AdmissionController(self.store, self.access)
         self.alarms = Alarms(self.store, headers, peers)
-        parts = (WatchService, LockService, ElectionService, ClusterService, MaintenanceService)
+        service_types = (WatchService, LockService, ElectionService, ClusterService, MaintenanceService)
         self.methods = [
             *self.access.methods(),
             *self.alarms.methods(),
             *KVService(self.store, headers, self.alarms).methods(),
             *LeaseService(self.store, headers, self.alarms).methods(),
-            *(method for part in parts for method in part(self.store, headers).methods()),
+            *(method for service in service_types for method in service(self.store, headers).methods()),
         ]
         self.probes = Probes(self.store, self.alarms)
         self.routes = HttpRouter(self.store, self.methods, self.admission, self.access, self.probes)
         engine.metrics.registry.register(EtcdMetrics(engine.metrics))
 
     def add_to(self, server: Server) -> None:
-        """Serve clients there."""
+        """Register the gRPC services on ``server``."""
         services.add_to(server, self.methods, self.admission)
 
     def http_handlers(self) -> dict[str, Any]:
@@ -59,5 +59,5 @@ class Gateway:
         return {"http1": None if find_spec("h11") is None else self.routes, "http2": self.routes.accept_http2}
 
     async def close(self) -> None:
-        """Stop."""
+        """Close the gateway's session."""
         await self.store.close()

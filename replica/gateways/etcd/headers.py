@@ -1,4 +1,4 @@
-"""What begins every answer: the cluster, who answers, how far the store is, and under which leader."""
+"""etcd response headers: cluster id, member id, revision and Raft term."""
 
 from __future__ import annotations
 
@@ -14,51 +14,53 @@ from .ranges import to_etcd_revision
 
 __all__ = ["Headers", "cluster_id"]
 
-TERM_S: Final = 0.1
-"""How old what is said of the leader may be."""
+TERM_CACHE_S: Final = 0.1
+"""How long the term is cached."""
 
 FIRST_REVISION: Final = 1
-"""etcd's store begins there."""
+"""The revision of an empty etcd store."""
 
 _NUMBER: Final = re.compile(r"\d+")
 
 
 def cluster_id(cluster: str) -> int:
-    """A number for the name of a cluster."""
+    """Derive a numeric id from the cluster's name."""
     return int.from_bytes(hashlib.sha256(cluster.encode()).digest()[:8], "big")
 
 
 def term_of(ballot: str) -> int:
-    """A number that grows with the leaders; ``ballot`` begins with the epoch and a number within it."""
+    """Derive a Raft term that grows with each leader. ``ballot`` begins with the epoch and a round number."""
     epoch, number, *_ = (*map(int, _NUMBER.findall(ballot)), 0, 0)
     return max(0, epoch - 1) << 32 | number
 
 
 class Headers:
-    """Makes the headers of one replica."""
+    """Builds one replica's response headers."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._cluster_id = cluster_id(store.engine.config.cluster)
         self._member_id = store.engine.config.replica
         self._term_until = 0.0
-        self._answer = pb.PutResponse(header=pb.ResponseHeader(cluster_id=self._cluster_id, member_id=self._member_id))
-        self._header = self._answer.header
+        self._response = pb.PutResponse(
+            header=pb.ResponseHeader(cluster_id=self._cluster_id, member_id=self._member_id)
+        )
+        self._header = self._response.header
 
     @property
     def term(self) -> int:
-        """Of the present leader."""
+        """The current leader's term."""
         if monotonic() >= self._term_until:
-            self._look_at_term()
+            self._refresh_term()
         return self._header.raft_term
 
-    def _look_at_term(self) -> None:
-        self._term_until = monotonic() + TERM_S
+    def _refresh_term(self) -> None:
+        self._term_until = monotonic() + TERM_CACHE_S
         self._header.raft_term = term_of(self._store.engine.driver.status().ballot)
 
     def at(self, revision: int) -> pb.ResponseHeader:
-        """The header of an answer that was true at a revision of the store."""
-        self._store.told = max(self._store.told, revision)
+        """Return the header of a response at a Synod revision."""
+        self._store.acknowledged = max(self._store.acknowledged, revision)
         return pb.ResponseHeader(
             cluster_id=self._cluster_id,
             member_id=self._member_id,
@@ -66,16 +68,16 @@ class Headers:
             raft_term=self.term,
         )
 
-    def alone(self, revision: int) -> bytes:
-        """An answer that is nothing but that header, encoded. To change a message costs far less than to make one."""
+    def encode(self, revision: int) -> bytes:
+        """Encode a response that has only a header. It reuses one message, which is much cheaper than a new one."""
         store = self._store
-        if revision > store.told:  # noqa: PLR1730 - this is paid for each put
-            store.told = revision
+        if revision > store.acknowledged:  # noqa: PLR1730 - hot path: runs for every put
+            store.acknowledged = revision
         if monotonic() >= self._term_until:
-            self._look_at_term()
+            self._refresh_term()
         self._header.revision = revision + FIRST_REVISION
-        return self._answer.SerializeToString()
+        return self._response.SerializeToString()
 
     def now(self) -> pb.ResponseHeader:
-        """The header of an answer that is true now."""
+        """Return the header of a response at the current revision."""
         return self.at(self._store.history.revision)

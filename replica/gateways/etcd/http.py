@@ -1,9 +1,8 @@
-"""The HTTP routes on the clients' listener: etcd's JSON API, its probes and the metrics, over HTTP/1.1 and HTTP/2.
+"""HTTP routes on the client listener: etcd's JSON API, health probes and metrics, over HTTP/1.1 and HTTP/2.
 
-Scripts and clients without gRPC find every method under ``/v3`` and ``/v3beta``; the probes, ``/version`` and
-``/metrics`` are where etcd has them. Who can open a page in a browser must not be able to have it write to a store on
-loopback: a request that names the page it comes from, or a host that is none of the cluster's, is refused unless the
-configuration allows it.
+Every method is served under `/v3` and `/v3beta`. The probes, `/version` and `/metrics` have the same paths as in etcd.
+To protect a store on loopback from cross-site requests and DNS rebinding, a request with an `Origin`, or with a `Host`
+that is not the cluster's, is rejected unless the configuration allows it.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ PREFIXES: Final = ("/v3", "/v3beta")
 
 _LOG = logging.getLogger(__name__)
 
-_HTTP: Final = {
+_HTTP_STATUS: Final = {
     Status.OK: 200,
     Status.CANCELLED: 408,
     Status.INVALID_ARGUMENT: 400,
@@ -58,8 +57,8 @@ _HTTP: Final = {
 }
 
 
-class Refused(Exception):
-    """A request that is answered by a status and a line of text."""
+class HttpError(Exception):
+    """An error that is returned as an HTTP status and a line of text."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -67,7 +66,7 @@ class Refused(Exception):
 
 
 class HttpRouter:
-    """The routes. Calling it makes the protocol of an HTTP/1.1 connection."""
+    """Routes HTTP requests. Calling it creates the asyncio protocol of an HTTP/1.1 connection."""
 
     def __init__(
         self, store: Store, methods: Iterable[Method], admission: Admission, access: AuthService, probes: Probes
@@ -93,136 +92,136 @@ class HttpRouter:
         return Http1Connection(self.respond)
 
     def accept_http2(self, link: Link, stream: HttpStream, head: RequestHead) -> Http2Exchange:
-        """Take an HTTP/2 request that is not gRPC."""
+        """Accept an HTTP/2 request that is not gRPC."""
         return Http2Exchange(self.respond, link, stream, head)
 
-    # ------------------------------------------------------------------------------------------------ who may ask
+    # ------------------------------------------------------------------------------------------- host and origin checks
 
     def check_source(self, headers: Mapping[str, str]) -> str:
-        """The page that may read the answer, if one asks. Raises `Refused`."""
+        """Validate the host and origin. Return the allowed origin, or "" without one. Raises `HttpError`."""
         host = _host_of(headers.get("host", ""))
-        if not self._is_ours(host):
-            raise Refused(403, f"this store does not go by the name {host!r}: add it to etcd.hosts if it should")
+        if not self._is_allowed_host(host):
+            raise HttpError(403, f"host {host!r} is not allowed: add it to etcd.hosts to allow it")
         origin = headers.get("origin", "").lower()
         if origin and origin not in self._origins:
-            raise Refused(403, f"pages of {origin} may not ask here: add it to etcd.origins if they should")
+            raise HttpError(403, f"origin {origin} is not allowed: add it to etcd.origins to allow it")
         if not origin and headers.get("sec-fetch-site", "none") not in {"none", "same-origin"}:
-            raise Refused(403, "another page may not ask here")
+            raise HttpError(403, "cross-site requests are not allowed")
         return origin
 
-    def _is_ours(self, host: str) -> bool:
+    def _is_allowed_host(self, host: str) -> bool:
         try:
             ipaddress.ip_address(host)
         except ValueError:
             pass
         else:
-            return True  # no name that somebody else could let point here
+            return True  # an IP address is not subject to DNS rebinding
         if host in {"", "localhost"} or host in self._hosts:
             return True
         engine = self._store.engine
         members = engine.driver.configuration.members if engine.started else ()
         return any(host == _host_of(engine.address_of(member)[1]) for member in members)
 
-    # ---------------------------------------------------------------------------------------------- what is there
+    # ----------------------------------------------------------------------------------------------------------- routes
 
     async def respond(self, request: Request, response: Response) -> None:
-        """Answer a request."""
+        """Handle a request."""
         try:
             await self._route(request, response)
-        except Refused as refused:
-            response.text(refused.status, str(refused))
-        except Exception:  # noqa: BLE001 - one request must not cost the others their replica
-            _LOG.exception("failed on a request for %s", request.target)
+        except HttpError as error:
+            response.text(error.status, str(error))
+        except Exception:  # noqa: BLE001 - a failed request must not stop the replica
+            _LOG.exception("request for %s failed", request.target)
             if not response.begun:
-                response.text(500, "the replica failed on this request; its log says more")
+                response.text(500, "internal error; see the replica's log")
 
     async def _route(self, request: Request, response: Response) -> None:
         response.origin = self.check_source(request.headers)
         path = request.target.partition("?")[0]
         if request.verb == "OPTIONS" and response.origin:
-            response.whole(204, b"", TEXT)
+            response.send(204, b"", TEXT)
         elif (method := self._methods.get(path)) is not None:
             _require_verb(request, "POST")
             await self._call(method, request, response)
         elif self._probes.serves(path):
             _require_verb(request, "GET", "HEAD")
-            response.whole(*await self._probes.run(request.target))
+            response.send(*await self._probes.run(request.target))
         elif path == "/version":
             _require_verb(request, "GET", "HEAD")
-            response.whole(200, messages.dump({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}), JSON)
+            response.send(200, messages.dump({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}), JSON)
         elif path == "/metrics":
             _require_verb(request, "GET", "HEAD")
             self._metrics(request, response)
         elif path.startswith("/v2/"):
-            raise Refused(404, "synod: etcd's v2 API is not served; use a v3 client")
+            raise HttpError(404, "synod: etcd's v2 API is not served; use a v3 client")
         else:
-            raise Refused(404, "404 page not found")
+            raise HttpError(404, "404 page not found")
 
     def _metrics(self, request: Request, response: Response) -> None:
         try:
             require_role(self._access.admit(request.headers.items()), Role.READ, "metrics")
         except RpcError as error:
-            raise Refused(_HTTP[error.status], error.details()) from None
-        response.whole(200, generate_latest(self._store.engine.metrics.registry), CONTENT_TYPE_LATEST)
+            raise HttpError(_HTTP_STATUS[error.status], error.details()) from None
+        response.send(200, generate_latest(self._store.engine.metrics.registry), CONTENT_TYPE_LATEST)
 
     # -------------------------------------------------------------------------------------------------- methods
 
-    async def _call(self, method: Method, request: Request, answer: Response) -> None:
+    async def _call(self, method: Method, request: Request, response: Response) -> None:
         try:
             requests = list(messages.read(request.body, method.request))
             caller = CallerInfo(request.headers.items(), request.auth, request.peer)
             if method.stream is not None:
-                await self._stream(method, requests, caller, answer)
+                await self._stream(method, requests, caller, response)
                 return
             grant = self._admission.admit(method, caller)
             assert method.answer is not None
-            answer.whole(200, await messages.write_response(await method.answer(requests[0], grant)), JSON)
+            response.send(200, await messages.write_response(await method.answer(requests[0], grant)), JSON)
         except messages.MalformedRequest as error:
-            answer.whole(400, _error(str(error), Status.INVALID_ARGUMENT), JSON)
+            response.send(400, _error(str(error), Status.INVALID_ARGUMENT), JSON)
         except SynodError as error:
-            _fail(answer, to_rpc_error(error))
+            _fail(response, to_rpc_error(error))
         except RpcError as error:
-            _fail(answer, error)
+            _fail(response, error)
 
-    async def _stream(self, method: Method, requests: list[Any], caller: CallerInfo, answer: Response) -> None:
-        async def given() -> AsyncIterator[Any]:
+    async def _stream(self, method: Method, requests: list[Any], caller: CallerInfo, response: Response) -> None:
+        async def request_stream() -> AsyncIterator[Any]:
             for request in requests:
                 yield request
 
-        stream = self._admission.answers(method, given() if method.takes_stream else requests[0], caller)
+        stream = self._admission.run_stream(method, request_stream() if method.takes_stream else requests[0], caller)
         try:
             async for message in stream:
-                await answer.piece(b'{"result":' + await messages.write_response(message) + b"}\n")
+                await response.send_chunk(b'{"result":' + await messages.write_response(message) + b"}\n")
         except RpcError as error:
-            if not answer.begun:
+            if not response.begun:
                 raise
-            told = {
+            fields = {
                 "grpc_code": int(error.status),
-                "http_code": _HTTP.get(error.status, 500),
+                "http_code": _HTTP_STATUS.get(error.status, 500),
                 "message": error.details(),
             }
-            await answer.piece(messages.dump({"error": told}) + b"\n")
+            await response.send_chunk(messages.dump({"error": fields}) + b"\n")
         finally:
             await stream.aclose()  # type: ignore[attr-defined]  # it is a generator
-        answer.end()
+        response.end()
 
 
 def _require_verb(request: Request, *verbs: str) -> None:
     if request.verb not in verbs:
-        raise Refused(405, "Method Not Allowed")
+        raise HttpError(405, "Method Not Allowed")
 
 
-def _fail(answer: Response, error: RpcError) -> None:
-    answer.whole(_HTTP.get(error.status, 500), _error(error.details(), error.status), JSON)
+def _fail(response: Response, error: RpcError) -> None:
+    response.send(_HTTP_STATUS.get(error.status, 500), _error(error.details(), error.status), JSON)
 
 
 def _error(text: str, status: Status) -> bytes:
     return messages.dump({"error": text, "message": text, "code": int(status)})
 
 
-def _host_of(authority: str) -> str:
-    """The name in ``name:port`` or ``[address]:port``, or with no port; nobody's when there is none to be read."""
+def _host_of(address: str) -> str:
+    """Return the host of ``host[:port]`` or ``[address][:port]``, or "?", which matches no host, if it is malformed."""
     try:
-        return (urlsplit(f"//{authority}").hostname or "").lower()
+        return (urlsplit(f"//{address}").hostname or "").lower()
     except ValueError:
         return "?"

@@ -16,11 +16,10 @@ from .http_messages import BODY_BYTES_MAX, IDLE_S, Handler, Request, Response
 
 __all__ = ["Http1Connection"]
 
-PROBE_AFTER_S: Final = 30
-PROBE_EVERY_S: Final = 10
-PROBES_MAX: Final = 3
-"""A client from which nothing comes is probed, and given up when so many probes are not answered: it may have vanished
-in the middle of a watch that has nothing to tell."""
+KEEPALIVE_IDLE_S: Final = 30
+KEEPALIVE_INTERVAL_S: Final = 10
+KEEPALIVE_PROBES_MAX: Final = 3
+"""TCP keepalive detects a client that has vanished during an idle watch."""
 
 
 class _Response(Response):
@@ -44,19 +43,19 @@ class _Response(Response):
         await self._writable.wait()
 
 
-def _probe(connection: socket.socket | None) -> None:
-    """Have the kernel find out when the client is gone: HTTP/1.1 has no pings."""
+def _enable_keepalive(connection: socket.socket | None) -> None:
+    """Enable TCP keepalive, because HTTP/1.1 has no pings."""
     if connection is None:
         return
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    if hasattr(socket, "TCP_KEEPIDLE"):  # not everywhere
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_AFTER_S)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_EVERY_S)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, PROBES_MAX)
+    if hasattr(socket, "TCP_KEEPIDLE"):  # not on every platform
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES_MAX)
 
 
 class Http1Connection(asyncio.Protocol):
-    """One connection: a request at a time."""
+    """An HTTP/1.1 connection that handles one request at a time."""
 
     def __init__(self, handler: Handler) -> None:
         self._handler = handler
@@ -66,44 +65,43 @@ class Http1Connection(asyncio.Protocol):
         self._body = bytearray()
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._room = asyncio.Event()
-        self._room.set()
+        self._writable = asyncio.Event()
+        self._writable.set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        _probe(self._transport.get_extra_info("socket"))
-        self._wait()
+        _enable_keepalive(self._transport.get_extra_info("socket"))
+        self._start_idle_timer()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._stop_waiting()
+        self._cancel_idle_timer()
         if self._task is not None:
             self._task.cancel()
 
     def pause_writing(self) -> None:
-        self._room.clear()
+        self._writable.clear()
 
     def resume_writing(self) -> None:
-        self._room.set()
+        self._writable.set()
 
     def data_received(self, data: bytes) -> None:
         self._http.receive_data(data)
         if self._task is None:
-            self._go_on()
+            self._parse_request()
         elif len(self._http.trailing_data[0]) > BODY_BYTES_MAX:
-            self._transport.abort()  # it asks on and on, and does not wait for answers
+            self._transport.abort()  # the client pipelines too much without waiting for responses
 
-    def _wait(self) -> None:
-        """For the next request, but not for ever."""
-        self._stop_waiting()
+    def _start_idle_timer(self) -> None:
+        self._cancel_idle_timer()
         self._timer = asyncio.get_running_loop().call_later(IDLE_S, self._transport.abort)
 
-    def _stop_waiting(self) -> None:
+    def _cancel_idle_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _go_on(self) -> None:
-        """Take what has come of a request."""
+    def _parse_request(self) -> None:
+        """Parse the received bytes, and start the handler once a request is complete."""
         try:
             while True:
                 event = self._http.next_event()
@@ -114,10 +112,10 @@ class Http1Connection(asyncio.Protocol):
                 elif isinstance(event, h11.Data):
                     self._body += event.data
                     if len(self._body) > BODY_BYTES_MAX:
-                        self._refuse(413, f"a request has at most {BODY_BYTES_MAX} bytes")
+                        self._reject(413, f"a request has at most {BODY_BYTES_MAX} bytes")
                         return
                 elif isinstance(event, h11.EndOfMessage):
-                    self._stop_waiting()
+                    self._cancel_idle_timer()
                     self._task = asyncio.get_running_loop().create_task(self._respond())
                     return
                 else:
@@ -125,26 +123,26 @@ class Http1Connection(asyncio.Protocol):
                         self._transport.close()
                     return
         except h11.RemoteProtocolError as error:
-            self._refuse(error.error_status_hint, f"this is no HTTP/1.1: {error}")
+            self._reject(error.error_status_hint, f"malformed HTTP/1.1 request: {error}")
 
     def _send(self, event: Any) -> None:
         data = self._http.send(event)
         if data and not self._transport.is_closing():
             self._transport.write(data)
 
-    def _refuse(self, status: int, line: str) -> None:
-        """Answer a request that cannot be read to its end, and close."""
+    def _reject(self, status: int, line: str) -> None:
+        """Respond to a request that cannot be read completely, and close the connection."""
         if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
-            _Response("", self._send, self._room).text(status, line)
+            _Response("", self._send, self._writable).text(status, line)
         self._transport.close()
 
-    async def _taken(self) -> None:
-        """Return when there is room for another answer: who asks on and takes none must not have them pile up here."""
+    async def _wait_writable(self) -> None:
+        """Wait for the write buffer to drain, so that responses to a client that never reads do not pile up."""
         try:
             async with asyncio.timeout(IDLE_S):
-                await self._room.wait()
+                await self._writable.wait()
         except TimeoutError:
-            self._transport.abort()  # it would wait for what is unsent
+            self._transport.abort()  # close() would wait for the unsent data
 
     async def _respond(self) -> None:
         request, body = self._request, bytes(self._body)
@@ -155,15 +153,15 @@ class Http1Connection(asyncio.Protocol):
         auth = auth_context(transport.get_extra_info("ssl_object"))
         await self._handler(
             Request(verb, request.target.decode("latin-1"), headers, body, auth, address_of(transport)),
-            _Response(verb, self._send, self._room),
+            _Response(verb, self._send, self._writable),
         )
-        await self._taken()
+        await self._wait_writable()
         self._task = None
         if self._transport.is_closing():
             return
         if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
             self._http.start_next_cycle()
-            self._wait()
-            self._go_on()
+            self._start_idle_timer()
+            self._parse_request()
         else:
             self._transport.close()

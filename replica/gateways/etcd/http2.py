@@ -33,19 +33,19 @@ class Http2Exchange(Response):
         self._writable = asyncio.Event()
         self._finished = False
         self._task: asyncio.Task[None] | None = None
-        self._timer = link.loop.call_later(IDLE_S, self._refuse, 408, "the request did not arrive in time")
+        self._timer = link.loop.call_later(IDLE_S, self._reject, 408, "the request did not arrive in time")
         if self._headers.get("expect", "").lower() == "100-continue":
             stream.send_response(_CONTINUE)
 
     # As the stream's `Receiver`.
 
     def message(self, data: bytes, /) -> None:
-        """Take a piece of the body. It counts against the connection's memory limit until the body is complete."""
+        """Buffer a chunk of the body. It counts against the connection's memory limit until the body is complete."""
         if self.begun:
             return
         self._body += data
         if len(self._body) > BODY_BYTES_MAX:
-            self._refuse(413, f"a request has at most {BODY_BYTES_MAX} bytes")
+            self._reject(413, f"a request has at most {BODY_BYTES_MAX} bytes")
         else:
             self._stream.count_buffered(len(data))
 
@@ -72,7 +72,7 @@ class Http2Exchange(Response):
         body, self._body = bytes(self._body), bytearray()
         return body
 
-    def _refuse(self, status: int, line: str) -> None:
+    def _reject(self, status: int, line: str) -> None:
         self._take_body()
         self.text(status, line)
 

@@ -1,4 +1,4 @@
-"""What the gateway's HTTP routes need of a request and its response, whichever version of HTTP carries them."""
+"""HTTP request and response types that the gateway's HTTP/1.1 and HTTP/2 servers share."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from replica.transport.security import CertificateFields
 __all__ = ["BODY_BYTES_MAX", "IDLE_S", "JSON", "TEXT", "Handler", "Request", "Response"]
 
 BODY_BYTES_MAX: Final = 4 << 20
-"""The largest gRPC request in base64, with room to spare."""
+"""The largest gRPC request in base64, plus a margin."""
 
 IDLE_S: Final = 120.0
 """The timeout of an idle HTTP/1.1 connection, and of a request that does not arrive in full."""
@@ -27,23 +27,23 @@ class Request(NamedTuple):
     target: str
     """The path and the query."""
     headers: Mapping[str, str]
-    """By their names in lower case. HTTP/2's ``:authority`` is ``host``."""
+    """By lower-case name. HTTP/2's ``:authority`` is ``host``."""
     body: bytes
     auth: CertificateFields
-    """What the client's certificate says."""
+    """The fields of the client's certificate."""
     peer: str
 
 
 class Response(ABC):
-    """The response to one request, as it is written."""
+    """Writes the response to one request."""
 
     def __init__(self, verb: str) -> None:
         self.origin = ""
-        """The web page that may read the response."""
+        """The origin that CORS allows to read the response."""
         self.begun = False
         self._headers_only = verb == "HEAD"
 
-    def whole(self, status: int, body: bytes, content_type: str) -> None:
+    def send(self, status: int, body: bytes, content_type: str) -> None:
         """Send a complete response."""
         self._begin(status, content_type, ("content-length", str(len(body))))
         if not self._headers_only:
@@ -52,10 +52,10 @@ class Response(ABC):
 
     def text(self, status: int, line: str) -> None:
         """Send a response that is one line of text."""
-        self.whole(status, f"{line}\n".encode(), TEXT)
+        self.send(status, f"{line}\n".encode(), TEXT)
 
-    async def piece(self, data: bytes) -> None:
-        """Send a piece of a streamed JSON response, and wait until the client takes more."""
+    async def send_chunk(self, data: bytes) -> None:
+        """Send a chunk of a streamed JSON response, and wait for it to drain."""
         if not self.begun:
             self._begin(200, JSON)
         self._send_body(data)

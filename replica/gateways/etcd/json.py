@@ -1,7 +1,7 @@
-"""Messages as JSON, the way etcd's own gateway has them.
+"""JSON encoding of protobuf messages, compatible with etcd's gRPC gateway.
 
-Fields go by their names in the contracts, or by the same in camel case; bytes are base64, 64-bit numbers text, and what
-is not set is left out. Fields that nobody knows are passed over.
+Fields use their protobuf names, or camel case. Bytes are base64, 64-bit integers are strings, and unset fields are
+omitted. Unknown fields are ignored.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ INLINE_BYTES_MAX: Final = 16 << 10
 """A response up to this size is converted on the event loop."""
 
 DEPTH_MAX: Final = 32
-"""Messages within messages."""
+"""The deepest nesting of messages."""
 
 MESSAGES_MAX: Final = 8192
-"""Messages in one text, those within others included: what is read of it holds up the replica."""
+"""Messages in one request, including nested ones. Parsing blocks the event loop."""
 
 _SPACE: Final = re.compile(r"\s*")
 
@@ -40,16 +40,16 @@ _INTEGERS: Final = frozenset(
 
 
 class MalformedRequest(ValueError):
-    """A text that is no such message; says why."""
+    """The request body is not a valid message."""
 
 
 def write(message: Message) -> bytes:
-    """The message on one line."""
+    """Encode a message on one line."""
     return dump(MessageToDict(message, preserving_proto_field_name=True))
 
 
 async def write_response(response: Message | EncodedResponse | SerializedMessage) -> bytes:
-    """`write` for what a method has returned. A large response is converted on a thread. Raises `RpcError`."""
+    """Encode a handler's response. A large one is converted on a thread. Raises `RpcError`."""
     if isinstance(response, EncodedResponse):
         message, size = response.decoded(), response.body.size
     elif isinstance(response, SerializedMessage):
@@ -60,38 +60,38 @@ async def write_response(response: Message | EncodedResponse | SerializedMessage
 
 
 def dump(fields: dict[str, Any]) -> bytes:
-    """JSON as short as it can be: there are scripts that look for pieces of it."""
+    """Encode without whitespace, as etcd does: scripts match on substrings."""
     return json.dumps(fields, separators=(",", ":"), ensure_ascii=False).encode()
 
 
 def read(text: bytes, kind: type[Message]) -> Iterator[Message]:
-    """The messages in a text, one after the other; an empty text is one that says nothing. Raises `MalformedRequest`."""
+    """Yield the consecutive messages in ``text``; empty text is one empty message. Raises `MalformedRequest`."""
     try:
         rest = text.decode().strip()
     except UnicodeDecodeError as error:
         raise MalformedRequest(f"the request is not UTF-8: {error}") from None
     decoder = json.JSONDecoder()
-    filling = _Filling()
+    parser = _MessageParser()
     if not rest:
         yield kind()
-    place = 0
-    while place < len(rest):
+    position = 0
+    while position < len(rest):
         try:
-            fields, end = decoder.raw_decode(rest, place)
+            fields, end = decoder.raw_decode(rest, position)
         except (ValueError, RecursionError) as error:
-            raise MalformedRequest(f"the request is no JSON: {error}") from None
+            raise MalformedRequest(f"the request is not valid JSON: {error}") from None
         message = kind()
-        filling.fill(message, fields, DEPTH_MAX)
+        parser.fill(message, fields, DEPTH_MAX)
         yield message
         found = _SPACE.match(rest, end)
-        place = end if found is None else found.end()
+        position = end if found is None else found.end()
 
 
-class _Filling:
-    """Makes messages of what one text says."""
+class _MessageParser:
+    """Fills messages from parsed JSON, within one request's `MESSAGES_MAX`."""
 
     def __init__(self) -> None:
-        self._room = MESSAGES_MAX
+        self._messages_left = MESSAGES_MAX
 
     def fill(self, message: Message, fields: Any, depth: int) -> None:
         """Set the fields of a message. Raises `MalformedRequest`."""
@@ -99,9 +99,9 @@ class _Filling:
             raise MalformedRequest(f"{message.DESCRIPTOR.name}: expected an object")
         if not depth:
             raise MalformedRequest(f"{message.DESCRIPTOR.name}: messages are nested more than {DEPTH_MAX} deep")
-        if not self._room:
-            raise MalformedRequest(f"a request has at most {MESSAGES_MAX} messages, those within others included")
-        self._room -= 1
+        if not self._messages_left:
+            raise MalformedRequest(f"a request has at most {MESSAGES_MAX} messages, including nested ones")
+        self._messages_left -= 1
         for name, value in fields.items():
             field = message.DESCRIPTOR.fields_by_name.get(name) or message.DESCRIPTOR.fields_by_camelcase_name.get(name)
             if field is None or value is None:
@@ -116,7 +116,7 @@ class _Filling:
     def _set(self, message: Message, field: Any, value: Any, depth: int) -> None:
         repeated = isinstance(value, list)
         if repeated != _is_repeated(message, field):
-            raise ValueError("expected no list" if repeated else "expected a list")
+            raise ValueError("unexpected list" if repeated else "expected a list")
         if field.type == FieldDescriptor.TYPE_MESSAGE:
             if repeated:
                 for each in value:
@@ -152,6 +152,6 @@ def _scalar(field: Any, value: Any) -> Any:
         assert field.enum_type is not None
         known = field.enum_type.values_by_name.get(value)
         if known is None:
-            raise ValueError(f"there is no {value!r}")
+            raise ValueError(f"unknown enum value {value!r}")
         return known.number
     return value

@@ -1,4 +1,4 @@
-"""etcd's service `KV`."""
+"""etcd's `KV` service: range, put, delete, transactions and compaction."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from .alarms import Alarms
 from .headers import Headers
 from .long_bounds import shorten_bounds
 from .range_reads import KeySet, range_response
-from .ranges import from_etcd_revision, interval_of, read, resolve_revision, to_etcd_kv, to_etcd_revision
+from .ranges import from_etcd_revision, interval_of, read_single_key, resolve_revision, to_etcd_kv, to_etcd_revision
 from .responses import Body, EncodedResponse, MemoryTracker, ResponseTooLarge, build
 from .services import JOINED_BYTES_MAX, FastPath, Method
 from .transaction_responses import TransactionResponse
@@ -36,11 +36,11 @@ __all__ = ["KVService"]
 SERVICE: Final = "etcdserverpb.KV"
 
 REQUEST_BYTES_MAX: Final = 5 << 19
-"""The largest request that changes something, 2.5 MiB: the largest value with its keys and conditions."""
+"""The largest write request, 2.5 MiB: the largest value with its keys and conditions."""
 
 
 class KVService:
-    """Keys: read, written, deleted, compared."""
+    """The `KV` service."""
 
     def __init__(self, store: Store, headers: Headers, alarms: Alarms) -> None:
         self._alarms = alarms
@@ -52,12 +52,14 @@ class KVService:
         if not request.key:
             raise errors.EMPTY_KEY.error()
         if grant is not None:
-            check_permissions(grant, _touched(pb.TxnRequest(success=[pb.RequestOp(request_range=request)])))
+            check_permissions(
+                grant, _required_permissions(pb.TxnRequest(success=[pb.RequestOp(request_range=request)]))
+            )
         await (self._store.wait_for_acknowledged() if request.serializable else self._store.read_barrier())
         history = self._store.history
         interval = interval_of(request.key, request.range_end)
         if (interval.single or interval.empty) and not self._store.engine.slicer.exhausted:
-            response = read(history, request)
+            response = read_single_key(history, request)
             if response.ByteSize() <= JOINED_BYTES_MAX:
                 response.header.CopyFrom(self._headers.at(history.revision))
                 return response
@@ -66,7 +68,7 @@ class KVService:
         return await self._read(request)
 
     async def _read(self, request: pb.RangeRequest) -> EncodedResponse:
-        """Answer from the state as it stands, in slices and within the memory budget."""
+        """Read a range from the current state, in slices and within the memory budget."""
         history, interval = self._store.history, interval_of(request.key, request.range_end)
         revision, header = resolve_revision(history, request.revision), self._headers.at(history.revision)
 
@@ -76,34 +78,36 @@ class KVService:
         return await build(self._store, pb.RangeResponse, revision, steps, partial(describe_keys, "Range", *interval))
 
     def _begin_get(self, request: pb.RangeRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
-        """Start a plain get; False for any other range."""
-        key = single_key.plain_key(request)
-        if not key or self._beyond_level(key):
+        """Start a get without options. Return False for any other range request."""
+        key = single_key.simple_get_key(request)
+        if not key or self._exceeds_feature_level(key):
             return False
         if grant is not None:
             check_permissions(grant, [kv.Range(*interval_of(key, b"").bounds())])
         self._store.get_for(waiter, key, alone=alone)
         return True
 
-    def _beyond_level(self, *keys: bytes) -> bool:
-        """Whether a key or bound is too long to be sent to other replicas at the cluster's feature level."""
+    def _exceeds_feature_level(self, *keys: bytes) -> bool:
+        """Return True if a key or bound is too long to send to other replicas at the cluster's feature level."""
         return self._store.engine.features.level == BASE_LEVEL and any(len(key) > BASE_KEY_BYTES_MAX for key in keys)
 
     def _encode_got(self, got: kv.Got) -> bytes | None:
-        """None for a large value, which goes by `_read`."""
+        """Encode the response to a get. Return None for a large value, which `_read` handles."""
         if got.item is not None and len(got.item.value) > JOINED_BYTES_MAX:
             return None
         return single_key.encode_got(self._headers, got)
 
     async def put(self, request: pb.PutRequest, grant: Grant | None) -> pb.PutResponse:
         """Write a key."""
-        operation = _operation_of(request, grant)
+        operation = _to_put(request, grant)
         self._alarms.check_space()
-        return self._written(await (self._keep(request) if operation is None else self._store.write(operation)))
+        return self._put_response(
+            await (self._put_preserving(request) if operation is None else self._store.write(operation))
+        )
 
     def _begin_put(self, request: pb.PutRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
-        """Write a key, if nothing has to be known for it."""
-        operation = _operation_of(request, grant)
+        """Start a put. Return False if it depends on the key's current value or lease."""
+        operation = _to_put(request, grant)
         self._alarms.check_space()
         if operation is not None:
             self._store.put_for(waiter, operation, alone=alone)
@@ -111,18 +115,18 @@ class KVService:
 
     def _encode_written(self, written: kv.Written) -> bytes:
         if written.previous is None:
-            return self._headers.alone(written.revision)
-        return self._written(written).SerializeToString()
+            return self._headers.encode(written.revision)
+        return self._put_response(written).SerializeToString()
 
-    def _written(self, written: kv.Written) -> pb.PutResponse:
+    def _put_response(self, written: kv.Written) -> pb.PutResponse:
         response = pb.PutResponse(header=self._headers.at(written.revision))
         if written.previous is not None:
             response.prev_kv.CopyFrom(to_etcd_kv(written.previous))
         return response
 
-    async def _keep(self, request: pb.PutRequest) -> kv.Written:
-        """Write a key that keeps something of what it was."""
-        if await self._unknown([request]):
+    async def _put_preserving(self, request: pb.PutRequest) -> kv.Written:
+        """Execute a put with ``ignore_value`` or ``ignore_lease``, as a compare-and-swap loop."""
+        if await self._unknown_leases([request]):
             raise errors.LEASE_NOT_FOUND.error()
         while True:
             await self._store.read_barrier()
@@ -135,7 +139,7 @@ class KVService:
                     kv.Put(put.key, put.value, put.lease, found.mod_revision, request.prev_kv)
                 )
             except ConditionFailed:
-                continue  # somebody else got through
+                continue  # a concurrent write won
             return written
 
     async def delete(
@@ -145,93 +149,93 @@ class KVService:
         if not request.key:
             raise errors.EMPTY_KEY.error()
         interval = interval_of(request.key, request.range_end)
-        beyond_level = self._beyond_level(request.key, request.range_end)
-        if interval.single and not interval.empty and not beyond_level:
+        too_long = self._exceeds_feature_level(request.key, request.range_end)
+        if interval.single and not interval.empty and not too_long:
             if grant is not None:
                 check_permissions(grant, [kv.Delete(request.key)])
-            gone = await self._store.write(kv.Delete(request.key, None, request.prev_kv))
-            response = pb.DeleteRangeResponse(header=self._headers.at(gone.revision), deleted=gone.count)
-            response.prev_kvs.extend(map(to_etcd_kv, gone.previous))
+            outcome = await self._store.write(kv.Delete(request.key, None, request.prev_kv))
+            response = pb.DeleteRangeResponse(header=self._headers.at(outcome.revision), deleted=outcome.count)
+            response.prev_kvs.extend(map(to_etcd_kv, outcome.previous))
             return response
         transaction = pb.TxnRequest(success=[pb.RequestOp(request_delete_range=request)])
         self._check(transaction, grant)
-        if beyond_level:
+        if too_long:
             return await self._transact_guarded(transaction, lone_delete=True)
         done: kv.Transacted = await self._store.write(transactions.to_native(transaction))
         if not request.prev_kv:
             deleted = sum(result.count for result in done.results if isinstance(result, kv.Deleted))
             return pb.DeleteRangeResponse(header=self._headers.at(done.revision), deleted=deleted)
-        return await self._respond(transaction, [True], done, lone_delete=True)
+        return await self._respond_after_write(transaction, [True], done, lone_delete=True)
 
     def _check(self, request: pb.TxnRequest, grant: Grant | None) -> None:
         transactions.check_transaction(request)
         _check_size(request)
         if grant is not None:
-            check_permissions(grant, _touched(request))
+            check_permissions(grant, _required_permissions(request))
 
     async def transact(self, request: pb.TxnRequest, grant: Grant | None) -> EncodedResponse:
-        """Compare, and then do one thing or the other."""
+        """Execute a transaction."""
         self._check(request, grant)
-        if not _writes(request):
-            return await self._look(request)
+        if not _may_write(request):
+            return await self._transact_read_only(request)
         if any(isinstance(leaf, pb.PutRequest) for leaf in _all_leaves(request)):
             self._alarms.check_space()
         deletes = (leaf for leaf in _all_leaves(request) if isinstance(leaf, pb.DeleteRangeRequest))
         if transactions.is_native(request) and not any(
-            self._beyond_level(each.key, each.range_end) for each in deletes
+            self._exceeds_feature_level(each.key, each.range_end) for each in deletes
         ):
             done: kv.Transacted = await self._store.write(transactions.to_native(request))
-            return await self._respond(request, [done.succeeded], done)
+            return await self._respond_after_write(request, [done.succeeded], done)
         return await self._transact_guarded(request)
 
     async def _transact_guarded(self, request: pb.TxnRequest, *, lone_delete: bool = False) -> EncodedResponse:
-        """Choose the path from this replica's history, and write it unless what it depends on has changed."""
+        """Choose the path from this replica's history and commit it under guards, retrying on conflict."""
         while True:
             await self._store.read_barrier()
             history = self._store.history
             revision = history.revision
             try:
-                path = await self._choose(request, revision)
-                unknown = await self._unknown(transactions.leaves_of(request, iter(path)))
+                path = await self._choose_path(request, revision)
+                unknown = await self._unknown_leases(transactions.leaves_of(request, iter(path)))
                 if revision < history.compacted:
                     continue
                 writes = transactions.plan_writes(history, request, path, revision, unknown)
                 if self._store.engine.features.level == BASE_LEVEL:
                     writes = await shorten_bounds(self._store, writes, revision)
                 if not writes.operations:
-                    return await self._answer(request, path, revision, changed=False, lone_delete=lone_delete)
+                    return await self._build_response(request, path, revision, changed=False, lone_delete=lone_delete)
             except Compacted:
                 if revision < history.compacted:
-                    continue  # what it was chosen by is gone
+                    continue  # the revision of the comparisons was compacted
                 raise
-            carried_out = await self._carry_out(writes)
-            if carried_out is not None:
-                return await self._respond(request, path, carried_out, lone_delete=lone_delete)
+            committed = await self._commit_guarded(writes)
+            if committed is not None:
+                return await self._respond_after_write(request, path, committed, lone_delete=lone_delete)
 
     def _begin_swap(self, request: pb.TxnRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
-        """Start a compare-and-swap of one key; False for any other transaction."""
+        """Start a compare-and-swap of one key. Return False for any other transaction."""
         transaction = single_key.compare_and_swap(request)
         if transaction is None:
             return False
         _check_size(request)
         if grant is not None:
-            check_permissions(grant, _touched(request))
+            check_permissions(grant, _required_permissions(request))
         if isinstance(transaction.then[0], kv.Put):
             self._alarms.check_space()
         self._store.write_for(waiter, transaction, alone=alone)
         return True
 
     async def _finish_swap(self, request: pb.TxnRequest, done: kv.Transacted) -> pb.TxnResponse | EncodedResponse:
-        return await self._respond(request, [done.succeeded], done)
+        return await self._respond_after_write(request, [done.succeeded], done)
 
-    async def _choose(self, request: pb.TxnRequest, revision: int) -> list[bool]:
+    async def _choose_path(self, request: pb.TxnRequest, revision: int) -> list[bool]:
         history = self._store.history
         with history.pinned(revision):
             steps = transactions.choose_path(history, request, revision)
             return await self._store.run(history, steps, partial(_describe, request))
 
-    async def _unknown(self, leaves: Iterable[transactions.Leaf]) -> set[int]:
-        """The leases of puts that there are not. Leases take no revisions, so only the leader can tell."""
+    async def _unknown_leases(self, leaves: Iterable[transactions.Leaf]) -> set[int]:
+        """Return the leases of puts that do not exist. Leases have no revisions, so this asks the leader."""
         unknown = set()
         for lease in {leaf.lease for leaf in leaves if isinstance(leaf, pb.PutRequest)} - {0}:
             try:
@@ -240,16 +244,16 @@ class KVService:
                 unknown.add(lease)
         return unknown
 
-    async def _carry_out(self, writes: Writes) -> kv.Transacted | None:
-        """Do what was chosen; None when that has become void."""
+    async def _commit_guarded(self, writes: Writes) -> kv.Transacted | None:
+        """Commit the writes. Return None if a guard has failed or its revision was compacted."""
         try:
             done: kv.Transacted = await self._store.write(kv.Transaction(writes.guards, writes.operations))
         except Compacted:
             return None
         return done if done.succeeded else None
 
-    async def _look(self, request: pb.TxnRequest) -> EncodedResponse:
-        """A transaction that changes nothing, whatever the comparisons say."""
+    async def _transact_read_only(self, request: pb.TxnRequest) -> EncodedResponse:
+        """Execute a transaction that has no write in any branch."""
         reads = [leaf for leaf in _all_leaves(request) if isinstance(leaf, pb.RangeRequest)]
         if not reads or not all(each.serializable for each in reads):
             await self._store.read_barrier()
@@ -259,17 +263,17 @@ class KVService:
         while True:
             revision = history.revision
             try:
-                path = await self._choose(request, revision)
+                path = await self._choose_path(request, revision)
                 transactions.check_reads(history, request, path)
-                return await self._answer(request, path, revision, changed=False)
+                return await self._build_response(request, path, revision, changed=False)
             except Compacted:
                 if revision >= history.compacted:
                     raise
 
-    async def _respond(
+    async def _respond_after_write(
         self, request: pb.TxnRequest, path: list[bool], done: kv.Transacted, *, lone_delete: bool = False
     ) -> EncodedResponse:
-        """Tell of what has been done."""
+        """Build the response to a transaction that has been decided."""
         changed = any(
             isinstance(result, kv.Written) or (isinstance(result, kv.Deleted) and result.count)
             for result in done.results
@@ -277,7 +281,7 @@ class KVService:
         try:
             if any(_needs_history(leaf) for leaf in transactions.leaves_of(request, iter(path))):
                 await self._store.wait_applied(done.revision)
-            return await self._answer(request, path, done.revision, changed=changed, lone_delete=lone_delete)
+            return await self._build_response(request, path, done.revision, changed=changed, lone_delete=lone_delete)
         except ResponseTooLarge as error:
             if not changed:
                 raise
@@ -289,25 +293,25 @@ class KVService:
         except (SynodError, RpcError):
             if not changed:
                 raise
-            # It has taken effect, and no error that says otherwise may reach the client.
+            # The write has taken effect, so the client must not receive an error that implies otherwise.
             raise errors.TIMED_OUT.error() from None
 
-    async def _answer(
+    async def _build_response(
         self, request: pb.TxnRequest, path: list[bool], revision: int, *, changed: bool, lone_delete: bool = False
     ) -> EncodedResponse:
         header = self._headers.at(revision)
         reads = [leaf for leaf in transactions.leaves_of(request, iter(path)) if isinstance(leaf, pb.RangeRequest)]
-        oldest = min([revision - changed, *(from_etcd_revision(read.revision) for read in reads if read.revision > 0)])
+        oldest = min([revision - changed, *(from_etcd_revision(each.revision) for each in reads if each.revision > 0)])
 
         def steps(history: History, memory: MemoryTracker) -> Steps[Body]:
             response = TransactionResponse(history, memory, request, path, revision, changed=changed)
-            return response.lone_delete(header) if lone_delete else response.whole(header)
+            return response.lone_delete(header) if lone_delete else response.encode(header)
 
         kind = pb.DeleteRangeResponse if lone_delete else pb.TxnResponse
         return await build(self._store, kind, oldest, steps, partial(_describe, request))
 
     async def compact(self, request: pb.CompactionRequest, grant: Grant | None) -> pb.CompactionResponse:
-        """Forget what was before a revision."""
+        """Compact the history before a revision."""
         if grant is not None:
             check_permissions(grant, [kv.Compact(0)])
         await self._store.read_barrier()
@@ -324,7 +328,7 @@ class KVService:
         return pb.CompactionResponse(header=self._headers.at(done.revision))
 
     def methods(self) -> list[Method]:
-        """The service."""
+        """Return the service's methods."""
         get = FastPath(self._begin_get, self._encode_got, lambda request, _: self._read(request))
         swap = FastPath(self._begin_swap, partial(single_key.encode_swapped, self._headers), self._finish_swap)
         return [
@@ -347,8 +351,8 @@ class KVService:
         ]
 
 
-def _operation_of(request: pb.PutRequest, grant: Grant | None) -> kv.Put | None:
-    """What a put is to the store; None if that hangs on what the key holds. Raises `RpcError`."""
+def _to_put(request: pb.PutRequest, grant: Grant | None) -> kv.Put | None:
+    """Validate and convert a put. Return None if it depends on the key's current state. Raises `RpcError`."""
     transactions.check_put(request)
     if grant is not None:
         check_permissions(grant, [kv.Put(request.key, b"")])
@@ -367,12 +371,12 @@ def _describe(request: pb.TxnRequest) -> str:
 
 
 def _needs_history(leaf: transactions.Leaf) -> bool:
-    """Does the answer to an operation say more than the revision?"""
+    """Return True if the operation's response contains more than the revision."""
     return not isinstance(leaf, pb.PutRequest) or leaf.prev_kv
 
 
 def _all_leaves(request: pb.TxnRequest) -> Iterator[transactions.Leaf]:
-    """The operations of all branches."""
+    """Yield the operations of all branches, including nested ones."""
     for operation in (*request.success, *request.failure):
         if operation.HasField("request_txn"):
             yield from _all_leaves(operation.request_txn)
@@ -380,18 +384,17 @@ def _all_leaves(request: pb.TxnRequest) -> Iterator[transactions.Leaf]:
             yield getattr(operation, operation.WhichOneof("request") or "")
 
 
-def _writes(request: pb.TxnRequest) -> bool:
-    """May the transaction change something?"""
+def _may_write(request: pb.TxnRequest) -> bool:
     return any(not isinstance(leaf, pb.RangeRequest) for leaf in _all_leaves(request))
 
 
-def _touched(request: pb.TxnRequest) -> Iterator[Any]:
-    """Operations that need the same permissions."""
+def _required_permissions(request: pb.TxnRequest) -> Iterator[Any]:
+    """Yield Synod operations that need the same permissions as the transaction."""
     for compare in request.compare:
         yield kv.Range(*interval_of(compare.key, compare.range_end).bounds())
     for operation in (*request.success, *request.failure):
         if operation.HasField("request_txn"):
-            yield from _touched(operation.request_txn)
+            yield from _required_permissions(operation.request_txn)
             continue
         leaf = getattr(operation, operation.WhichOneof("request") or "")
         if isinstance(leaf, pb.RangeRequest):

@@ -1,4 +1,4 @@
-"""etcd's service `Lease`."""
+"""etcd's `Lease` service: grant, revoke, keep-alive, time to live and listing."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ __all__ = ["LeaseService", "grant_random_id"]
 SERVICE: Final = "etcdserverpb.Lease"
 
 TTL_MIN_S: Final = 2
-"""Shorter leases live as long, as with etcd's own defaults: a leader must be able to change meanwhile."""
+"""Shorter TTLs are raised to this, as with etcd's defaults: a lease must outlast a leader change."""
 
 TTL_MAX_S: Final = 9_000_000_000
-"""Longer ones are refused, as etcd does. What is beyond the store's own limit lives as long as that allows."""
+"""Longer TTLs are rejected, as in etcd. TTLs above Synod's own limit are capped to that."""
 
 RENEWALS_MAX: Final = 256
-"""Renewals of one stream that may be under way at once."""
+"""Renewals in flight per stream."""
 
 
 class LeaseService:
-    """Leases: granted, renewed, revoked, looked at."""
+    """The `Lease` service."""
 
     def __init__(self, store: Store, headers: Headers, alarms: Alarms) -> None:
         self._alarms = alarms
@@ -44,11 +44,11 @@ class LeaseService:
         self._headers = headers
 
     async def grant(self, request: pb.LeaseGrantRequest, grant: Grant | None) -> pb.LeaseGrantResponse:
-        """Begin a lease."""
+        """Grant a lease."""
         if request.TTL > TTL_MAX_S:
             raise errors.LEASE_TTL_TOO_LARGE.error()
         if request.ID < 0:
-            raise RpcError(Status.INVALID_ARGUMENT, "synod: the id of a lease is not negative; nothing was changed")
+            raise RpcError(Status.INVALID_ARGUMENT, "synod: a lease id must not be negative; nothing was changed")
         ttl_ms = min(max(request.TTL, TTL_MIN_S) * 1000, LEASE_TTL_MS_MAX)
         check_permissions(grant, [kv.GrantLease(ttl_ms)])
         self._alarms.check_space()
@@ -61,7 +61,7 @@ class LeaseService:
         )
 
     async def revoke(self, request: pb.LeaseRevokeRequest, grant: Grant | None) -> pb.LeaseRevokeResponse:
-        """End a lease, and delete its keys."""
+        """Revoke a lease and delete its keys."""
         if request.ID < 0:
             raise errors.LEASE_NOT_FOUND.error()
         operation = kv.RevokeLease(request.ID)
@@ -72,36 +72,36 @@ class LeaseService:
     async def keep_alive(
         self, requests: AsyncIterator[pb.LeaseKeepAliveRequest], grant: Grant | None
     ) -> AsyncIterator[pb.LeaseKeepAliveResponse]:
-        """Renew leases, as often as asked for. Answers come in the order of the requests."""
+        """Renew a lease for each request. Responses are in request order."""
         check_permissions(grant, [kv.KeepAlive(0)])
-        under_way: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None] = asyncio.Queue(RENEWALS_MAX)
+        in_flight: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None] = asyncio.Queue(RENEWALS_MAX)
 
-        async def take() -> None:
+        async def submit_renewals() -> None:
             async for request in requests:
                 renewed = self._store.write(kv.KeepAlive(max(0, request.ID)))
                 renewed.add_done_callback(retrieve_exception)
-                await under_way.put((request.ID, renewed))
-            await under_way.put(None)
+                await in_flight.put((request.ID, renewed))
+            await in_flight.put(None)
 
-        taking = asyncio.create_task(take())
-        taking.add_done_callback(retrieve_exception)
+        submitter = asyncio.create_task(submit_renewals())
+        submitter.add_done_callback(retrieve_exception)
         try:
-            while (renewal := await _next(under_way, taking)) is not None:
+            while (renewal := await _next_renewal(in_flight, submitter)) is not None:
                 lease, renewed = renewal
                 try:
-                    known = await renewed
+                    result = await renewed
                 except LeaseUnknown:
                     yield pb.LeaseKeepAliveResponse(header=self._headers.now(), ID=lease, TTL=0)
                 else:
                     yield pb.LeaseKeepAliveResponse(
-                        header=self._headers.at(known.revision), ID=lease, TTL=known.ttl_ms // 1000
+                        header=self._headers.at(result.revision), ID=lease, TTL=result.ttl_ms // 1000
                     )
         finally:
-            taking.cancel()
-            await asyncio.wait([taking])
+            submitter.cancel()
+            await asyncio.wait([submitter])
 
     async def time_to_live(self, request: pb.LeaseTimeToLiveRequest, grant: Grant | None) -> pb.LeaseTimeToLiveResponse:
-        """How much of its time a lease has left, and which keys live with it."""
+        """Return a lease's remaining TTL, and optionally its keys."""
         operation = kv.DescribeLease(max(0, request.ID), request.keys)
         check_permissions(grant, [operation])
         try:
@@ -118,8 +118,8 @@ class LeaseService:
             keys=found.names,
         )
 
-    async def every(self, _request: pb.LeaseLeasesRequest, grant: Grant | None) -> pb.LeaseLeasesResponse:
-        """All leases."""
+    async def list_leases(self, _request: pb.LeaseLeasesRequest, grant: Grant | None) -> pb.LeaseLeasesResponse:
+        """List all leases."""
         check_permissions(grant, [kv.ListLeases()])
         response = pb.LeaseLeasesResponse()
         after = 0
@@ -132,7 +132,7 @@ class LeaseService:
             after = listed.leases[-1].lease
 
     def methods(self) -> list[Method]:
-        """The service."""
+        """Return the service's methods."""
         return [
             Method(
                 service=SERVICE,
@@ -172,7 +172,7 @@ class LeaseService:
                 service=SERVICE,
                 name="LeaseLeases",
                 request=pb.LeaseLeasesRequest,
-                answer=self.every,
+                answer=self.list_leases,
                 json="/lease/leases",
                 json_aliases=("/kv/lease/leases",),
             ),
@@ -180,7 +180,7 @@ class LeaseService:
 
 
 async def grant_random_id(store: Store, ttl_ms: int) -> kv.LeaseGranted:
-    """Begin a lease under an id that nobody else thinks of: clients choose small ones themselves."""
+    """Grant a lease with a random id, to avoid the small ids that clients choose themselves."""
     while True:
         try:
             granted: kv.LeaseGranted = await store.write(kv.GrantLease(ttl_ms, 1 + secrets.randbelow(REVISION_MAX)))
@@ -189,15 +189,15 @@ async def grant_random_id(store: Store, ttl_ms: int) -> kv.LeaseGranted:
         return granted
 
 
-async def _next(
-    under_way: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None], taking: asyncio.Task[None]
+async def _next_renewal(
+    in_flight: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None], submitter: asyncio.Task[None]
 ) -> tuple[int, asyncio.Future[Any]] | None:
-    """What comes next; raises what went wrong with the requests."""
-    coming = asyncio.ensure_future(under_way.get())
+    """Return the next renewal, or None at the end. Re-raises an error of the request stream."""
+    pending = asyncio.ensure_future(in_flight.get())
     try:
-        await asyncio.wait([coming, taking], return_when=asyncio.FIRST_COMPLETED)
-        if not coming.done() and taking.done() and under_way.empty():
-            taking.result()
-        return await coming
+        await asyncio.wait([pending, submitter], return_when=asyncio.FIRST_COMPLETED)
+        if not pending.done() and submitter.done() and in_flight.empty():
+            submitter.result()
+        return await pending
     finally:
-        coming.cancel()
+        pending.cancel()

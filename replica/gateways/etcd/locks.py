@@ -1,4 +1,4 @@
-"""etcd's service `Lock`: the replica waits for a lock on the client's behalf."""
+"""etcd's `Lock` service: the replica waits for a lock on the client's behalf."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SERVICE: Final = "v3lockpb.Lock"
 
 
 class LockService:
-    """Locks by name. Who holds one holds a key, for as long as its lease lives."""
+    """The `Lock` service. A lock is held through a key, until it is released or the key's lease expires."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
         self._store = store
@@ -28,20 +28,20 @@ class LockService:
         self._queues = WaitQueues(store, headers)
 
     async def lock(self, request: pb.LockRequest, grant: Grant | None) -> pb.LockResponse:
-        """Return when the lock is held."""
-        place = await self._queues.join(request.name, request.lease, b"", grant)
-        await self._queues.wait(request.name, place)
-        return pb.LockResponse(header=self._headers.now(), key=place.key)
+        """Wait until the lock is acquired."""
+        entry = await self._queues.join(request.name, request.lease, b"", grant)
+        await self._queues.wait(request.name, entry)
+        return pb.LockResponse(header=self._headers.now(), key=entry.key)
 
     async def unlock(self, request: pb.UnlockRequest, grant: Grant | None) -> pb.UnlockResponse:
-        """Let somebody else have it."""
+        """Release the lock."""
         operation = kv.Delete(request.key)
         check_permissions(grant, [operation])
         done = await self._store.write(operation)
         return pb.UnlockResponse(header=self._headers.at(done.revision))
 
     def methods(self) -> list[Method]:
-        """The service."""
+        """Return the service's methods."""
         methods = (("Lock", pb.LockRequest, self.lock), ("Unlock", pb.UnlockRequest, self.unlock))
         return [
             Method(

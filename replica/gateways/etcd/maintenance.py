@@ -1,4 +1,4 @@
-"""etcd's service `MaintenanceService`: how a replica is, and a snapshot of all keys."""
+"""etcd's `Maintenance` service: status, defragmentation, checksums, snapshots and leader transfer."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class MaintenanceService:
-    """What operators ask of one replica."""
+    """The `Maintenance` service, except for alarms (`replica.gateways.etcd.alarms`)."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
         self._store = store
         self._headers = headers
 
     async def status(self, _request: pb.StatusRequest, grant: Grant | None) -> pb.StatusResponse:
-        """How this replica is."""
+        """Return this replica's status."""
         require_role(grant, Role.READ, "the status")
         engine = self._store.engine
         status = engine.driver.status()
@@ -72,18 +72,18 @@ class MaintenanceService:
     async def defragment(self, _request: pb.DefragmentRequest, grant: Grant | None) -> pb.DefragmentResponse:
         """Give this replica's free space back to the file system, as ``synod defrag`` does."""
         require_role(grant, Role.ADMIN, "defragmenting")
-        await self._store.try_read_barrier()  # a compaction that was acknowledged elsewhere counts
+        await self._store.try_read_barrier()  # include a compaction that another replica has acknowledged
         await asyncio.shield(self._store.defragment())
         return pb.DefragmentResponse(header=self._headers.now())
 
     async def hash(self, _request: pb.HashRequest, grant: Grant | None) -> pb.HashResponse:
-        """A checksum of all keys as they are: the same on replicas at the same revision."""
+        """Return a checksum of all keys. It is equal on replicas at the same revision."""
         require_role(grant, Role.READ, "the checksum")
         revision = self._store.history.revision
         return pb.HashResponse(header=self._headers.at(revision), hash=await self._checksum(revision))
 
     async def hash_kv(self, request: pb.HashKVRequest, grant: Grant | None) -> pb.HashKVResponse:
-        """The same as they were at a revision."""
+        """Return the checksum of all keys at a given revision."""
         require_role(grant, Role.READ, "the checksum")
         history = self._store.history
         revision = resolve_revision(history, request.revision)
@@ -94,21 +94,21 @@ class MaintenanceService:
 
     async def _checksum(self, revision: int) -> int:
         checksum = 0
-        async for piece in self._store.interval(b"", b"", revision):
-            for each in piece:
+        async for items in self._store.interval(b"", b"", revision):
+            for each in items:
                 checksum = zlib.crc32(_encode(each), checksum)
         return checksum
 
     async def snapshot(self, _request: pb.SnapshotRequest, grant: Grant | None) -> AsyncIterator[pb.SnapshotResponse]:
-        """All keys and leases as a database of etcd's own, with its SHA-256 behind it."""
+        """Stream all keys and leases as an etcd database, followed by its SHA-256."""
         require_role(grant, Role.ADMIN, "a snapshot")
         await self._store.read_barrier()
         header = self._headers.now()
-        async for remaining, piece in stream_snapshot(self._store):
-            yield pb.SnapshotResponse(header=header, remaining_bytes=remaining, blob=piece)
+        async for remaining, chunk in stream_snapshot(self._store):
+            yield pb.SnapshotResponse(header=header, remaining_bytes=remaining, blob=chunk)
 
     async def move_leader(self, request: pb.MoveLeaderRequest, grant: Grant | None) -> pb.MoveLeaderResponse:
-        """Have another replica lead; to be asked of the one that does."""
+        """Transfer leadership to another replica. Must be called on the leader."""
         require_role(grant, Role.ADMIN, "moving the leader")
         engine = self._store.engine
         if engine.driver.status().leader != engine.config.replica:
@@ -125,11 +125,11 @@ class MaintenanceService:
         return pb.MoveLeaderResponse(header=self._headers.now())
 
     async def downgrade(self, _request: Any, _grant: Grant | None) -> NoReturn:
-        """Of etcd's own versions."""
-        raise RpcError(Status.UNIMPLEMENTED, "synod: there are no versions of etcd here to go back to")
+        """Reject the request, which concerns etcd's own versions."""
+        raise RpcError(Status.UNIMPLEMENTED, "synod: downgrading the etcd version is not supported")
 
     def methods(self) -> list[Method]:
-        """The service."""
+        """Return the service's methods."""
         unary = [
             Method(service=SERVICE, name=name, request=request, answer=answer, json=f"/maintenance/{path}")
             for name, request, answer, path in (

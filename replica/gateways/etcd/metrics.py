@@ -1,4 +1,4 @@
-"""The replica's metrics under etcd's names, so that etcd's alert rules and dashboards carry over.
+"""The replica's metrics under etcd's names, so that etcd's alert rules and dashboards keep working.
 
 A series is exported only where Synod measures the same quantity.
 """

@@ -1,4 +1,4 @@
-"""etcd's health probes: ``/health``, ``/livez`` and ``/readyz``. They need no token, and say nothing about keys."""
+"""etcd's health probes: ``/health``, ``/livez`` and ``/readyz``. They need no token, and reveal no keys."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from .http_messages import JSON, TEXT
 __all__ = ["Probes"]
 
 TIMEOUT_S: Final = 5.0
-"""For the linearizable read of a probe."""
+"""Timeout of a probe's linearizable read."""
 
 CHECKS: Final = {
     "/livez": ("serializable_read",),
     "/readyz": ("data_corruption", "serializable_read", "linearizable_read"),
 }
-"""The checks of each probe. One check alone is at ``/readyz/NAME``."""
+"""The checks of each probe. ``/readyz/NAME`` runs a single check."""
 
 
 class Probes:
@@ -54,7 +54,7 @@ class Probes:
         return 200, f"{report if 'verbose' in query else ''}ok\n".encode(), TEXT
 
     async def _health(self, excluded_alarms: list[str], *, serializable: bool) -> str:
-        """Why the replica is unhealthy, in etcd's words; empty when it is healthy."""
+        """Return etcd's reason why the replica is unhealthy, or "" if it is healthy."""
         engine = self._store.engine
         if Condition.DAMAGED in engine.availability and "CORRUPT" not in excluded_alarms:
             return "ALARM CORRUPT"
@@ -66,7 +66,7 @@ class Probes:
         return problem and f"RANGE ERROR:{problem}"
 
     async def _check(self, name: str, path: str) -> str:
-        """Why a check fails; empty when it passes."""
+        """Return why a check fails, or "" if it passes."""
         engine = self._store.engine
         if name == "data_corruption":
             return "alarm activated: CORRUPT" if Condition.DAMAGED in engine.availability else ""

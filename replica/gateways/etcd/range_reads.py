@@ -1,4 +1,4 @@
-"""etcd's range requests, answered in steps from the range index: counts, limits, revision filters and sorting."""
+"""Execution of etcd range requests, in steps over the range index: counts, limits, revision filters and sorting."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def check_intact(history: History, revision: int) -> None:
 
 
 class KeySet:
-    """What one read sees: an interval at a revision, changed by the earlier operations of its transaction."""
+    """The keys visible to one read: an interval at a revision, plus the earlier writes of its transaction."""
 
     def __init__(
         self,
@@ -79,9 +79,8 @@ class KeySet:
                 total += yield from ranges.count(self._history, *part, self._revision)
         return total
 
-    def read(self, take: Callable[[list[KeyValue]], bool], *, reverse: bool = False, limit: int = 0) -> Steps[None]:
-        """Pass the items to ``take`` in order, some at a time, until it returns False or ``limit`` (0: none) is
-        reached."""
+    def read(self, consume: Callable[[list[KeyValue]], bool], *, reverse: bool = False, limit: int = 0) -> Steps[None]:
+        """Pass pages of items to ``consume`` in order, until it returns False or ``limit`` (0: none) is reached."""
         meter, seen = self._history.meter, 0
         for part in reversed(self._parts) if reverse else self._parts:
             scan = None
@@ -89,14 +88,14 @@ class KeySet:
                 scan = ranges.Scan(self._history, *part, self._revision, reverse=reverse)
             while items := self._single(part) if scan is None else (yield from scan.items(limit and limit - seen)):
                 seen += len(items)
-                wanted = take(items)
+                wanted = consume(items)
                 yield meter.take() + len(items) // _ENCODED_ITEMS_PER_COST
                 if not wanted or seen == limit:
                     return
                 if scan is None:
                     break
 
-    def lone(self) -> list[KeyValue]:
+    def single_item(self) -> list[KeyValue]:
         """Return the item, if there is one, of a set that covers a single key."""
         return [item for part in self._parts for item in self._single(part)]
 
@@ -110,7 +109,7 @@ class KeySet:
 def range_response(
     keys: KeySet, request: pb.RangeRequest, header: pb.ResponseHeader, memory: MemoryTracker
 ) -> Steps[Body]:
-    """Answer a range request. Raises `RpcError`."""
+    """Build the response to a range request. Raises `RpcError`."""
     body = Body(pb.RangeResponse(header=header))
     count = yield from keys.count()
     more = False
@@ -127,40 +126,39 @@ def _items_by_key(keys: KeySet, request: pb.RangeRequest, count: int, body: Body
     reverse, before = request.sort_order == pb.RangeRequest.DESCEND, memory.used
     wanted = min(limit or count, count)
     taken = 0
-    suspicious = checked = False
+    may_overflow = checked = False
 
-    def take(items: list[KeyValue]) -> bool:
-        nonlocal taken, suspicious
+    def consume(items: list[KeyValue]) -> bool:
+        nonlocal taken, may_overflow
         if filtered:
             items = [each for each in items if passes_filters(request, each)]
         _encode(items[: wanted - taken], _KVS, body, memory, values=values)
         taken += len(items)
         if not (filtered or checked) and body.size > FIRST_BYTES // 2:
-            suspicious = before + body.size * wanted // taken > memory.bytes_max
-        return taken <= wanted and not suspicious
+            may_overflow = before + body.size * wanted // taken > memory.bytes_max
+        return taken <= wanted and not may_overflow
 
-    yield from keys.read(take, reverse=reverse, limit=0 if filtered else wanted)
-    if suspicious:
-        # At this rate it would be too large. Find out without holding it, so that a refusal costs no memory.
+    yield from keys.read(consume, reverse=reverse, limit=0 if filtered else wanted)
+    if may_overflow:
+        # The extrapolated size is over the limit. Measure without buffering, so that a rejection costs no memory.
         memory.expected = yield from _measure(keys, memory, before, wanted, reverse=reverse, values=values)
         while len(body.chunks) > 1:
             body.size -= len(body.chunks.pop())
-        memory.used, taken, suspicious, checked = before, 0, False, True
-        yield from keys.read(take, reverse=reverse, limit=wanted)
+        memory.used, taken, may_overflow, checked = before, 0, False, True
+        yield from keys.read(consume, reverse=reverse, limit=wanted)
     return (taken if filtered else count) > wanted
 
 
 def _measure(keys: KeySet, memory: MemoryTracker, size: int, limit: int, *, reverse: bool, values: bool) -> Steps[int]:
-    """Add the least size of ``limit`` encoded items to ``size``. Raises `ResponseTooLarge` as soon as that is too
-    much."""
+    """Return ``size`` plus a lower bound for ``limit`` encoded items. Raises `ResponseTooLarge` early."""
 
-    def take(items: list[KeyValue]) -> bool:
+    def consume(items: list[KeyValue]) -> bool:
         nonlocal size
         size += sum([len(each.key) + values * len(each.value) + _ENCODED_ITEM_BYTES_MIN for each in items])
         memory.check(size)
         return True
 
-    yield from keys.read(take, reverse=reverse, limit=limit)
+    yield from keys.read(consume, reverse=reverse, limit=limit)
     return size
 
 
@@ -178,7 +176,7 @@ def _sorted_items(
     held = SortedList()
     matched = 0
 
-    def take(items: list[KeyValue]) -> bool:
+    def consume(items: list[KeyValue]) -> bool:
         nonlocal matched
         for each in items:
             if filtered and not passes_filters(request, each):
@@ -193,7 +191,7 @@ def _sorted_items(
         return True
 
     # Without an explicit order, etcd sorts only the first keys: one more than the limit.
-    yield from keys.read(take, limit=limit + 1 if limit and not (filtered or request.sort_order) else 0)
+    yield from keys.read(consume, limit=limit + 1 if limit and not (filtered or request.sort_order) else 0)
     while held:
         items: list[KeyValue] = []
         size = 0
@@ -213,17 +211,17 @@ def _held_bytes(item: KeyValue) -> int:
 def add_previous(keys: KeySet, body: Body, memory: MemoryTracker) -> Steps[None]:
     """Append the keys to a `DeleteRangeResponse`, as its ``prev_kvs``. Raises `RpcError`."""
 
-    def take(items: list[KeyValue]) -> bool:
+    def consume(items: list[KeyValue]) -> bool:
         _encode(items, _PREV_KVS, body, memory, values=True)
         return True
 
-    yield from keys.read(take)
+    yield from keys.read(consume)
 
 
 def _encode(items: list[KeyValue], tag: bytes, body: Body, memory: MemoryTracker, *, values: bool) -> None:
     """Append the items to ``body`` as a repeated field of `mvccpb.KeyValue`.
 
-    By hand, each value is copied once; with values of 2 KB that takes a third less CPU time than the library.
+    Encoded manually, each value is copied once; with values of 2 KB that takes a third less CPU time than the library.
     """
     parts: list[bytes] = []
     for each in items:

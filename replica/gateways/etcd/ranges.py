@@ -1,8 +1,7 @@
-"""Reading intervals as etcd has them, from a history whose revisions count from 0 instead of 1.
+"""Conversion of key ranges, revisions and key-value pairs between etcd and Synod.
 
-etcd's store begins at revision 1 with nothing in it, and the first write makes revision 2; Synod's begins at 0. So
-whatever is said to a client of etcd is one more than here (`to_etcd_revision`), and what it asks for one less
-(`from_etcd_revision`).
+An empty etcd store is at revision 1, and an empty Synod store at revision 0. Revisions sent to etcd clients are
+therefore one higher (`to_etcd_revision`), and those received from them are lowered by one (`from_etcd_revision`).
 """
 
 from __future__ import annotations
@@ -23,54 +22,54 @@ __all__ = [
     "to_etcd_kv",
     "from_etcd_revision",
     "passes_filters",
-    "read",
+    "read_single_key",
     "resolve_revision",
     "to_etcd_revision",
 ]
 
 END: Final = b"\x00"
-"""As the end of an interval: the end of all keys."""
+"""As ``range_end``: no upper bound."""
 
 
 def to_etcd_revision(revision: int) -> int:
-    """A revision as clients of etcd are told it; 0, which is none, stays 0."""
+    """Convert a Synod revision to etcd's numbering. 0 means no revision, and stays 0."""
     return revision + 1 if revision else 0
 
 
 def from_etcd_revision(revision: int) -> int:
-    """The revision that a client of etcd asks for. The beginning of all is 0 here."""
+    """Convert an etcd revision to Synod's numbering."""
     return revision - 1
 
 
 class Interval(NamedTuple):
-    """Keys from ``first`` to before ``last``; empty ``last``: to the end."""
+    """The keys in ``[first, last)``. An empty ``last`` means no upper bound."""
 
     first: bytes
     last: bytes
 
     @property
     def single(self) -> bool:
-        """Is it one key?"""
+        """True if the interval covers exactly one key."""
         return self.last == self.first + b"\x00"
 
     @property
     def empty(self) -> bool:
-        """Can it hold nothing?"""
+        """True if the interval can contain no key."""
         return bool(self.last) and self.first >= self.last
 
-    def holds(self, key: bytes) -> bool:
-        """Is the key in it?"""
+    def contains(self, key: bytes) -> bool:
+        """Return True if the key is in the interval."""
         return self.first <= key and (not self.last or key < self.last)
 
-    def meets(self, other: Interval) -> bool:
-        """Have the two a key in common, as far as can be told?"""
+    def overlaps(self, other: Interval) -> bool:
+        """Return True if the two intervals may share a key."""
         return (not other.last or self.first < other.last) and (not self.last or other.first < self.last)
 
     def without(self, gaps: Iterable[Interval]) -> list[Interval]:
-        """The non-empty parts that are left when the gaps are cut out, in order."""
+        """Return the non-empty parts that remain after removing the gaps, in order."""
         parts: list[Interval] = []
         first = self.first
-        for gap in sorted(gap for gap in gaps if not gap.empty and gap.meets(self)):
+        for gap in sorted(gap for gap in gaps if not gap.empty and gap.overlaps(self)):
             if first < gap.first:
                 parts.append(Interval(first, gap.first))
             if not gap.last:
@@ -80,24 +79,24 @@ class Interval(NamedTuple):
         return parts if rest.empty else [*parts, rest]
 
     def bounds(self) -> tuple[bytes, bytes]:
-        """The same with ends that an operation may have."""
-        return self.first, _shorter(self.last)
+        """Return equivalent bounds that are short enough for a Synod operation."""
+        return self.first, _truncate_bound(self.last)
 
 
 def interval_of(key: bytes, range_end: bytes) -> Interval:
-    """What a request names. Ends beyond what keys may have are replaced by others that say the same."""
+    """Return the interval of a request. Bounds longer than any key are replaced by equivalent shorter ones."""
     if not range_end:
         return Interval(key, key + b"\x00") if len(key) <= KEY_BYTES_MAX else NOTHING
     first = b"" if key == END == range_end else key
     if len(first) > KEY_BYTES_MAX:
-        first = _shorter(first)
+        first = _truncate_bound(first)
         if not first:
             return NOTHING
-    return Interval(first, b"" if range_end == END else _shorter(range_end) if range_end > first else first)
+    return Interval(first, b"" if range_end == END else _truncate_bound(range_end) if range_end > first else first)
 
 
-def _shorter(bound: bytes) -> bytes:
-    """No key is so long, so the first one behind ``bound`` is the first that does not begin as it does."""
+def _truncate_bound(bound: bytes) -> bytes:
+    """Shorten a bound that is longer than any key. The next possible key is the first without its prefix."""
     return bound if len(bound) <= KEY_BYTES_MAX else prefix_end(bound[:KEY_BYTES_MAX])
 
 
@@ -105,7 +104,7 @@ NOTHING: Final = Interval(b"\x01", b"\x01")
 
 
 def to_etcd_kv(found: KeyValue, *, value: bool = True) -> kv_pb2.KeyValue:
-    """A key as clients of etcd are told it."""
+    """Convert a key-value pair to etcd's message."""
     return kv_pb2.KeyValue(
         key=found.key,
         create_revision=to_etcd_revision(found.create_revision),
@@ -116,11 +115,11 @@ def to_etcd_kv(found: KeyValue, *, value: bool = True) -> kv_pb2.KeyValue:
     )
 
 
-def resolve_revision(history: History, asked: int) -> int:
-    """The revision that a read is of. Raises `RpcError` for one that is gone or has not come."""
-    if asked <= 0:
+def resolve_revision(history: History, requested: int) -> int:
+    """Return the Synod revision to read at. Raises `RpcError` if it is compacted or in the future."""
+    if requested <= 0:
         return history.revision
-    revision = from_etcd_revision(asked)
+    revision = from_etcd_revision(requested)
     if revision > history.revision:
         raise errors.FUTURE_REVISION.error()
     if revision < history.compacted:
@@ -128,8 +127,8 @@ def resolve_revision(history: History, asked: int) -> int:
     return revision
 
 
-def read(history: History, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-    """Answer a request for one key, or for none, but for the header. Raises `RpcError`."""
+def read_single_key(history: History, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
+    """Return the response, without a header, to a range request for at most one key. Raises `RpcError`."""
     revision = resolve_revision(history, request.revision)
     interval = interval_of(request.key, request.range_end)
     found = None if interval.empty or request.key.startswith(SYSTEM_PREFIX) else history.at(request.key, revision)
@@ -141,7 +140,7 @@ def read(history: History, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeRespon
 
 
 def is_filtered(request: rpc_pb2.RangeRequest) -> bool:
-    """Whether the request has bounds on revisions."""
+    """Return True if the request filters by revision."""
     return bool(
         request.min_mod_revision
         or request.max_mod_revision
@@ -151,7 +150,7 @@ def is_filtered(request: rpc_pb2.RangeRequest) -> bool:
 
 
 def passes_filters(request: rpc_pb2.RangeRequest, found: KeyValue) -> bool:
-    """Do the revisions of a key lie within the bounds that were asked for?"""
+    """Return True if the key's revisions are within the request's bounds."""
     changed, created = to_etcd_revision(found.mod_revision), to_etcd_revision(found.create_revision)
     return (
         request.min_mod_revision <= changed

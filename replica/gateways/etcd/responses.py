@@ -1,4 +1,4 @@
-"""Responses that may be large: encoded chunk by chunk, within the replica's memory budget.
+"""Chunked encoding of large etcd responses, within the replica's memory budget.
 
 Protobuf messages concatenate, so a response is a list of encoded chunks and never one object. It needs its own size in
 memory, and each chunk is freed when it has been sent.
@@ -32,7 +32,7 @@ __all__ = [
 ]
 
 SENT_AT_ONCE_BYTES: Final = 256 << 10
-"""What is handed to the connection before waiting for it to drain."""
+"""Bytes written to the connection before waiting for it to drain."""
 
 SENT_PER_ITERATION_BYTES: Final = 2 << 20
 
@@ -78,12 +78,12 @@ class _OutOfMemory(Exception):
 
 
 class MemoryTracker:
-    """The bytes that one response holds while it is built."""
+    """Tracks the memory that one response uses while it is built."""
 
     def __init__(self, reservation: Reservation, bytes_max: int) -> None:
         self.used = 0
         self.expected = 0
-        """What the response is known to need in the end; 0 if unknown."""
+        """The response's known final size, or 0 if unknown."""
         self.bytes_max = bytes_max
         self._reservation = reservation
 
@@ -105,11 +105,11 @@ class Body:
 
     __slots__ = ("chunks", "size")
 
-    def __init__(self, beginning: Message | None = None) -> None:
+    def __init__(self, initial: Message | None = None) -> None:
         self.chunks: deque[bytes] = deque()
         self.size = 0
-        if beginning is not None:
-            self.add(beginning.SerializeToString())
+        if initial is not None:
+            self.add(initial.SerializeToString())
 
     def add(self, fields: bytes) -> None:
         """Append encoded fields."""
@@ -130,15 +130,15 @@ class EncodedResponse(NamedTuple):
     body: Body
     reservation: Reservation
     deadline: float
-    """By the event loop's clock: when a client that does not take the response is cut off."""
+    """The event loop time at which a call whose client does not read the response is cancelled."""
 
     def release(self) -> None:
-        """Free what is left of it."""
+        """Free the remaining chunks and the memory reservation."""
         self.body.chunks.clear()
         self.reservation.release()
 
     def decoded(self) -> Message:
-        """Return it as one message, and release it. Raises `ResponseTooLarge`."""
+        """Decode and release the response. Raises `ResponseTooLarge`."""
         try:
             if self.body.size > JSON_BYTES_MAX:
                 raise ResponseTooLarge(f"the {JSON_BYTES_MAX} bytes that are served as JSON")
@@ -147,8 +147,7 @@ class EncodedResponse(NamedTuple):
             self.release()
 
     async def send(self, call: Call, writable: asyncio.Event) -> None:
-        """Send it as the answer of ``call``, as fast as the client takes it. ``writable`` is set when the call
-        drains."""
+        """Send the response with backpressure. The caller sets ``writable`` when the call drains."""
         chunks, sent = self.body.chunks, 0
         call.send_head(self.body.size)
         try:
@@ -166,7 +165,7 @@ class EncodedResponse(NamedTuple):
                             await asyncio.sleep(0)
                             sent = 0
         except TimeoutError:
-            call.cancel(Status.DEADLINE_EXCEEDED, "synod: the client did not take the response in time")
+            call.cancel(Status.DEADLINE_EXCEEDED, "synod: the client did not read the response in time")
         else:
             call.end()
 

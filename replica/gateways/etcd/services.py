@@ -1,4 +1,4 @@
-"""How the calls of etcd's clients are served: a method is a coroutine, whether it is asked for by gRPC or as JSON."""
+"""RPC dispatch for the etcd gateway: method definitions shared by gRPC and JSON, and their gRPC adapters."""
 
 from __future__ import annotations
 
@@ -35,74 +35,73 @@ __all__ = [
 _LOG = logging.getLogger(__name__)
 
 JOINED_BYTES_MAX: Final = 64 << 10
-"""An `EncodedResponse` response up to this size is sent in one piece."""
+"""An `EncodedResponse` up to this size is sent in one write."""
 
-Answer: TypeAlias = Callable[[Any, "Grant | None"], Awaitable[Any]]
-Stream: TypeAlias = Callable[[Any, "Grant | None"], AsyncIterator[Any]]
-"""What a method is: it gets the request, or an iterator of them, and what the caller may do (None: everything)."""
+UnaryHandler: TypeAlias = Callable[[Any, "Grant | None"], Awaitable[Any]]
+StreamHandler: TypeAlias = Callable[[Any, "Grant | None"], AsyncIterator[Any]]
+"""A handler receives the request, or an iterator of requests, and the caller's grant (None: unrestricted)."""
 
 
 class SerializedMessage(NamedTuple):
-    """A message of a stream that is encoded already."""
+    """A stream message that is already encoded."""
 
     kind: type[Message]
     data: bytes
 
 
 class FastPath(NamedTuple):
-    """A method without a task or a future."""
+    """Callbacks that serve a request without a task or a future."""
 
     begin: Callable[[Any, Grant | None, Waiter, bool], bool]
-    """Hands a request to the store for a waiter; the flag says that it came alone. False if it takes more."""
+    """Submits the request for a waiter; the flag says that it arrived alone. Returns False if it is not eligible."""
     encode: Callable[[Any], bytes | None]
-    """Makes the store's answer the client's; None if that needs `finish`."""
+    """Encodes the store's result as the response. Returns None if that needs `finish`."""
     finish: Callable[[Any, Any], Awaitable[Any]] | None = None
-    """Builds the response from the request and the store's answer, in a task."""
+    """Builds the response from the request and the store's result, in a task."""
 
 
 class Method(msgspec.Struct, frozen=True, kw_only=True):
     """One method of a service."""
 
     service: str
-    """With its package, as on the wire."""
+    """The fully qualified service name."""
     name: str
     request: type[Message]
-    answer: Answer | None = None
-    """For methods with one answer."""
+    answer: UnaryHandler | None = None
+    """The handler of a unary method."""
     fast_path: FastPath | None = None
-    """The same as `answer` for the requests that come most."""
-    stream: Stream | None = None
-    """For those with many."""
+    """Replaces `answer` for the most common requests."""
+    stream: StreamHandler | None = None
+    """The handler of a server-streaming method."""
     takes_stream: bool = False
-    """Are there many requests?"""
+    """The client streams requests too."""
     json: str = ""
-    """Where it is found as JSON, behind ``/v3``."""
+    """The path of the JSON route, below ``/v3``."""
     json_aliases: tuple[str, ...] = ()
-    """Further such paths."""
     writes: bool = False
-    """It counts as a write of its caller; of a stream, so does each request."""
+    """The call, or each request of a stream, counts toward the caller's write rate limit."""
     open: bool = False
-    """Everybody may call it, and be told by it who they are."""
+    """The method needs no authentication."""
 
 
 class Caller(Protocol):
-    """What is known of who calls: a `Call` is one."""
+    """The identity of a caller. `Call` implements it."""
 
     @property
     def metadata(self) -> Iterable[tuple[str, Any]]:
-        """What came with the call."""
+        """The call's metadata or HTTP headers."""
 
     @property
     def auth(self) -> CertificateFields:
-        """What the caller's certificate says."""
+        """The fields of the caller's certificate."""
 
     @property
     def peer(self) -> str:
-        """Where the call comes from."""
+        """The caller's address."""
 
 
 class CallerInfo(NamedTuple):
-    """The same, told one by one."""
+    """A `Caller` for JSON requests and streams."""
 
     metadata: Iterable[tuple[str, Any]]
     auth: CertificateFields
@@ -110,33 +109,33 @@ class CallerInfo(NamedTuple):
 
 
 class Admission(Protocol):
-    """Judges who calls."""
+    """Admission control; see `replica.gateways.etcd.admission`."""
 
     def admit(self, method: Method, caller: Caller) -> Grant | None:
-        """What the caller may do; None: everything. Raises `RpcError` or `SynodError` for whom it does not let in."""
+        """Return the caller's grant (None: unrestricted). Raises `RpcError` or `SynodError` to reject the call."""
 
-    def answers(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
-        """What a method with many answers says to a caller who is let in. Raises `RpcError` alone."""
+    def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
+        """Admit a streaming call and yield its responses. Raises only `RpcError`."""
 
 
-class _Unary:
-    """One call with one request and one answer: most are, so it is done without what streams need."""
+class _UnaryCall:
+    """Serves one unary call. Most calls are unary, so this avoids the overhead of streams."""
 
-    __slots__ = ("_asked", "_admit", "_call", "_link", "_method", "_request", "_task", "_writable")
+    __slots__ = ("_admit", "_call", "_link", "_method", "_received", "_request", "_task", "_writable")
 
     def __init__(self, method: Method, admit: Callable[[Method, Call], Grant | None], call: Call) -> None:
         self._call = call
         self._link = call.link
         self._method = method
         self._admit = admit
-        self._asked = False
+        self._received = False
         self._task: asyncio.Task[Any] | None = None
         self._writable: asyncio.Event | None = None
 
     def message(self, data: bytes, /) -> None:
-        if self._asked:
+        if self._received:
             return
-        self._asked = True
+        self._received = True
         method, link = self._method, self._link
         try:
             request = self._request = method.request.FromString(data)
@@ -150,11 +149,11 @@ class _Unary:
         self._spawn(method.answer(request, grant))
 
     def _spawn(self, answer: Awaitable[Any]) -> None:
-        self._task = self._link.loop.create_task(self._answer(answer))
-        self._task.add_done_callback(self._answered)
+        self._task = self._link.loop.create_task(self._respond(answer))
+        self._task.add_done_callback(self._on_done)
 
     def half_closed(self) -> None:
-        if not self._asked:
+        if not self._received:
             self._call.end(Status.INTERNAL, "the call ended without a request")
 
     def ended(self, _status: Status, _details: str, _trailers: Metadata, /) -> None:
@@ -165,7 +164,7 @@ class _Unary:
         if self._writable is not None:
             self._writable.set()
 
-    async def _answer(self, answer: Awaitable[Message | EncodedResponse]) -> None:
+    async def _respond(self, answer: Awaitable[Message | EncodedResponse]) -> None:
         response = await answer
         if not isinstance(response, EncodedResponse):
             self._link.reply(self._call, response.SerializeToString())
@@ -179,8 +178,8 @@ class _Unary:
         finally:
             response.release()
 
-    def _answered(self, task: asyncio.Task[None]) -> None:
-        """The response has been sent, or will not be."""
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        """End the call if its task was cancelled or has failed."""
         if task.cancelled():
             self._call.end(Status.CANCELLED)
         elif (error := task.exception()) is not None:
@@ -201,7 +200,7 @@ class _Unary:
             self._spawn(fast_path.finish(self._request, result))
 
     def set_exception(self, error: BaseException, /) -> None:
-        """Tell the client; one call must not cost the others their replica."""
+        """End the call with an error. A failed call must not stop the replica."""
         if isinstance(error, SynodError):
             error = to_rpc_error(error)
         if isinstance(error, RpcError):
@@ -210,7 +209,7 @@ class _Unary:
             self._call.end(Status.INTERNAL, f"the request does not decode: {error}")
         else:
             _LOG.error("%s failed", self._call.path, exc_info=error)
-            self._call.end(Status.UNKNOWN, "the replica failed on this call; its log says how")
+            self._call.end(Status.UNKNOWN, "internal error; see the replica's log")
 
 
 def retrieve_exception(future: asyncio.Future[Any]) -> None:
@@ -219,8 +218,8 @@ def retrieve_exception(future: asyncio.Future[Any]) -> None:
         future.exception()
 
 
-class _Handler:
-    """A method with many answers, as the engine knows those of generated code."""
+class _StreamingAdapter:
+    """Presents a streaming method to the RPC server like a handler from generated gRPC code."""
 
     response_streaming = True
 
@@ -234,7 +233,7 @@ class _Handler:
 
     def _stream(self, request: Any, context: Any) -> AsyncIterator[Any]:
         caller = CallerInfo(context.invocation_metadata(), context.auth_context(), context.peer())
-        return self._admission.answers(self._method, request, caller)
+        return self._admission.run_stream(self._method, request, caller)
 
 
 def _serialize(message: Message | SerializedMessage) -> bytes:
@@ -242,14 +241,14 @@ def _serialize(message: Message | SerializedMessage) -> bytes:
 
 
 def add_to(server: Server, methods: Iterable[Method], admission: Admission) -> None:
-    """Serve these on ``server``."""
+    """Register the methods on ``server``."""
     for method in methods:
         if method.stream is None:
-            server.add_stream(f"/{method.service}/{method.name}", partial(_Unary, method, admission.admit))
+            server.add_stream(f"/{method.service}/{method.name}", partial(_UnaryCall, method, admission.admit))
         else:
-            server.add_registered_method_handlers(method.service, {method.name: _Handler(method, admission)})
+            server.add_registered_method_handlers(method.service, {method.name: _StreamingAdapter(method, admission)})
 
 
-def add_peer_method(server: Server, method: Method, vouch: Callable[[Call], None]) -> None:
-    """Serve a method with one answer to those for whom ``vouch`` raises no `RpcError`. They may do everything."""
-    server.add_stream(f"/{method.service}/{method.name}", partial(_Unary, method, lambda _, call: vouch(call)))
+def add_peer_method(server: Server, method: Method, authorize: Callable[[Call], None]) -> None:
+    """Register a unary method with unrestricted access for the callers that ``authorize`` accepts."""
+    server.add_stream(f"/{method.service}/{method.name}", partial(_UnaryCall, method, lambda _, call: authorize(call)))

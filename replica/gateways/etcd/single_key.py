@@ -1,11 +1,11 @@
-"""The fast path for requests on one key: a plain get, and a compare-and-swap.
+"""Fast path for single-key requests: a get without options, and a compare-and-swap.
 
-A compare-and-swap here is a transaction with one comparison of a key, one put or delete of that key, and otherwise at
-most a get of it. Kubernetes creates, updates and deletes objects that way. It is proposed exactly as
-`transactions.to_native` would have it. If it succeeds, the response is encoded from the result alone: without a task,
-and without waiting for this replica to apply it. If it fails, `transactions` reads the key from the history; a get in
-the log would keep values among the session's bounded results. Measured gain: a quarter less CPU time per request on
-three replicas, with values of 2 KB at 64 callers.
+A compare-and-swap here is a transaction with one comparison of a key, one put or delete of that key, and on failure at
+most a get of it. Kubernetes creates, updates and deletes objects that way. The proposal equals that of
+`transactions.to_native`. If it succeeds, the response is encoded from the result alone: without a task, and without
+waiting for this replica to apply it. If it fails, the key is read from the history; a get in the log would keep values
+in the session's bounded result cache. Measured gain: a quarter less CPU time per request on three replicas, with values
+of 2 KB at 64 callers.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from . import transactions
 from .headers import FIRST_REVISION, Headers
 from .ranges import to_etcd_kv
 
-__all__ = ["compare_and_swap", "encode_got", "encode_swapped", "plain_key"]
+__all__ = ["compare_and_swap", "encode_got", "encode_swapped", "simple_get_key"]
 
 _REVISION_TARGETS: Final = frozenset({pb.Compare.MOD, pb.Compare.CREATE, pb.Compare.VERSION})
 _EQUAL: Final = pb.Compare.EQUAL
 
 
-def plain_key(request: pb.RangeRequest) -> bytes:
+def simple_get_key(request: pb.RangeRequest) -> bytes:
     """Return the key of a linearizable get without any option; empty for every other request."""
     key = request.key
     return key if len(request.ListFields()) == 1 and _is_ordinary(key) else b""
@@ -44,7 +44,7 @@ def compare_and_swap(request: pb.TxnRequest) -> kv.Transaction | None:
     key = compare.key
     if compare.range_end or compare.result != _EQUAL or compare.target not in _REVISION_TARGETS:
         return None
-    if not _is_ordinary(key) or (failure and plain_key(failure[0].request_range) != key):
+    if not _is_ordinary(key) or (failure and simple_get_key(failure[0].request_range) != key):
         return None
     write: kv.Put | kv.Delete
     if (put := operation.request_put).key == key and not (put.ignore_value or put.ignore_lease or put.prev_kv):
@@ -63,7 +63,7 @@ def compare_and_swap(request: pb.TxnRequest) -> kv.Transaction | None:
 
 def encode_got(headers: Headers, got: kv.Got) -> bytes:
     """Encode the `RangeResponse` to a plain get."""
-    header = headers.alone(got.revision)
+    header = headers.encode(got.revision)
     return (
         header
         if got.item is None
@@ -77,10 +77,10 @@ def encode_swapped(headers: Headers, done: kv.Transacted) -> bytes | None:
         return None
     (result,) = done.results
     response = pb.TxnResponse(succeeded=True)
-    answer = response.responses.add()
+    operation = response.responses.add()
     if isinstance(result, kv.Deleted):
-        answer.response_delete_range.header.revision = done.revision + FIRST_REVISION
-        answer.response_delete_range.deleted = result.count
+        operation.response_delete_range.header.revision = done.revision + FIRST_REVISION
+        operation.response_delete_range.deleted = result.count
     else:
-        answer.response_put.header.revision = done.revision + FIRST_REVISION
-    return headers.alone(done.revision) + response.SerializeToString()
+        operation.response_put.header.revision = done.revision + FIRST_REVISION
+    return headers.encode(done.revision) + response.SerializeToString()

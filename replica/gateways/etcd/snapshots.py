@@ -1,4 +1,4 @@
-"""The store as an etcd snapshot: what ``etcdctl snapshot save`` downloads and ``etcdutl snapshot restore`` opens.
+"""Export of the store as an etcd snapshot, for `etcdctl snapshot save` and `etcdutl snapshot restore`.
 
 A snapshot holds the live keys of one revision with their revisions, versions and leases, as if the store had just been
 compacted there. Its SHA-256 follows the database. etcd orders keys by revision and the store by name, so they pass
@@ -26,15 +26,14 @@ from replica.kv.steps import Steps
 from replica.wire.etcd import kv_pb2, lease_pb2
 
 from . import bolt, database
-from .database import leases_of
 from .ranges import to_etcd_kv, to_etcd_revision
 from .sorting import RevisionSorter
 
-__all__ = ["keys_of", "leases_of", "stream_snapshot"]
+__all__ = ["stream_snapshot"]
 
 T = TypeVar("T")
 
-PIECE_BYTES: Final = 32 * 1024
+CHUNK_BYTES: Final = 32 * 1024
 """Size of one message of the download."""
 
 STEP_ITEMS: Final = 256
@@ -97,7 +96,7 @@ class _Builder:
 
 
 async def stream_snapshot(store: Store) -> AsyncIterator[tuple[int, bytes]]:
-    """The snapshot of the current revision in pieces, each with the number of bytes that follow it.
+    """Yield a snapshot of the current revision in chunks, each with the number of bytes that follow it.
 
     Raises `StorageFull`, and `Unavailable` if the replica stops or its state is replaced during the scan.
     """
@@ -124,10 +123,10 @@ async def stream_snapshot(store: Store) -> AsyncIterator[tuple[int, bytes]]:
             remaining = builder.size + digest.digest_size
             while data := await _in_thread(partial(file.read, STEP_BYTES)):
                 digest.update(data)
-                for start in range(0, len(data), PIECE_BYTES):
-                    piece = data[start : start + PIECE_BYTES]
-                    remaining -= len(piece)
-                    yield remaining, piece
+                for start in range(0, len(data), CHUNK_BYTES):
+                    chunk = data[start : start + CHUNK_BYTES]
+                    remaining -= len(chunk)
+                    yield remaining, chunk
             await _in_thread(file.close)
             yield 0, digest.digest()
     except OSError as error:
@@ -145,7 +144,7 @@ async def _add_leases(store: Store, builder: _Builder) -> None:
 
 
 def _changed_at(history: History, revision: int) -> Steps[list[bytes]]:
-    """The keys that ``revision`` wrote or deleted."""
+    """Return the keys that ``revision`` wrote or deleted."""
     keys: list[bytes] = []
     after, skipped = revision - 1, 0
     while 0 <= after < revision and history.has_changes_after(after):
@@ -173,9 +172,3 @@ async def _in_thread(step: Callable[[], T]) -> T:
     except asyncio.CancelledError:
         await asyncio.gather(running, return_exceptions=True)
         raise
-
-
-def keys_of(reader: bolt.Reader) -> Iterator[tuple[bytes, kv_pb2.KeyValue | None]]:
-    """Every write in a database, in order: the key and its new state, which is None for a deletion."""
-    for record in database.records_of(reader):
-        yield record.item.key, None if record.deleted else record.item

@@ -1,7 +1,7 @@
-"""The response to an etcd transaction, read from the history after the transaction has been applied.
+"""Builds the response to an etcd transaction from the history, after the transaction has been applied.
 
-The history knows every key as it was before the transaction and as the transaction left it. No key is written twice in
-a transaction, so those two states are enough to show each operation what the ones before it had done.
+The history has every key's state before and after the transaction. No key is written twice in a transaction, so those
+two states suffice to show each operation the effects of the earlier ones.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _RESPONSES: Final = pb.TxnResponse.RESPONSES_FIELD_NUMBER
 
 
 class TransactionResponse:
-    """Answers the operations on the path of one transaction, in order. Its steps raise `RpcError` or `Compacted`."""
+    """Encodes the responses of the operations on a transaction's path. Its steps raise `RpcError` or `Compacted`."""
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class TransactionResponse:
         *,
         changed: bool,
     ) -> None:
-        """``revision`` is that of the transaction; ``changed`` says whether it took one of its own."""
+        """``revision`` is the store's after the transaction; ``changed`` is True if the transaction created it."""
         self._history = history
         self._memory = memory
         self._request = request
@@ -51,12 +51,12 @@ class TransactionResponse:
             for leaf in leaves_of(request, iter(path))
             if not isinstance(leaf, pb.RangeRequest)
         ]
-        self._done = 0
-        """How many of the writes have been answered."""
-        self._seen_revision = revision - 1 if changed else revision
+        self._writes_done = 0
+        """The number of writes whose responses have been encoded."""
+        self._visible_revision = revision - 1 if changed else revision
         """The revision as the next operation sees it: the transaction's own from its first change on."""
 
-    def whole(self, header: pb.ResponseHeader) -> Steps[Body]:
+    def encode(self, header: pb.ResponseHeader) -> Steps[Body]:
         """Encode the `TxnResponse`."""
         return self._transaction(self._request, iter(self._path), header)
 
@@ -89,57 +89,57 @@ class TransactionResponse:
             if leaf.revision > 0:
                 keys = KeySet(self._history, interval, resolve_revision(self._history, leaf.revision))
             else:
-                keys = yield from self._seen(interval)
+                keys = yield from self._visible_keys(interval)
             body = yield from range_response(keys, leaf, self._header(), self._memory)
             return pb.ResponseOp.RESPONSE_RANGE_FIELD_NUMBER, body
         before: list[KeyValue] = []
         if leaf.prev_kv:
-            keys = yield from self._seen(interval_of(leaf.key, b""))
-            before = keys.lone()
-        self._done += 1
-        self._seen_revision = self._revision
+            keys = yield from self._visible_keys(interval_of(leaf.key, b""))
+            before = keys.single_item()
+        self._writes_done += 1
+        self._visible_revision = self._revision
         body = Body(pb.PutResponse(header=self._header(), prev_kv=to_etcd_kv(before[0]) if before else None))
         self._memory.add(body.size)
         return pb.ResponseOp.RESPONSE_PUT_FIELD_NUMBER, body
 
     def _delete(self, leaf: pb.DeleteRangeRequest, header: pb.ResponseHeader | None) -> Steps[Body]:
-        keys = yield from self._seen(interval_of(leaf.key, leaf.range_end))
+        keys = yield from self._visible_keys(interval_of(leaf.key, leaf.range_end))
         deleted = yield from keys.count()
-        self._done += 1
+        self._writes_done += 1
         if deleted:
-            self._seen_revision = self._revision
+            self._visible_revision = self._revision
         body = Body(pb.DeleteRangeResponse(header=self._header() if header is None else header, deleted=deleted))
         if leaf.prev_kv:
             yield from add_previous(keys, body, self._memory)
         return body
 
-    def _seen(self, interval: Interval) -> Steps[KeySet]:
+    def _visible_keys(self, interval: Interval) -> Steps[KeySet]:
         """Return the interval as the next operation sees it."""
         history = self._history
-        touching = [place for place, (written, _) in enumerate(self._writes) if written.meets(interval)]
-        if not self._changed or not touching or touching[-1] < self._done:
+        touching = [index for index, (written, _) in enumerate(self._writes) if written.overlaps(interval)]
+        if not self._changed or not touching or touching[-1] < self._writes_done:
             return KeySet(history, interval, self._revision)
         check_intact(history, self._revision - 1)
         removed: list[Interval] = []
         found: dict[bytes, KeyValue] = {}
-        for written, put in self._writes[: self._done]:
+        for written, put in self._writes[: self._writes_done]:
             if put is None:
                 removed.append(written)
-                found = {key: each for key, each in found.items() if not written.holds(key)}
-            elif interval.holds(put.key):
+                found = {key: each for key, each in found.items() if not written.contains(key)}
+            elif interval.contains(put.key):
                 before = found.get(put.key)
-                if before is None and not any(gap.holds(put.key) for gap in removed):
+                if before is None and not any(gap.contains(put.key) for gap in removed):
                     before = history.at(put.key, self._revision - 1)
-                found[put.key] = self._after(put, before)
+                found[put.key] = self._apply_put(put, before)
                 yield history.meter.take()
         return KeySet(history, interval, self._revision - 1, removed, list(found.values()))
 
-    def _after(self, put: pb.PutRequest, before: KeyValue | None) -> KeyValue:
-        """What a put makes of a key. The store may not know: a later nested transaction may have deleted it again."""
+    def _apply_put(self, put: pb.PutRequest, before: KeyValue | None) -> KeyValue:
+        """Return the key's state after a put. The history may lack it, if a later nested transaction deleted it."""
         before = before or KeyValue(put.key, b"", self._revision, 0, 0)
         value = before.value if put.ignore_value else put.value
         lease = before.lease if put.ignore_lease else put.lease
         return KeyValue(put.key, value, before.create_revision, self._revision, before.version + 1, lease)
 
     def _header(self) -> pb.ResponseHeader:
-        return pb.ResponseHeader(revision=to_etcd_revision(self._seen_revision) or 1)
+        return pb.ResponseHeader(revision=to_etcd_revision(self._visible_revision) or 1)

@@ -1,15 +1,13 @@
-"""etcd's transactions on the store's.
+"""Validation of etcd transactions, and their translation to Synod transactions.
 
-Theory of operation
--------------------
-etcd's transactions nest, compare whole intervals, and read in between what they write. The store's have conditions on
-keys and two flat branches. What is decided by the log is therefore only what must be: the conditions, and the writes of
-the branches. Everything that a transaction reads is read afterwards from the history
+etcd's transactions can nest, compare whole ranges, and read their own writes. Synod's have conditions on keys and two
+flat branches. Only the conditions and the writes go through the log. All reads are served afterwards from the history
 (`replica.gateways.etcd.transaction_responses`).
 
-Where conditions are more than the store has (`is_native` says no), the branch is chosen here, by this replica's state
-at some revision, and the writes are proposed under the condition that nothing has changed since that the choice
-depended on. If something has, it begins anew: somebody else got through meanwhile, so all together never stand still.
+A transaction that Synod cannot evaluate natively (`is_native`) uses optimistic concurrency control. The gateway chooses
+the branches at some revision of this replica's state, and proposes the writes with guards that the compared keys are
+unchanged since. If a guard fails, it retries. A guard fails only if another write succeeded, so the system as a whole
+makes progress.
 """
 
 from __future__ import annotations
@@ -34,21 +32,22 @@ __all__ = ["Writes", "check_put", "check_transaction", "choose_path", "is_native
 OPERATIONS_MAX: Final = 128
 """Comparisons, and operations of a branch, in one transaction: etcd's default."""
 
-ALL_MAX: Final = 1024
-"""Comparisons and operations of one transaction, with those of all others within it. etcd has no such bound, and what a
-few levels can hold within the size of a request would keep a replica busy for minutes."""
+TOTAL_OPERATIONS_MAX: Final = 1024
+"""Comparisons and operations in one transaction, including nested ones. etcd has no such limit, but a few levels of
+nesting within the request size limit could keep a replica busy for minutes.
+"""
 
 Path: TypeAlias = Sequence[bool]
-"""Which branch is taken, transaction by transaction, each before those within it."""
+"""The branch taken by a transaction and its nested transactions, in pre-order."""
 
 Leaf: TypeAlias = pb.RangeRequest | pb.PutRequest | pb.DeleteRangeRequest
 
-# ------------------------------------------------------------------------------------------------------------ checking
+# ----------------------------------------------------------------------------------------------------------- validation
 
 
 def check_put(request: pb.PutRequest) -> None:
-    """Raises `RpcError` for a put that makes no sense, wherever it stands."""
-    key = request.key  # each look at it makes a copy
+    """Raise `RpcError` for an invalid put."""
+    key = request.key  # each access makes a copy
     if not key:
         raise errors.EMPTY_KEY.error()
     if request.ignore_value and request.value:
@@ -67,17 +66,17 @@ def check_put(request: pb.PutRequest) -> None:
 
 
 def check_transaction(request: pb.TxnRequest) -> None:
-    """Raises `RpcError` for what is wrong with a transaction whatever the store holds."""
-    if _checked(request, OPERATIONS_MAX) > ALL_MAX:
+    """Raise `RpcError` for a transaction that is invalid regardless of the store's state."""
+    if _check_and_count(request, OPERATIONS_MAX) > TOTAL_OPERATIONS_MAX:
         raise errors.TOO_MANY_OPERATIONS.error()
-    _written(request.success)
-    _written(request.failure)
+    _write_set(request.success)
+    _write_set(request.failure)
 
 
-def _checked(request: pb.TxnRequest, room: int) -> int:
-    """Look at each comparison and operation by itself, and count them. ``room`` is for operations."""
+def _check_and_count(request: pb.TxnRequest, operations_max: int) -> int:
+    """Validate each comparison and operation, and return their total number."""
     size = max(len(request.compare), len(request.success), len(request.failure))
-    if size > room:
+    if size > operations_max:
         raise errors.TOO_MANY_OPERATIONS.error()
     if not all(compare.key for compare in request.compare):
         raise errors.EMPTY_KEY.error()
@@ -93,15 +92,14 @@ def _checked(request: pb.TxnRequest, room: int) -> int:
                 if not operation.request_delete_range.key:
                     raise errors.EMPTY_KEY.error()
             case "request_txn":
-                count += _checked(operation.request_txn, room - size)
+                count += _check_and_count(operation.request_txn, operations_max - size)
             case _:
                 raise errors.KEY_NOT_FOUND.error()
     return count
 
 
-def _written(branch: Sequence[pb.RequestOp]) -> tuple[set[bytes], list[Interval]]:
-    """The keys that a branch may put and the intervals that it may delete. Raises `RpcError` when a key would be
-    written twice."""
+def _write_set(branch: Sequence[pb.RequestOp]) -> tuple[set[bytes], list[Interval]]:
+    """Return the keys that a branch may put and the intervals it may delete. Raises `RpcError` if they overlap."""
     deleted = [
         interval_of(operation.request_delete_range.key, operation.request_delete_range.range_end)
         for operation in branch
@@ -109,17 +107,17 @@ def _written(branch: Sequence[pb.RequestOp]) -> tuple[set[bytes], list[Interval]
     ]
     put: set[bytes] = set()
 
-    def add(keys: set[bytes], *, beside: set[bytes] = frozenset()) -> None:  # type: ignore[assignment]
-        if any((key in put and key not in beside) or any(each.holds(key) for each in deleted) for key in keys):
+    def add(keys: set[bytes], *, exempt: set[bytes] = frozenset()) -> None:  # type: ignore[assignment]
+        if any((key in put and key not in exempt) or any(each.contains(key) for each in deleted) for key in keys):
             raise errors.DUPLICATE_KEY.error()
         put.update(keys)
 
     for operation in branch:
         if operation.HasField("request_txn"):
-            puts, deletions = _written(operation.request_txn.success)
-            other_puts, other_deletions = _written(operation.request_txn.failure)
+            puts, deletions = _write_set(operation.request_txn.success)
+            other_puts, other_deletions = _write_set(operation.request_txn.failure)
             add(puts)
-            add(other_puts, beside=puts)  # only one of the two will be done
+            add(other_puts, exempt=puts)  # only one of the two branches is executed
             deleted += deletions + other_deletions
     for operation in branch:
         if operation.HasField("request_put"):
@@ -127,7 +125,7 @@ def _written(branch: Sequence[pb.RequestOp]) -> tuple[set[bytes], list[Interval]
     return put, deleted
 
 
-# ------------------------------------------------------------------------------------------------------------ choosing
+# ---------------------------------------------------------------------------------------------------------- comparisons
 
 _RELATIONS: Final = {
     pb.Compare.EQUAL: "=",
@@ -138,7 +136,7 @@ _RELATIONS: Final = {
 
 
 def is_native(request: pb.TxnRequest) -> bool:
-    """Can the store itself decide which branch it is?"""
+    """Return True if Synod's state machine can choose the branch itself."""
     return (
         len(request.compare) + len(request.success) + len(request.failure) <= TRANSACTION_OPERATIONS_MAX // 2
         and all(
@@ -155,12 +153,12 @@ def is_native(request: pb.TxnRequest) -> bool:
 
 
 def conditions_of(compare: pb.Compare) -> Iterator[kv.Condition]:
-    """A comparison of one key as the store has it."""
+    """Convert a comparison of one key to Synod conditions."""
     relation = _RELATIONS[compare.result]
     match compare.target:
         case pb.Compare.VALUE:
             if relation == "!=":
-                # To the store a key that is not there has another value than any; to etcd it has none to compare.
+                # In Synod a missing key differs from every value. In etcd every value comparison on it fails.
                 yield kv.Compare(compare.key, "exists", "=", 1)
             yield kv.Compare(compare.key, "value", relation, compare.value)  # type: ignore[arg-type]
         case pb.Compare.VERSION:
@@ -172,8 +170,7 @@ def conditions_of(compare: pb.Compare) -> Iterator[kv.Condition]:
 
 
 def _operand(relation: str, revision: int) -> int:
-    """What a revision of the store has to be compared with instead. 0 is that of a key which is not there, and 1 that
-    of none."""
+    """Convert a revision operand to Synod's numbering. In etcd a missing key has revision 0, and no key has 1."""
     if revision <= 0 or (revision == 1 and relation == "<"):
         return revision
     if revision == 1 and relation in {"=", "!="}:
@@ -182,10 +179,10 @@ def _operand(relation: str, revision: int) -> int:
 
 
 def choose_path(history: History, request: pb.TxnRequest, revision: int) -> Steps[list[bool]]:
-    """The path that a transaction takes at a revision: all is compared before anything is done. Raises `Compacted`."""
+    """Return a transaction's path at a revision. All comparisons precede all operations. Raises `Compacted`."""
     holds = True
     for compare in request.compare:
-        holds = holds and (yield from _holds(history, compare, revision))
+        holds = holds and (yield from _compare_range(history, compare, revision))
     path = [holds]
     for operation in request.success if holds else request.failure:
         if operation.HasField("request_txn"):
@@ -193,23 +190,23 @@ def choose_path(history: History, request: pb.TxnRequest, revision: int) -> Step
     return path
 
 
-def _holds(history: History, compare: pb.Compare, revision: int) -> Steps[bool]:
-    """Whether the comparison holds for every key of its interval, or for an absent key if there is none."""
+def _compare_range(history: History, compare: pb.Compare, revision: int) -> Steps[bool]:
+    """Return True if the comparison holds for every key of its interval, or for a missing key if it has none."""
     holds: bool | None = None
 
-    def take(items: list[KeyValue]) -> bool:
+    def consume(items: list[KeyValue]) -> bool:
         nonlocal holds
-        holds = all(_stands(compare, each) for each in items)
+        holds = all(_compare_key(compare, each) for each in items)
         return holds
 
-    yield from KeySet(history, interval_of(compare.key, compare.range_end), revision).read(take)
+    yield from KeySet(history, interval_of(compare.key, compare.range_end), revision).read(consume)
     if holds is None:
-        return compare.target != pb.Compare.VALUE and _stands(compare, KeyValue(b"", b"", 0, 0, 0))
+        return compare.target != pb.Compare.VALUE and _compare_key(compare, KeyValue(b"", b"", 0, 0, 0))
     return holds
 
 
-def _stands(compare: pb.Compare, found: KeyValue) -> bool:
-    """Does one key stand in the relation that is asked for?"""
+def _compare_key(compare: pb.Compare, found: KeyValue) -> bool:
+    """Return True if the comparison holds for one key."""
     actual: bytes | int
     operand: bytes | int
     match compare.target:
@@ -239,7 +236,7 @@ def _stands(compare: pb.Compare, found: KeyValue) -> bool:
 
 
 def leaves_of(request: pb.TxnRequest, path: Iterator[bool]) -> Iterator[Leaf]:
-    """The operations on a path, in order."""
+    """Yield the operations on a path, in order."""
     for operation in request.success if next(path) else request.failure:
         match operation.WhichOneof("request"):
             case "request_txn":
@@ -252,18 +249,18 @@ def leaves_of(request: pb.TxnRequest, path: Iterator[bool]) -> Iterator[Leaf]:
                 yield operation.request_delete_range
 
 
-# ------------------------------------------------------------------------------------------------------------- writing
+# --------------------------------------------------------------------------------------------------------------- writes
 
 
 class Writes(NamedTuple):
-    """What a path changes, and what its choice depends on."""
+    """The writes on a path, and the guards under which the path remains valid."""
 
     operations: tuple[kv.Simple, ...]
     guards: tuple[kv.Condition, ...] = ()
 
 
 def write_of(leaf: Leaf) -> kv.Simple | None:
-    """What an operation changes; None for one that reads, or can't change anything."""
+    """Convert an operation to a Synod write. Return None for a read, or a delete of an empty interval."""
     if isinstance(leaf, pb.PutRequest):
         return kv.Put(leaf.key, leaf.value, leaf.lease)
     if isinstance(leaf, pb.DeleteRangeRequest):
@@ -275,18 +272,18 @@ def write_of(leaf: Leaf) -> kv.Simple | None:
 
 
 def to_native(request: pb.TxnRequest) -> kv.Transaction:
-    """A transaction for which `is_native` says yes."""
+    """Convert a transaction that satisfies `is_native`."""
 
     def branch(operations: Sequence[pb.RequestOp]) -> tuple[kv.Simple, ...]:
-        done: list[kv.Simple] = []
+        writes: list[kv.Simple] = []
         reads: list[kv.Simple] = []
         for leaf in leaves_of(pb.TxnRequest(success=operations), iter([True])):
             if isinstance(leaf, pb.RangeRequest) and leaf.revision > 0:
-                # A revision that cannot be read makes the whole transaction fail, if nothing else does.
+                # A placeholder read, so that an unreadable revision fails the whole transaction.
                 reads.append(kv.Get(b"\x00", from_etcd_revision(leaf.revision)))
             elif (write := write_of(leaf)) is not None:
-                done.append(write)
-        return (*done, *reads)
+                writes.append(write)
+        return (*writes, *reads)
 
     return kv.Transaction(
         tuple(condition for compare in request.compare for condition in conditions_of(compare)),
@@ -295,13 +292,13 @@ def to_native(request: pb.TxnRequest) -> kv.Transaction:
     )
 
 
-def plan_writes(history: History, request: pb.TxnRequest, path: Path, revision: int, unknown: Container[int]) -> Writes:
-    """The writes on a path that was chosen at ``revision``. Raises `RpcError` where etcd would refuse one of them.
-
-    ``unknown``: leases that there are not.
-    """
+def plan_writes(
+    history: History, request: pb.TxnRequest, path: Path, revision: int, unknown_leases: Container[int]
+) -> Writes:
+    """Return the guarded writes of a path chosen at ``revision``. Raises `RpcError` where etcd would reject one."""
     guards = [
-        _unchanged(interval_of(compare.key, compare.range_end), revision) for compare in _compared(request, iter(path))
+        _unchanged(interval_of(compare.key, compare.range_end), revision)
+        for compare in _comparisons_on(request, iter(path))
     ]
     operations: list[kv.Simple] = []
     for leaf in leaves_of(request, iter(path)):
@@ -310,7 +307,7 @@ def plan_writes(history: History, request: pb.TxnRequest, path: Path, revision: 
             if leaf.ignore_value or leaf.ignore_lease:
                 write = resolve_put(history, leaf, revision)
                 guards.append(_unchanged(interval_of(leaf.key, b""), revision))
-            if leaf.lease in unknown:
+            if leaf.lease in unknown_leases:
                 raise errors.LEASE_NOT_FOUND.error()
         if write is not None:
             operations.append(write)
@@ -322,24 +319,24 @@ def plan_writes(history: History, request: pb.TxnRequest, path: Path, revision: 
 
 
 def check_reads(history: History, request: pb.TxnRequest, path: Path) -> None:
-    """Raises `RpcError` when a revision that is to be read on the way is gone or has not come."""
+    """Raise `RpcError` if a read on the path is at a compacted or future revision."""
     for leaf in leaves_of(request, iter(path)):
         if isinstance(leaf, pb.RangeRequest):
             resolve_revision(history, leaf.revision)
             if leaf.revision < (-1 if not history.compacted else 0):
-                raise errors.COMPACTED.error()  # alone, such a revision is the present one
+                raise errors.COMPACTED.error()  # outside a transaction, this means the current revision
 
 
-def _compared(request: pb.TxnRequest, path: Iterator[bool]) -> Iterator[pb.Compare]:
-    """Everything that was compared on the way."""
+def _comparisons_on(request: pb.TxnRequest, path: Iterator[bool]) -> Iterator[pb.Compare]:
+    """Yield every comparison on a path."""
     yield from request.compare
     for operation in request.success if next(path) else request.failure:
         if operation.HasField("request_txn"):
-            yield from _compared(operation.request_txn, path)
+            yield from _comparisons_on(operation.request_txn, path)
 
 
 def resolve_put(history: History, request: pb.PutRequest, revision: int) -> kv.Put:
-    """A put that keeps the value or the lease that the key has. Raises `RpcError` when there is no key."""
+    """Resolve ``ignore_value`` and ``ignore_lease`` at a revision. Raises `RpcError` if the key does not exist."""
     found = history.at(request.key, revision)
     if found is None:
         raise errors.KEY_NOT_FOUND.error()

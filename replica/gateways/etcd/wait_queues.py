@@ -1,7 +1,7 @@
-"""What locks and elections have in common: keys under one name, each with a lease, which take turns as they were made.
+"""FIFO wait queues for locks and elections: leased keys under one name, ordered by create revision.
 
-The keys are those that etcd's own clients make (the name, a slash, the lease in hexadecimal), so both may stand in one
-queue.
+The keys have the format that etcd's client library uses (the name, a slash, and the lease id in hexadecimal), so both
+kinds of waiter can share a queue.
 """
 
 from __future__ import annotations
@@ -19,33 +19,33 @@ from . import errors
 from .access import check_permissions
 from .headers import Headers
 from .lease import grant_random_id
-from .services import SerializedMessage
+from .services import SerializedMessage, retrieve_exception
 from .watch import WatchService
 
 __all__ = ["QueueEntry", "WaitQueues"]
 
 SESSION_TTL_MS = 60_000
-"""How long the lease lives that is made for who brings none."""
+"""TTL of the lease that is granted for a caller without one."""
 
 
 class QueueEntry(NamedTuple):
-    """Where somebody stands."""
+    """A waiter's key in a queue."""
 
     key: bytes
     created: int
-    """At which revision of the store."""
+    """The key's create revision, in Synod's numbering."""
     lease: int
 
 
 class WaitQueues:
-    """All queues of a store."""
+    """The wait queues of a store, by name."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
         self._store = store
         self._watches = WatchService(store, headers)
 
     async def join(self, name: bytes, lease: int, value: bytes, grant: Grant | None) -> QueueEntry:
-        """Stand in the queue of that name, once a lease. Raises `RpcError` or `SynodError`."""
+        """Join a queue. Each lease has at most one entry. Raises `RpcError` or `SynodError`."""
         if lease < 0:
             raise errors.LEASE_NOT_FOUND.error()
         if not lease:
@@ -64,65 +64,64 @@ class WaitQueues:
             await self._store.write(kv.Put(key, value, lease, before.item.mod_revision))
         return QueueEntry(key, before.item.create_revision, lease)
 
-    async def wait(self, name: bytes, place: QueueEntry) -> None:
-        """Return when nobody stands before ``place``. Who gives up leaves the queue. Raises `SynodError`."""
+    async def wait(self, name: bytes, entry: QueueEntry) -> None:
+        """Wait until ``entry`` is first. On failure or cancellation, leave the queue. Raises `SynodError`."""
         try:
             while True:
                 await self._store.read_barrier()
                 revision, last = self._store.history.revision, None
-                async for each in self._standing(name):
-                    if (0 if last is None else last.create_revision) < each.create_revision < place.created:
+                async for each in self._scan(name):
+                    if (0 if last is None else last.create_revision) < each.create_revision < entry.created:
                         last = each
                 if last is None:
                     break
-                await self._gone(last.key, revision)
+                await self._wait_deleted(last.key, revision)
         except BaseException:
-            self.leave_soon(place)
+            self._leave(entry)
             raise
-        if self._store.history.latest(place.key) is None:
-            raise errors.LEASE_NOT_FOUND.error()  # it has run out meanwhile
+        if self._store.history.latest(entry.key) is None:
+            raise errors.LEASE_NOT_FOUND.error()  # the lease expired while waiting
 
     async def first(self, name: bytes) -> KeyValue | None:
-        """Whose turn it is."""
+        """Return the head of the queue, or None if it is empty."""
         first = None
-        async for each in self._standing(name):
+        async for each in self._scan(name):
             if first is None or each.create_revision < first.create_revision:
                 first = each
         return first
 
-    async def _standing(self, name: bytes) -> AsyncIterator[KeyValue]:
+    async def _scan(self, name: bytes) -> AsyncIterator[KeyValue]:
         prefix = name + b"/"
-        async for piece in self._store.interval(prefix, prefix_end(prefix), self._store.history.revision):
-            for each in piece:
+        async for items in self._store.interval(prefix, prefix_end(prefix), self._store.history.revision):
+            for each in items:
                 yield each
 
-    def leave_soon(self, place: QueueEntry) -> None:
-        """Leave the queue; nobody waits for it, and the lease would see to it at last."""
-        leaving = self._store.write(kv.Delete(place.key))
-        leaving.add_done_callback(lambda done: done.cancelled() or done.exception())
+    def _leave(self, entry: QueueEntry) -> None:
+        """Delete the entry in the background. If that fails, it expires with its lease."""
+        self._store.write(kv.Delete(entry.key)).add_done_callback(retrieve_exception)
 
-    async def _gone(self, key: bytes, after: int) -> None:
-        """Return when a key was deleted after a revision."""
+    async def _wait_deleted(self, key: bytes, after: int) -> None:
+        """Wait until the key is deleted at a revision above ``after``."""
         async for _ in self.changes(key, b"", after, puts=False):
             return
 
     async def changes(self, first: bytes, last: bytes, after: int, *, puts: bool = True) -> AsyncIterator[int]:
-        """The revisions at which keys of an interval change after ``after``."""
+        """Yield the revisions above ``after`` at which keys of an interval change."""
 
-        async def asked() -> AsyncIterator[pb.WatchRequest]:
+        async def requests() -> AsyncIterator[pb.WatchRequest]:
             create = pb.WatchCreateRequest(key=first, range_end=last, start_revision=after + 2)
             if not puts:
                 create.filters.append(pb.WatchCreateRequest.NOPUT)
             yield pb.WatchRequest(create_request=create)
 
-        watch = self._watches.watch(asked(), None)
+        watch = self._watches.watch(requests(), None)
         try:
             async for message in watch:
                 response = (
                     pb.WatchResponse.FromString(message.data) if isinstance(message, SerializedMessage) else message
                 )
                 if response.canceled:
-                    yield self._store.history.revision  # what was missed may have been a change
+                    yield self._store.history.revision  # a change may have been missed
                     return
                 if response.events:
                     yield response.header.revision - 1

@@ -1,14 +1,14 @@
-"""etcd's service `Watch`, on the watches that the replica offers its own clients (`replica.node.clients.watches`).
+"""etcd's `Watch` service, built on the replica's own watches (`replica.node.clients.watches`).
 
-A stream of a client is an attachment like any other, from which news are taken as fast as the client takes them. What
-the replica ends because its client was slow goes on here from the revision where it was: etcd's clients expect that
-every watch hears everything until it is cancelled.
+Each gRPC stream has a `ClientStream`, from which updates are taken only as fast as the client reads. If the replica
+ends a watch because its client is slow, the gateway reopens it at the same revision: etcd clients expect every event
+until the watch is cancelled.
 
-A watch may begin at the very revision up to which the store was compacted. It gets that revision's puts and deletes,
-without the values before them.
+A watch may start at the compacted revision itself. It receives that revision's puts and deletes, without previous
+values.
 
 A progress notification promises that every event up to its revision was sent before it. It is therefore queued only
-when no news of the stream are waiting, and no watch is catching up from history.
+when the stream has no pending updates, and no watch is catching up from history.
 """
 
 from __future__ import annotations
@@ -37,22 +37,22 @@ from .services import Method, SerializedMessage, retrieve_exception
 __all__ = ["WatchService"]
 
 NO_WATCH: Final = -1
-"""The id in answers that concern no watch, or all."""
+"""The watch id of responses that concern no watch, or all of them."""
 
 RESPONSES_MAX: Final = 1024
-"""Answers that may wait for a client before its next request is looked at."""
+"""With this many responses queued, a stream stops reading requests."""
 
 EVENTS_PER_ITERATION: Final = 256
 """After converting so many events, a stream lets the event loop run."""
 
-LOOK_S: Final = 0.005
-"""How often it is looked whether all watches of a stream have come as far as the store, when the client asks."""
+PROGRESS_POLL_S: Final = 0.005
+"""While a progress request is pending, how often to check whether all watches have caught up."""
 
 _decode: Final = msgspec.msgpack.Decoder(list[WatchBatch]).decode
 
 
 class WatchService:
-    """The service."""
+    """The `Watch` service."""
 
     def __init__(self, store: Store, headers: Headers) -> None:
         self._store = store
@@ -61,21 +61,21 @@ class WatchService:
     async def watch(
         self, requests: AsyncIterator[pb.WatchRequest], grant: Grant | None
     ) -> AsyncIterator[pb.WatchResponse | SerializedMessage]:
-        """One stream with all its watches."""
-        stream = _Stream(self._store, self._headers, grant)
-        reading = asyncio.create_task(stream.read(requests))
-        reading.add_done_callback(stream.wake)
-        reading.add_done_callback(retrieve_exception)
+        """Serve one stream and all of its watches."""
+        stream = _WatchStream(self._store, self._headers, grant)
+        reader = asyncio.create_task(stream.read(requests))
+        reader.add_done_callback(stream.wake)
+        reader.add_done_callback(retrieve_exception)
         try:
-            while (response := await stream.next(reading)) is not None:
+            while (response := await stream.next(reader)) is not None:
                 yield response
         finally:
-            reading.cancel()
+            reader.cancel()
             stream.close()
-            await asyncio.wait([reading])
+            await asyncio.wait([reader])
 
     def methods(self) -> list[Method]:
-        """The service."""
+        """Return the service's methods."""
         return [
             Method(
                 service="etcdserverpb.Watch",
@@ -91,60 +91,60 @@ class WatchService:
 class _Watch:
     """One watch of a stream."""
 
-    __slots__ = ("asked", "fragment", "open", "partial", "progress")
+    __slots__ = ("fragment", "mid_fragment", "partial", "progress", "spec")
 
-    def __init__(self, asked: wire.Watch, request: pb.WatchCreateRequest) -> None:
-        self.asked = asked
+    def __init__(self, spec: wire.Watch, request: pb.WatchCreateRequest) -> None:
+        self.spec = spec
         self.progress = request.progress_notify
         self.fragment = request.fragment
         self.partial: list[bytes] = []
-        """The encoded first events of a revision, for who wants it whole."""
-        self.open = False
-        """The last answer was a fragment."""
+        """The encoded events of an incomplete revision, buffered for a client that does not accept fragments."""
+        self.mid_fragment = False
+        """The last response was a fragment."""
 
 
-class _Stream:
-    """The watches of one client."""
+class _WatchStream:
+    """The watches of one gRPC stream."""
 
     def __init__(self, store: Store, headers: Headers, grant: Grant | None) -> None:
         self._store = store
         self._headers = headers
         self._grant = grant
         self._source = store.engine.watches
-        self._attachment = ClientStream(
+        self._client_stream = ClientStream(
             store.engine.config.limits.frame_bytes_max, self.wake, self._source.updates_taken
         )
         self._watches: dict[int, _Watch] = {}
         self._ids: dict[int, int] = {}
-        """Clients may use an id again, and the replica knows each watch by one of its own."""
-        self._asked = 0
+        """The client's watch id by internal id. Clients may reuse ids, so the replica gets unique ones."""
+        self._last_internal_id = 0
         self._next_id = 0
         self._responses: deque[pb.WatchResponse | SerializedMessage] = deque()
-        self._waiting: deque[wire.WatchNews] = deque()
-        """News that were taken from the attachment and are not converted yet."""
+        self._updates: deque[wire.WatchNews] = deque()
+        """Updates taken from the client stream that are not converted yet."""
         self._converted = 0
-        self._news = asyncio.Event()
-        self._room = asyncio.Event()
+        self._wakeup = asyncio.Event()
+        self._has_capacity = asyncio.Event()
         self._progress_due: int | None = None
         """The least revision that a requested progress notification reports."""
 
     def close(self) -> None:
-        """Nobody listens any more."""
-        self._attachment.on_wake = None
-        self._source.detach(self._attachment)
+        """Cancel all watches."""
+        self._client_stream.on_wake = None
+        self._source.detach(self._client_stream)
 
-    def wake(self, _reading: object = None) -> None:
-        """There may be something to tell."""
-        self._news.set()
+    def wake(self, _task: object = None) -> None:
+        """Wake `next`, which may have a response to send."""
+        self._wakeup.set()
 
-    # ---------------------------------------------------------------------------------------------------- what is asked
+    # --------------------------------------------------------------------------------------------------------- requests
 
     async def read(self, requests: AsyncIterator[pb.WatchRequest]) -> None:
-        """Do what the client asks for, as it comes."""
+        """Handle the client's requests in order."""
         async for request in requests:
             while len(self._responses) >= RESPONSES_MAX:
-                self._room.clear()
-                await self._room.wait()
+                self._has_capacity.clear()
+                await self._has_capacity.wait()
             match request.WhichOneof("request_union"):
                 case "create_request":
                     await self._create(request.create_request)
@@ -156,19 +156,19 @@ class _Stream:
 
     async def _create(self, request: pb.WatchCreateRequest) -> None:
         await self._store.wait_for_acknowledged()
-        id_, refusal = request.watch_id, ""
+        id_, problem = request.watch_id, ""
         interval = interval_of(request.key or END, request.range_end)
         if request.range_end not in {b"", END} and (request.key or END) >= request.range_end:
-            refusal = "mvcc: watcher range is empty"
+            problem = "mvcc: watcher range is empty"
         elif id_ and id_ in self._watches:
-            refusal = "mvcc: duplicate watch ID provided on the WatchStream"
+            problem = "mvcc: duplicate watch ID provided on the WatchStream"
         elif len(self._watches) >= self._store.engine.config.limits.session_watches_max:
-            refusal = f"synod: this stream has {len(self._watches)} watches already"
+            problem = f"synod: this stream has {len(self._watches)} watches already"
         elif not self._permits(interval):
             self._respond(id_, created=True, canceled=True, cancel_reason=errors.PERMISSION_DENIED.text)
             return
-        if refusal:
-            self._respond(NO_WATCH, created=True, canceled=True, cancel_reason=refusal)
+        if problem:
+            self._respond(NO_WATCH, created=True, canceled=True, cancel_reason=problem)
             return
         if not id_:
             while self._next_id in self._watches:
@@ -182,11 +182,11 @@ class _Stream:
         revision = (
             max(1, from_etcd_revision(request.start_revision)) if request.start_revision else history.revision + 1
         )
-        self._asked += 1
-        self._ids[self._asked] = id_
+        self._last_internal_id += 1
+        self._ids[self._last_internal_id] = id_
         watch = self._watches[id_] = _Watch(
             wire.Watch(
-                id=self._asked,
+                id=self._last_internal_id,
                 first=first,
                 last=last,
                 revision=revision,
@@ -198,11 +198,11 @@ class _Stream:
         )
         if request.start_revision and max(0, from_etcd_revision(request.start_revision)) < history.compacted:
             self._end(id_, compacted=True)
-        elif not (watch.asked.no_puts and watch.asked.no_deletes) and not interval.empty:  # else it has no events
-            self._source.open(self._attachment, watch.asked, from_compacted=True)
+        elif not (watch.spec.no_puts and watch.spec.no_deletes) and not interval.empty:  # else it has no events
+            self._source.open(self._client_stream, watch.spec, from_compacted=True)
 
     async def _request_progress(self) -> None:
-        """Have a progress notification follow the events up to the present revision."""
+        """Schedule a progress notification to follow the events up to the current revision."""
         await self._store.wait_for_acknowledged()
         self._progress_due = self._store.history.revision
 
@@ -218,14 +218,14 @@ class _Stream:
 
     def _cancel(self, id_: int) -> None:
         if id_ in self._watches:
-            self._source.cancel(self._attachment, self._forget(id_))
+            self._source.cancel(self._client_stream, self._remove(id_))
             self._respond(id_, canceled=True)
 
-    def _forget(self, id_: int) -> int:
-        """Returns how the replica knows the watch."""
-        asked: int = self._watches.pop(id_).asked.id
-        del self._ids[asked]
-        return asked
+    def _remove(self, id_: int) -> int:
+        """Remove a watch and return its internal id."""
+        internal_id: int = self._watches.pop(id_).spec.id
+        del self._ids[internal_id]
+        return internal_id
 
     def _respond(self, id_: int, *, created: bool = False, canceled: bool = False, cancel_reason: str = "") -> None:
         self._responses.append(
@@ -238,75 +238,75 @@ class _Stream:
             )
         )
 
-    # ----------------------------------------------------------------------------------------------------- what is told
+    # -------------------------------------------------------------------------------------------------------- responses
 
-    async def next(self, reading: asyncio.Task[None]) -> pb.WatchResponse | SerializedMessage | None:
-        """The next answer; None when the client has gone. Raises what was wrong with the requests."""
+    async def next(self, reader: asyncio.Task[None]) -> pb.WatchResponse | SerializedMessage | None:
+        """Return the next response, or None at the end of the stream. Re-raises an error of the request stream."""
         while not self._responses:
-            self._news.clear()
-            if not self._waiting and (frame := self._attachment.take()) is not None:
-                self._waiting += frame.watch_news
-            if self._waiting:
-                self._take(self._waiting.popleft())
+            self._wakeup.clear()
+            if not self._updates and (frame := self._client_stream.take()) is not None:
+                self._updates += frame.watch_news
+            if self._updates:
+                self._handle_update(self._updates.popleft())
                 if self._converted >= EVENTS_PER_ITERATION:
                     self._converted = 0
                     await asyncio.sleep(0)
                 continue
-            if self._tell_progress():
+            if self._queue_progress():
                 continue
-            if reading.done():
-                reading.result()
+            if reader.done():
+                reader.result()
                 if not self._watches:
-                    return None  # whoever has said all it wants is still told of its watches
+                    return None  # a half-closed stream stays open while it has watches
             if self._progress_due is None:
-                await self._news.wait()
+                await self._wakeup.wait()
             else:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_S):
-                        await self._news.wait()
-        self._room.set()
+                    async with asyncio.timeout(PROGRESS_POLL_S):
+                        await self._wakeup.wait()
+        self._has_capacity.set()
         return self._responses.popleft()
 
-    def _tell_progress(self) -> bool:
-        """Say how far all watches have been told, if none of them is behind."""
+    def _queue_progress(self) -> bool:
+        """Queue a requested progress notification if no watch is behind. Return True if one was queued."""
         if self._progress_due is None:
             return False
-        # A client resumes behind the reported revision, which must not take any watch back before its start.
-        least = max([self._progress_due, *(watch.asked.revision - 1 for watch in self._watches.values())])
+        # A client resumes after the reported revision, which must not move any watch to before its start.
+        least = max([self._progress_due, *(watch.spec.revision - 1 for watch in self._watches.values())])
         if least > self._store.history.revision:
             self._progress_due = None  # as etcd, which drops the request
             return False
-        revision = self._source.reached(self._attachment)
+        revision = self._source.reached(self._client_stream)
         if revision is None or revision < least:
             return False
         self._progress_due = None
         self._responses.append(pb.WatchResponse(header=self._headers.at(revision), watch_id=NO_WATCH))
         return True
 
-    def _take(self, news: wire.WatchNews) -> None:
-        for asked in news.ids:
-            id_ = self._ids.get(asked)
+    def _handle_update(self, update: wire.WatchNews) -> None:
+        for internal_id in update.ids:
+            id_ = self._ids.get(internal_id)
             if id_ is None:
                 continue  # it was cancelled meanwhile
             watch = self._watches[id_]
-            if news.batches:
-                self._tell(id_, watch, _decode(news.batches), partial=news.partial)
-            elif news.HasField("ended"):
-                self._ended(id_, watch, news.ended)
-            elif news.progress and watch.progress:
-                self._responses.append(pb.WatchResponse(header=self._headers.at(news.progress), watch_id=id_))
+            if update.batches:
+                self._queue_events(id_, watch, _decode(update.batches), partial=update.partial)
+            elif update.HasField("ended"):
+                self._handle_ended(id_, watch, update.ended)
+            elif update.progress and watch.progress:
+                self._responses.append(pb.WatchResponse(header=self._headers.at(update.progress), watch_id=id_))
 
-    def _tell(self, id_: int, watch: _Watch, batches: list[WatchBatch], *, partial: bool) -> None:
-        """Send events to a watch; with ``partial`` the last of the batches goes on."""
+    def _queue_events(self, id_: int, watch: _Watch, batches: list[WatchBatch], *, partial: bool) -> None:
+        """Queue events for a watch. With ``partial``, the last batch continues in the next update."""
         held = batches.pop() if partial and not watch.fragment else None
         if batches:
             parts, watch.partial = watch.partial, []
             if events := self._encode(batches):
                 parts.append(events)
-            if parts or watch.open:
-                watch.open = partial and watch.fragment
+            if parts or watch.mid_fragment:
+                watch.mid_fragment = partial and watch.fragment
                 head = pb.WatchResponse(
-                    header=self._headers.at(batches[-1].revision), watch_id=id_, fragment=watch.open
+                    header=self._headers.at(batches[-1].revision), watch_id=id_, fragment=watch.mid_fragment
                 )
                 self._responses.append(
                     SerializedMessage(pb.WatchResponse, b"".join((head.SerializeToString(), *parts)))
@@ -315,17 +315,17 @@ class _Stream:
             watch.partial.append(self._encode([held]))
 
     def _encode(self, batches: list[WatchBatch]) -> bytes:
-        """The events as fields of a response. Encoded fields concatenate, so a large revision is encoded in pieces."""
+        """Encode events as fields of a response. Encoded fields concatenate, so a large revision is encoded in pieces."""
         events = [_event(each) for batch in batches for each in batch.events]
         self._converted += len(events)
         return pb.WatchResponse(events=events).SerializeToString()
 
-    def _ended(self, id_: int, watch: _Watch, ended: wire.WatchEnded) -> None:
-        """The replica has ended a watch."""
+    def _handle_ended(self, id_: int, watch: _Watch, ended: wire.WatchEnded) -> None:
+        """Reopen or cancel a watch that the replica has ended."""
         if ended.code == wire.Code.SLOW:
-            watch.asked.revision = ended.revision
-            watch.partial, watch.open = [], False
-            self._source.open(self._attachment, watch.asked, from_compacted=True)
+            watch.spec.revision = ended.revision
+            watch.partial, watch.mid_fragment = [], False
+            self._source.open(self._client_stream, watch.spec, from_compacted=True)
         elif ended.code == wire.Code.UNAVAILABLE:
             raise errors.NO_LEADER.error()  # another replica may serve it
         elif ended.code == wire.Code.COMPACTED:
@@ -335,7 +335,7 @@ class _Stream:
 
     def _end(self, id_: int, *, compacted: bool = False, reason: str = "") -> None:
         """Cancel a watch that the replica does not serve."""
-        self._forget(id_)
+        self._remove(id_)
         response = pb.WatchResponse(header=self._headers.now(), watch_id=id_, canceled=True, cancel_reason=reason)
         if compacted:
             # Clients watch again from this revision. The changes of the compacted one are not known after an import or
@@ -346,14 +346,14 @@ class _Stream:
         self._responses.append(response)
 
 
-def _event(told: WatchEvent) -> kv_pb2.Event:
-    """An event as clients of etcd are told it."""
-    changed: KeyValue = told.item
-    if told.deleted:
-        gone = kv_pb2.KeyValue(key=changed.key, mod_revision=to_etcd_revision(changed.mod_revision))
-        event = kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=gone)
+def _event(source: WatchEvent) -> kv_pb2.Event:
+    """Convert a watch event to etcd's message."""
+    changed: KeyValue = source.item
+    if source.deleted:
+        tombstone = kv_pb2.KeyValue(key=changed.key, mod_revision=to_etcd_revision(changed.mod_revision))
+        event = kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=tombstone)
     else:
         event = kv_pb2.Event(kv=to_etcd_kv(changed))
-    if told.previous is not None:
-        event.prev_kv.CopyFrom(to_etcd_kv(told.previous))
+    if source.previous is not None:
+        event.prev_kv.CopyFrom(to_etcd_kv(source.previous))
     return event

@@ -1,4 +1,4 @@
-"""The same requests to etcd and to the gateway, answer by answer. `python -m tests.integration.gateways` asks on."""
+"""Differential tests of the gateway against a real etcd. `python -m tests.integration.gateways` runs longer ones."""
 
 import shutil
 import subprocess
@@ -8,7 +8,15 @@ import pytest
 
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.support.etcd import LAST, call, collect_watch_events, compact_and_watch, difference, running_etcd, watches
+from tests.support.etcd import (
+    LAST,
+    call,
+    collect_watch_events,
+    compact_and_watch,
+    first_difference,
+    running_etcd,
+    watches,
+)
 from tests.support.nodes import nodes
 
 
@@ -35,37 +43,39 @@ async def test_random_requests_are_answered_as_etcd_answers_them(tmp_path, proto
         await cluster.start()
         await cluster.ready()
         ours = [client for _, client in cluster.members.values()]
-        found = await difference(etcd, ours, seed, 200, large=True)
+        found = await first_difference(etcd, ours, seed, 200, large=True)
         assert found is None, found
 
 
 @needs_etcd
 @pytest.mark.parametrize("seed", [3, 13])
-async def test_watches_are_told_what_etcd_tells_them(tmp_path, seed):
+async def test_watches_receive_the_same_events_as_from_etcd(tmp_path, seed):
     async with running_etcd(tmp_path) as etcd, nodes(tmp_path, 1, protocol__name="null", etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()
         here = cluster.members[1][1]
-        assert await difference(etcd, [here], seed, 150) is None
+        assert await first_difference(etcd, [here], seed, 150) is None
         for address in (etcd, here):
             async with Channel(address, keepalive_s=None) as channel:
                 revision = (await call(channel, "KV/Put", LAST, pb.PutResponse)).header.revision
-        asked = watches(seed, revision)
-        told = await collect_watch_events(etcd, asked)
-        assert any(about[-1][2] for about in told.values() if isinstance(about[-1], tuple))  # some began too early
-        assert await collect_watch_events(here, asked) == told
+        requests = watches(seed, revision)
+        expected = await collect_watch_events(etcd, requests)
+        assert any(
+            received[-1][2] for received in expected.values() if isinstance(received[-1], tuple)
+        )  # some began too early
+        assert await collect_watch_events(here, requests) == expected
 
 
 @needs_reference
-async def test_watches_across_a_compaction_are_told_what_etcd_tells_them(tmp_path):
+async def test_watches_across_a_compaction_receive_the_same_events_as_from_etcd(tmp_path):
     async with running_etcd(tmp_path) as etcd, nodes(tmp_path, 1, protocol__name="null", etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()
         deletions = 0
         for seed in range(8):
-            told = await compact_and_watch(etcd, seed)
-            assert await compact_and_watch(cluster.members[1][1], seed) == told, seed
-            deletions += told[99][1].type == told[99][1].DELETE
+            expected = await compact_and_watch(etcd, seed)
+            assert await compact_and_watch(cluster.members[1][1], seed) == expected, seed
+            deletions += expected[99][1].type == expected[99][1].DELETE
         assert deletions == 4  # at the very revision of the compaction
 
 

@@ -1,4 +1,4 @@
-"""Alarms that an operator raises hold at every replica until they are disarmed."""
+"""Manually raised alarms apply on every replica until they are disarmed."""
 
 import asyncio
 
@@ -25,37 +25,37 @@ async def cluster(tmp_path):
         yield made
 
 
-async def ask(address, *asked):
+async def call_at(address, *arguments):
     async with Channel(address) as channel:
-        return await call(channel, *asked)
+        return await call(channel, *arguments)
 
 
 async def alarm(address, action, member=0, kind="NOSPACE"):
     request = pb.AlarmRequest(action=action, memberID=member, alarm=kind)
-    return [each.memberID for each in (await ask(address, "Maintenance/Alarm", request, pb.AlarmResponse)).alarms]
+    return [each.memberID for each in (await call_at(address, "Maintenance/Alarm", request, pb.AlarmResponse)).alarms]
 
 
-async def test_an_alarm_outlives_a_restart_and_keeps_data_out_until_it_is_disarmed(cluster):
+async def test_an_alarm_survives_a_restart_and_blocks_new_data_until_it_is_disarmed(cluster):
     clients = [client for _, client in cluster.members.values()]
-    await ask(clients[0], *ADDING[0])
+    await call_at(clients[0], *ADDING[0])
     raised = await asyncio.gather(*(alarm(client, "ACTIVATE", member) for member, client in enumerate(clients)))
     assert raised == [[0], [1], [2]]
     await cluster.stop(*cluster.members)
     await cluster.start()
     await cluster.ready()
     everything = pb.DeleteRangeRequest(key=b"\0", range_end=b"\0")
-    assert (await ask(clients[0], "KV/DeleteRange", everything, pb.DeleteRangeResponse)).deleted == 1
+    assert (await call_at(clients[0], "KV/DeleteRange", everything, pb.DeleteRangeResponse)).deleted == 1
     for member, client in enumerate(clients):
         assert await alarm(client, "GET", kind="NONE") == [0, 1, 2][member:]
-        for asked in ADDING:
+        for arguments in ADDING:
             with pytest.raises(RpcError, match="database space exceeded"):
-                await ask(client, *asked)
+                await call_at(client, *arguments)
         assert [await alarm(client, "DEACTIVATE", member) for _ in range(2)] == [[member], []]
-    for asked in ADDING:
-        await ask(clients[-1], *asked)
+    for arguments in ADDING:
+        await call_at(clients[-1], *arguments)
 
 
-async def test_alarms_that_mean_nothing_here_and_strangers_among_the_peers_are_refused(cluster):
+async def test_unsupported_alarms_and_unauthorized_peers_are_rejected(cluster):
     peer, client = cluster.members[1]
     with pytest.raises(RpcError, match="member not found"):
         await alarm(client, "ACTIVATE", 99)

@@ -1,4 +1,4 @@
-"""A lone put at the leader has no session: it takes effect once at most, and its client is told the truth."""
+"""A lone put at the leader has no session: it is applied at most once, and an unknown outcome is reported as such."""
 
 import asyncio
 
@@ -29,7 +29,7 @@ async def put(replica, **fields):
 
 
 def before_proposing(replica, monkeypatch, action):
-    """Have something happen just before a put without a session is proposed; returns a list of those."""
+    """Run ``action`` just before each session-less put is proposed. Return a list that records those puts."""
     propose, seen = replica.engine.loop.propose_detached, []
 
     def proposing(operations, count, done, *, system=False):
@@ -41,7 +41,7 @@ def before_proposing(replica, monkeypatch, action):
     return seen
 
 
-async def test_it_is_answered_and_refused_as_any_other(cluster, monkeypatch):
+async def test_a_direct_put_succeeds_and_fails_like_any_other(cluster, monkeypatch):
     leader = await cluster.leader()
     seen = before_proposing(leader, monkeypatch, lambda: None)
     await put(leader, value=b"lone 1")
@@ -51,7 +51,7 @@ async def test_it_is_answered_and_refused_as_any_other(cluster, monkeypatch):
     assert (before.value, before.version, len(seen)) == (b"lone 1", 1, 3)
 
 
-async def test_what_a_leader_refuses_as_it_hands_over_goes_to_the_next_one(cluster, monkeypatch):
+async def test_a_put_rejected_during_leader_transfer_goes_to_the_next_leader(cluster, monkeypatch):
     leader = await cluster.leader()
     seen = before_proposing(leader, monkeypatch, lambda: leader.engine.loop.post(Yield()))
     await put(leader, value=b"lone")
@@ -59,7 +59,7 @@ async def test_what_a_leader_refuses_as_it_hands_over_goes_to_the_next_one(clust
     assert (before.value, before.version, len(seen)) == (b"lone", 1, 1)
 
 
-async def test_what_may_have_been_decided_is_not_sent_again(cluster, monkeypatch):
+async def test_a_put_that_may_have_been_decided_is_not_retried(cluster, monkeypatch):
     leader, followers = await cluster.leader(), await cluster.followers()
     unheard = {leader.config.replica: LinkFault(blocked=True)}
     before_proposing(leader, monkeypatch, lambda: [each.links.transport.set_faults(unheard) for each in followers])
@@ -71,7 +71,7 @@ async def test_what_may_have_been_decided_is_not_sent_again(cluster, monkeypatch
     assert (before.value, before.version) == (b"lone", 1)
 
 
-async def test_a_leader_that_stands_still_says_so_in_time(cluster, monkeypatch):
+async def test_a_put_at_a_stalled_leader_times_out(cluster, monkeypatch):
     leader = await cluster.leader()
     monkeypatch.setattr(leader._gateway.store._direct_put, "_timeout_s", 0.01)
     async with leader.engine.loop.quiesced():
@@ -79,12 +79,12 @@ async def test_a_leader_that_stands_still_says_so_in_time(cluster, monkeypatch):
             await put(leader, value=b"lone")
 
 
-async def test_what_comes_between_two_epochs_is_answered_in_the_second(cluster, monkeypatch):
+async def test_a_put_between_two_epochs_is_answered_in_the_second(cluster, monkeypatch):
     leader, followers = await cluster.leader(), await cluster.followers()
     store, between, arrived = leader._gateway.store, asyncio.Event(), asyncio.Event()
     quiesce, put_for = leader.engine.loop.quiesce, store.put_for
 
-    async def lingering(**options):
+    async def slow_quiesce(**options):
         await quiesce(**options)
         if leader.engine.loop.sealed:
             between.set()
@@ -94,7 +94,7 @@ async def test_what_comes_between_two_epochs_is_answered_in_the_second(cluster, 
         await between.wait()
         await put(leader, value=b"lone")
 
-    monkeypatch.setattr(leader.engine.loop, "quiesce", lingering)
+    monkeypatch.setattr(leader.engine.loop, "quiesce", slow_quiesce)
     monkeypatch.setattr(store, "put_for", lambda *args, **flags: (arrived.set(), put_for(*args, **flags)))
     await asyncio.gather(put_between(), change(leader, remove=followers[0].config.replica))
     before = (await put(leader, prev_kv=True)).prev_kv

@@ -1,4 +1,4 @@
-"""What a gateway hands on to the leader, and who else may ask where replicas listen for each other."""
+"""Forwarding of writes from a gateway to the leader, and access control on the peer listener."""
 
 import asyncio
 import ssl
@@ -19,7 +19,7 @@ from tests.support.etcd import call
 from tests.support.nodes import nodes
 
 
-async def test_writes_reach_the_leader_by_tls_and_nobody_else_may_attach_there(tmp_path):
+async def test_writes_reach_the_leader_over_tls_and_only_peers_may_attach(tmp_path):
     authority = CertificateAuthority(tmp_path / "certs")
     mine = authority.client("app")
     files = TlsFiles(certificate=str(mine.certificate), key=str(mine.key), authority=str(mine.authority))
@@ -45,7 +45,7 @@ async def test_writes_reach_the_leader_by_tls_and_nobody_else_may_attach_there(t
                     await store.put("k", "w")
 
 
-async def test_without_tls_a_replica_is_known_by_its_disk(tmp_path):
+async def test_without_tls_a_peer_is_identified_by_its_data_directory(tmp_path):
     async with nodes(tmp_path, etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -55,30 +55,32 @@ async def test_without_tls_a_replica_is_known_by_its_disk(tmp_path):
                     await store.put("k", "w")
 
 
-async def test_who_was_removed_is_sent_away_with_what_it_had_opened(tmp_path):
+async def test_a_removed_replica_loses_its_open_streams(tmp_path):
     async with nodes(tmp_path, etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()
         leader, (gone, *_) = await cluster.leader(), await cluster.followers()
         async with gone.links.transport.channel(leader.config.replica, message_bytes_max=1 << 20) as channel:
-            told = asyncio.Queue()
+            received = asyncio.Queue()
             stream = channel.open(
-                wire.method_path(wire.SESSION, "Attach"), Telling(told), metadata=gone.links.transport.introduction()
+                wire.method_path(wire.SESSION, "Attach"),
+                QueueReceiver(received),
+                metadata=gone.links.transport.introduction(),
             )
             hello = wire.Hello(wire_version=wire.WIRE_VERSION, nonce=b"n" * 16, client="gateway")
             stream.send(wire.ClientFrame(hello=hello).SerializeToString())
-            assert wire.ServerFrame.FromString(await told.get()).HasField("welcome")
+            assert wire.ServerFrame.FromString(await received.get()).HasField("welcome")
             await change(leader, remove=gone.config.replica)
-            while isinstance(end := await told.get(), bytes):
+            while isinstance(end := await received.get(), bytes):
                 pass
             assert end is Status.PERMISSION_DENIED
 
 
-class Telling:
-    """Passes on what comes by a stream, and how it ends."""
+class QueueReceiver:
+    """Puts a stream's messages and its final status into a queue."""
 
-    def __init__(self, told):
-        self.message = told.put_nowait
+    def __init__(self, received):
+        self.message = received.put_nowait
 
     def half_closed(self): ...
     def writable(self): ...
@@ -86,15 +88,15 @@ class Telling:
         self.message(status)
 
 
-async def test_a_replica_that_is_cut_off_says_that_there_is_no_leader(tmp_path):
+async def test_an_isolated_replica_reports_no_leader(tmp_path):
     async with nodes(tmp_path, etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()
-        (alone, *_) = await cluster.followers()
-        address = cluster.members[alone.config.replica][1]
+        (isolated, *_) = await cluster.followers()
+        address = cluster.members[isolated.config.replica][1]
         async with Channel(address) as channel:
             await call(channel, "KV/Put", pb.PutRequest(key=b"k", value=b"v"), pb.PutResponse)
-            alone.links.transport.set_faults({peer: LinkFault(blocked=True) for peer in cluster.members})
+            isolated.links.transport.set_faults({peer: LinkFault(blocked=True) for peer in cluster.members})
             with pytest.raises(RpcError, match=r"no leader|timed out"):
                 await call(channel, "KV/Put", pb.PutRequest(key=b"k", value=b"w"), pb.PutResponse)
             request = pb.RangeRequest(key=b"k", serializable=True)

@@ -1,4 +1,4 @@
-"""What clients of etcd find where the gateway is on, by gRPC and as JSON."""
+"""The etcd gateway's services, over gRPC and as JSON."""
 
 import asyncio
 import base64
@@ -22,11 +22,11 @@ from tests.support.etcd import StreamClient, call, until
 from tests.support.nodes import eventually, nodes
 
 ALONE = {"protocol__name": "null", "etcd__enabled": True}
-"""One replica is enough to see what a call means."""
+"""One replica is enough to test the semantics of a call."""
 
 
 @pytest.fixture
-async def alone(tmp_path):
+async def endpoint(tmp_path):
     """The address of a replica with the gateway."""
     async with nodes(tmp_path, 1, **ALONE) as cluster:
         await cluster.start()
@@ -35,8 +35,8 @@ async def alone(tmp_path):
 
 
 @pytest.fixture
-async def channel(alone):
-    async with Channel(alone) as opened:
+async def channel(endpoint):
+    async with Channel(endpoint) as opened:
         yield opened
 
 
@@ -48,7 +48,7 @@ async def get(channel, key, **fields):
     return await call(channel, "KV/Range", pb.RangeRequest(key=key, **fields), pb.RangeResponse)
 
 
-async def test_any_replica_takes_writes_and_reads_what_was_written_at_another(tmp_path):
+async def test_any_replica_accepts_writes_and_reads_those_of_the_others(tmp_path):
     async with nodes(tmp_path, 3, etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -61,7 +61,7 @@ async def test_any_replica_takes_writes_and_reads_what_was_written_at_another(tm
             await each.close()
 
 
-async def test_a_write_takes_effect_once_though_the_leader_is_lost(tmp_path):
+async def test_writes_are_exactly_once_when_the_leader_is_lost(tmp_path):
     async with nodes(tmp_path, 3, etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -76,7 +76,7 @@ async def test_a_write_takes_effect_once_though_the_leader_is_lost(tmp_path):
             assert (await get(channel, b"count")).kvs[0].version == 51
 
 
-async def test_a_watch_that_begins_where_the_store_was_compacted_hears_of_that_revision(channel):
+async def test_a_watch_from_the_compacted_revision_receives_its_events(channel):
     for value in (b"0", b"1", b"2"):
         revision = (await put(channel, b"k", value)).header.revision
     await call(channel, "KV/Compact", pb.CompactionRequest(revision=revision - 1), pb.CompactionResponse)
@@ -91,7 +91,7 @@ async def test_a_watch_that_begins_where_the_store_was_compacted_hears_of_that_r
     assert heard == [b"1", b"2"]
 
 
-async def test_watches_tell_what_they_were_asked_for_until_they_are_cancelled(channel):
+async def test_watches_deliver_the_requested_events_until_they_are_cancelled(channel):
     watching = StreamClient(channel)
     create = pb.WatchCreateRequest
     watching.ask(create_request=create(key=b"a", range_end=b"b", prev_kv=True))
@@ -103,55 +103,57 @@ async def test_watches_tell_what_they_were_asked_for_until_they_are_cancelled(ch
         (-1, True),
     ]
     await put(channel, b"a1", b"x")
-    told = await watching.next()
-    assert (told.watch_id, told.events[0].kv.value) == (0, b"x")
+    received = await watching.next()
+    assert (received.watch_id, received.events[0].kv.value) == (0, b"x")
     await call(channel, "KV/DeleteRange", pb.DeleteRangeRequest(key=b"a1"), pb.DeleteRangeResponse)
-    told = sorted([await watching.next(), await watching.next()], key=lambda each: each.watch_id)
-    assert [each.watch_id for each in told] == [0, 7]
-    assert told[0].events[0].prev_kv.value == b"x"
+    received = sorted([await watching.next(), await watching.next()], key=lambda each: each.watch_id)
+    assert [each.watch_id for each in received] == [0, 7]
+    assert received[0].events[0].prev_kv.value == b"x"
     watching.ask(cancel_request=pb.WatchCancelRequest(watch_id=7))
     assert (await watching.next()).canceled
     watching.ask(progress_request=pb.WatchProgressRequest())
     progress = await watching.next()
-    assert (progress.watch_id, progress.header.revision) == (-1, told[0].header.revision)
+    assert (progress.watch_id, progress.header.revision) == (-1, received[0].header.revision)
 
 
-async def test_a_large_revision_comes_whole_or_in_fragments_as_the_watch_wants(alone, channel):
+async def test_a_large_revision_is_fragmented_only_on_request(endpoint, channel):
     watching = StreamClient(channel)
     for fragment in (False, True):
         watching.ask(create_request=pb.WatchCreateRequest(key=b"big", range_end=b"bih", fragment=fragment))
         assert (await watching.next()).created
-    async with connect_async(alone) as store, store.txn() as transaction:
+    async with connect_async(endpoint) as store, store.txn() as transaction:
         for number in range(3):
             transaction.put(f"big{number}", b"x" * 900_000)
-    told = {0: [], 1: []}
-    while sum(len(each.events) for responses in told.values() for each in responses) < 6 or told[1][-1].fragment:
+    received = {0: [], 1: []}
+    while (
+        sum(len(each.events) for responses in received.values() for each in responses) < 6 or received[1][-1].fragment
+    ):
         response = await watching.next()
-        told[response.watch_id].append(response)
-    assert [len(each.events) for each in told[0]] == [3]
-    assert [each.fragment for each in told[1]] == [True] * (len(told[1]) - 1) + [False]
-    assert len(told[1]) > 1
+        received[response.watch_id].append(response)
+    assert [len(each.events) for each in received[0]] == [3]
+    assert [each.fragment for each in received[1]] == [True] * (len(received[1]) - 1) + [False]
+    assert len(received[1]) > 1
 
 
-async def standing(channel, count):
-    """Do so many hold the lock or wait for it?"""
+async def queue_has_length(channel, count):
+    """Return True if ``count`` clients hold the lock or wait for it."""
     return (await get(channel, b"l/", range_end=b"l0")).count == count
 
 
-async def test_a_lock_goes_to_who_waits_for_it_when_it_is_let_go(channel):
+async def test_a_released_lock_goes_to_the_next_waiter(channel):
     first = await call(channel, "Lock/Lock", locks.LockRequest(name=b"l"), locks.LockResponse)
     second = asyncio.ensure_future(call(channel, "Lock/Lock", locks.LockRequest(name=b"l"), locks.LockResponse))
-    await until(lambda: standing(channel, 2))
+    await until(lambda: queue_has_length(channel, 2))
     assert not second.done()
     await call(channel, "Lock/Unlock", locks.UnlockRequest(key=first.key), locks.UnlockResponse)
     assert (await second).key != first.key
 
 
-async def test_who_gives_up_waiting_for_a_lock_leaves_the_queue(channel):
+async def test_a_cancelled_waiter_leaves_the_lock_queue(channel):
     await call(channel, "Lock/Lock", locks.LockRequest(name=b"l"), locks.LockResponse)
     with pytest.raises(RpcError):
         await call(channel, "Lock/Lock", locks.LockRequest(name=b"l"), locks.LockResponse, timeout_s=0.3)
-    await until(lambda: standing(channel, 1))
+    await until(lambda: queue_has_length(channel, 1))
 
 
 async def test_a_leader_proclaims_until_it_resigns(channel):
@@ -178,7 +180,7 @@ async def test_a_leader_proclaims_until_it_resigns(channel):
         await call(channel, "Election/Proclaim", request, elections.ProclaimResponse)
 
 
-async def test_leases_that_the_store_names_are_in_nobodys_way(channel):
+async def test_generated_lease_ids_do_not_collide_with_chosen_ones(channel):
     grant = pb.LeaseGrantRequest(TTL=100)
     named = [await call(channel, "Lease/LeaseGrant", grant, pb.LeaseGrantResponse) for _ in range(5)]
     assert min(each.ID for each in named) > 1 << 20
@@ -186,11 +188,11 @@ async def test_leases_that_the_store_names_are_in_nobodys_way(channel):
         await call(channel, "Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=100, ID=lease), pb.LeaseGrantResponse)
 
 
-async def test_protocols_by_object_refuse_clearly(tmp_path):
+async def test_protocols_without_a_total_order_are_rejected_clearly(tmp_path):
     async with nodes(tmp_path, 3, protocol__name="epaxos", etcd__enabled=True) as cluster:
         await cluster.start()
         async with Channel(cluster.members[1][1]) as channel:
-            with pytest.raises(RpcError, match="orders commands by object") as refused:
+            with pytest.raises(RpcError, match="orders commands per object") as refused:
                 await put(channel, b"k")
             assert refused.value.status is Status.UNIMPLEMENTED
 
@@ -206,7 +208,7 @@ async def test_values_beyond_two_mebibytes_are_refused_as_too_large(channel):
         await call(channel, "KV/Txn", request, pb.TxnResponse)
 
 
-async def test_the_replica_goes_on_while_a_transaction_reads_much(tmp_path):
+async def test_a_large_transaction_read_does_not_block_the_replica(tmp_path):
     async with nodes(tmp_path, 1, **ALONE) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -230,9 +232,9 @@ async def test_the_replica_goes_on_while_a_transaction_reads_much(tmp_path):
         assert (len(found.kvs), found.more, found.count) == (SLICE_COST + 1, True, 2 * SLICE_COST)
 
 
-async def test_a_transaction_is_bounded_with_all_that_are_nested_in_it(channel):
+async def test_the_operation_limit_includes_nested_transactions(channel):
     def nested(count):
-        """So many transactions with 31 operations each that are not done."""
+        """Return ``count`` nested transactions, each with 31 operations that are not executed."""
         puts = [pb.RequestOp(request_put=pb.PutRequest(key=b"%d" % number)) for number in range(31)]
         return [pb.RequestOp(request_txn=pb.TxnRequest(failure=puts)) for _ in range(count)]
 
@@ -241,7 +243,7 @@ async def test_a_transaction_is_bounded_with_all_that_are_nested_in_it(channel):
         await call(channel, "KV/Txn", pb.TxnRequest(failure=nested(33)), pb.TxnResponse)
 
 
-async def test_long_keys_are_refused_and_searched_for_in_vain(channel):
+async def test_overlong_keys_are_rejected_on_write_and_not_found_on_read(channel):
     await put(channel, b"k" * 4096, b"x")
     with pytest.raises(RpcError, match="at most 4096 bytes"):
         await put(channel, b"k" * 4097)
@@ -250,7 +252,7 @@ async def test_long_keys_are_refused_and_searched_for_in_vain(channel):
     assert (await get(channel, b"a", range_end=b"k" * 5000)).count == 1
 
 
-async def test_a_client_may_not_write_more_a_second_than_others(tmp_path):
+async def test_writes_are_rate_limited_per_client(tmp_path):
     async with nodes(tmp_path, 1, **ALONE, limits__client_operations_per_s_max=1) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -262,7 +264,7 @@ async def test_a_client_may_not_write_more_a_second_than_others(tmp_path):
             await get(channel, b"k")
 
 
-async def test_leases_count_as_writes_and_their_renewals_are_held_back(tmp_path):
+async def test_leases_count_as_writes_and_renewals_are_throttled(tmp_path):
     async with nodes(tmp_path, 1, **ALONE, limits__client_operations_per_s_max=5) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -283,8 +285,8 @@ async def test_leases_count_as_writes_and_their_renewals_are_held_back(tmp_path)
 # ---------------------------------------------------------------------------------------------------------------- JSON
 
 
-async def test_json_says_the_same_as_etcd_does(alone):
-    async with httpx.AsyncClient(base_url=f"http://{alone}") as client:
+async def test_json_responses_match_etcds(endpoint):
+    async with httpx.AsyncClient(base_url=f"http://{endpoint}") as client:
         key = base64.b64encode(b"k").decode()
         written = await client.post("/v3/kv/put", json={"key": key, "value": key, "prevKv": True})
         assert written.json()["header"]["revision"] == "2"
@@ -307,27 +309,27 @@ async def test_json_says_the_same_as_etcd_does(alone):
     [
         ('{"key":"Zm9vY"}', "base64"),
         ('{"key":"!!"}', "base64"),
-        ('{"key"', "no JSON"),
-        ('{"key":["Zm9v"]}', "expected no list"),
+        ('{"key"', "not valid JSON"),
+        ('{"key":["Zm9v"]}', "unexpected list"),
         ('{"key":"Zm9v","limit":"ten"}', "invalid literal"),
         ('{"key":"Zm9v","limit":1.5}', "whole number"),
-        ('{"key":"Zm9v","sort_order":"SIDEWAYS"}', "there is no"),
+        ('{"key":"Zm9v","sort_order":"SIDEWAYS"}', "unknown enum value"),
         ("[]", "expected an object"),
-        ("[" * 5000, "no JSON"),
+        ("[" * 5000, "not valid JSON"),
         ("{}" * (1 << 20), "at most 8192 messages"),
         ('{"range_requests":1}' * 9000, "at most 8192 messages"),
         ("", "key is not provided"),
     ],
 )
-async def test_json_that_makes_no_sense_is_refused(alone, body, problem):
+async def test_malformed_json_is_rejected(endpoint, body, problem):
     async with httpx.AsyncClient() as client:
-        refused = await client.post(f"http://{alone}/v3/kv/range", content=body)
+        refused = await client.post(f"http://{endpoint}/v3/kv/range", content=body)
         assert refused.status_code == 400
         assert problem in refused.json()["message"]
 
 
-class Wire:
-    """The transport of a client that takes what it is told when it likes."""
+class FakeTransport:
+    """An asyncio transport whose client reads only when the test says so."""
 
     socket = None
 
@@ -346,35 +348,35 @@ class Wire:
         return self.socket if name == "socket" else default
 
 
-async def test_who_asks_on_and_takes_no_answer_gets_no_other(tmp_path):
+async def test_a_pipelining_client_that_does_not_read_gets_no_further_response(tmp_path):
     async with nodes(tmp_path, 1, **ALONE) as cluster:
         await cluster.start()
         await cluster.ready()
-        connection, wire = cluster.running[1]._gateway.routes(), Wire()
-        connection.connection_made(wire)
+        connection, transport = cluster.running[1]._gateway.routes(), FakeTransport()
+        connection.connection_made(transport)
         connection.pause_writing()
         connection.data_received(b"GET /version HTTP/1.1\r\nhost: localhost\r\n\r\n" * 3)
         for _ in range(100):
             await asyncio.sleep(0)
-        assert wire.written.count(b"HTTP/1.1 200") == 1
+        assert transport.written.count(b"HTTP/1.1 200") == 1
         connection.resume_writing()
-        await eventually(lambda: wire.written.count(b"HTTP/1.1 200") == 3, "the other answers")
+        await eventually(lambda: transport.written.count(b"HTTP/1.1 200") == 3, "the other answers")
         connection.connection_lost(None)
 
 
-async def test_a_client_that_vanishes_is_found_out(tmp_path):
+async def test_tcp_keepalive_is_enabled_to_detect_vanished_clients(tmp_path):
     async with nodes(tmp_path, 1, **ALONE) as cluster:
         await cluster.start()
         await cluster.ready()
-        connection, wire = cluster.running[1]._gateway.routes(), Wire()
-        with socket.socket() as wire.socket:
-            connection.connection_made(wire)
-            assert wire.socket.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        connection, transport = cluster.running[1]._gateway.routes(), FakeTransport()
+        with socket.socket() as transport.socket:
+            connection.connection_made(transport)
+            assert transport.socket.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             connection.connection_lost(None)
 
 
-async def test_connections_take_one_request_after_the_other(alone):
-    async with httpx.AsyncClient(base_url=f"http://{alone}") as client:
+async def test_a_connection_serves_consecutive_requests(endpoint):
+    async with httpx.AsyncClient(base_url=f"http://{endpoint}") as client:
         assert (await client.head("/health")).status_code == 200
         assert (await client.get("/nothing")).status_code == 404
         assert (await client.put("/health")).status_code == 405
@@ -387,7 +389,7 @@ async def test_connections_take_one_request_after_the_other(alone):
         assert (await client.post("/v3/kv/put", content=body())).status_code == 200
         assert (await client.post("/v3/kv/put", content=b"x" * (5 << 20))).status_code == 413
         assert (await client.get("/health")).status_code == 200
-    host, _, port = alone.rpartition(":")
+    host, _, port = endpoint.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(b"GET /version HTTP/1.1\r\nhost: localhost\r\n\r\n" * 3 + b"nonsense\r\n\r\n")
     answers = await reader.read()
@@ -396,7 +398,7 @@ async def test_connections_take_one_request_after_the_other(alone):
     writer.close()
 
 
-async def test_pages_of_others_cannot_write_to_a_store_on_loopback(tmp_path):
+async def test_cross_site_requests_cannot_write_to_a_store_on_loopback(tmp_path):
     async with nodes(tmp_path, 1, **ALONE, etcd__origins=["https://good.example"]) as cluster:
         await cluster.start()
         await cluster.ready()
@@ -414,13 +416,13 @@ async def test_pages_of_others_cannot_write_to_a_store_on_loopback(tmp_path):
                 assert answer.status_code == status, headers
 
 
-def test_where_it_is_off_nothing_of_it_is_imported():
+def test_a_disabled_gateway_is_not_imported():
     program = "import sys, replica.node.replica; print(*[name for name in sys.modules if 'gateway' in name])"
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert not result.stdout.split()
 
 
-async def test_tokens_say_what_a_client_may_do(tmp_path):
+async def test_tokens_determine_a_clients_permissions(tmp_path):
     token = "open sesame"
     (tmp_path / "tokens.toml").write_text(
         f'[[tokens]]\nname = "reader"\nrole = "read"\nsha256 = "{hashlib.sha256(token.encode()).hexdigest()}"\n'
@@ -444,7 +446,7 @@ async def test_tokens_say_what_a_client_may_do(tmp_path):
                 await call(channel, "KV/Put", pb.PutRequest(key=b"k"), pb.PutResponse, metadata=metadata)
 
 
-async def test_a_stream_ends_when_its_token_is_withdrawn(tmp_path):
+async def test_a_stream_ends_when_its_token_is_revoked(tmp_path):
     tokens = tmp_path / "tokens.toml"
     digest = hashlib.sha256(b"sesame").hexdigest()
     tokens.write_text(f'[[tokens]]\nname = "reader"\nrole = "read"\nsha256 = "{digest}"\n')
@@ -471,11 +473,11 @@ async def test_streams_of_one_client_are_counted(tmp_path):
             assert await second.next() is Status.RESOURCE_EXHAUSTED
 
 
-# ----------------------------------------------------------------------------------------------- a program that uses it
+# -------------------------------------------------------------------------------------------- leader election over JSON
 
 
 class Contender:
-    """Keeps a key that says who leads, over JSON, the way programs do that choose a primary."""
+    """Campaigns for a leader key over JSON, as programs that elect a primary do."""
 
     def __init__(self, client, name):
         self._client = client
@@ -488,7 +490,7 @@ class Contender:
         return answer.json()
 
     async def contend(self):
-        """Take the key if nobody has it; who has it?"""
+        """Create the key if it is absent, and return its holder."""
         if not self.lease:
             self.lease = (await self.ask("lease/grant", TTL=60))["ID"]
         key = encoded("service/leader")
@@ -507,7 +509,7 @@ def encoded(text):
     return base64.b64encode(text.encode()).decode()
 
 
-async def test_a_primary_that_is_chosen_over_json_stays_one_when_the_leader_dies(tmp_path):
+async def test_a_primary_elected_over_json_stays_unique_when_the_leader_dies(tmp_path):
     async with nodes(tmp_path, 3, etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()

@@ -73,7 +73,7 @@ async def store(address):
         yield store
 
 
-async def test_everything_past_a_limit_is_listed_and_nothing_is_written(tmp_path, address, store):
+async def test_every_limit_violation_is_listed_and_nothing_is_written(tmp_path, address, store):
     items = items_of(kv.LEASE_KEYS_MAX + 4, lease=9)
     items[-1].value = bytes(kv.VALUE_BYTES_MAX + 1)
     items[-2].key = b"k" * (kv.KEY_BYTES_MAX + 1)
@@ -118,7 +118,7 @@ async def test_leases_of_the_target_are_kept_unless_the_source_has_their_ids(tmp
     assert await ttls() == {7: 900_000, 9: 600_000}
 
 
-async def test_leases_that_change_on_the_way_are_reported(tmp_path, store):
+async def test_leases_altered_by_the_migration_are_reported(tmp_path, store):
     items = items_of(3, lease=9)
     items[0].lease = 10
     path = snapshot_of(tmp_path / "etcd.db", items, [(10, 9_000_000_000)])
@@ -171,7 +171,7 @@ async def test_a_reader_that_mistakes_a_put_for_a_deletion_is_caught(tmp_path, a
     assert await dump(address) == (1, [])
 
 
-async def test_a_value_that_changes_on_its_way_keeps_the_store_closed(tmp_path, store, monkeypatch):
+async def test_a_value_corrupted_in_transit_keeps_the_store_closed(tmp_path, store, monkeypatch):
     def batches(items, *_limits):
         yield [kv.KeyValue(each.key, b"other", each.create_revision, each.mod_revision, each.version) for each in items]
 

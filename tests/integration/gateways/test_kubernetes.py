@@ -1,6 +1,6 @@
 """A real kube-apiserver and controller manager on three replicas with mutual TLS, with the leader killed midway.
 
-The same checks run on etcd, so that a check that asks too much, or an error that any store causes, shows there too.
+The same checks run on etcd, which exposes checks that are too strict and errors that any store causes.
 """
 
 import asyncio
@@ -24,10 +24,10 @@ FLAGS = ("--event-ttl=3s", "--etcd-compaction-interval=10s", "--lease-reuse-dura
 EXPECTED_ERRORS = re.compile(
     r"required revision has been compacted|trying to send message larger than max|context canceled"
 )
-"""What the API server logs on etcd too, because the checks provoke it."""
+"""Errors that the API server logs on etcd too, because the checks provoke it."""
 
 FAILOVER_ERRORS = re.compile(r"code = Unavailable|etcdserver: (request timed out|no leader)|connection refused")
-"""What it logs while a member of any store is dead."""
+"""Errors that it logs while a member of any store is dead."""
 
 LEADER_LEASE = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager"
 
@@ -124,7 +124,7 @@ async def check_paged_and_streaming_lists(kube):
 
 
 async def check_consistent_reads_use_the_cache(kube):
-    """They do only where the store reports watch progress."""
+    """Consistent reads use the cache only if the store reports watch progress."""
     for number in range(5):
         await kube.create("/api/v1/namespaces/default/secrets", {"metadata": {"name": f"other-{number}"}})
         await kube.get(CONFIG_MAPS)
@@ -214,14 +214,14 @@ async def check_failover(kube, kill_leader):
             if after_kill == 10:
                 return
 
-    async def under_way():
+    async def writes_started():
         return len(acknowledged) >= 20
 
     async with kube.watch(maps, resourceVersion=start) as events, asyncio.timeout(TIMEOUT_S):
         async with asyncio.TaskGroup() as writers:
             for writer in range(4):
                 writers.create_task(write(writer))
-            await wait_for(under_way, "writes")
+            await wait_for(writes_started, "writes")
             await asyncio.to_thread(kill_leader)
             killed.set()
         await kube.create(maps, config_map("last"))
@@ -256,7 +256,7 @@ async def check_background_work(kube, channel):
     await check_leader_election(kube)
 
 
-def errors_beside(kube, *patterns):
+def unexpected_errors(kube, *patterns):
     return [line for line in kube.storage_errors() if not any(each.search(line) for each in patterns)]
 
 
@@ -277,12 +277,12 @@ async def test_kubernetes_runs_on_synod(tmp_path, protocol):
         tls = TlsFiles(authority=access.authority, certificate=access.certificate, key=access.key)
         async with control_plane(tmp_path / "kubernetes", cluster.endpoints, etcd_tls=tls, flags=FLAGS) as kube:
             await check_storage(kube)
-            assert not errors_beside(kube, EXPECTED_ERRORS)
+            assert not unexpected_errors(kube, EXPECTED_ERRORS)
             await check_failover(kube, lambda: cluster.kill(cluster.leader()))
             survivor = next(each.client for each in await asyncio.to_thread(cluster.status) if each.running)
             async with Channel(survivor, tls=tls) as channel:
                 await check_background_work(kube, channel)
-            assert not errors_beside(kube, EXPECTED_ERRORS, FAILOVER_ERRORS)
+            assert not unexpected_errors(kube, EXPECTED_ERRORS, FAILOVER_ERRORS)
         for log in (tmp_path / "synod").glob("replica-*/log"):
             assert not re.findall(r".*(?:Traceback|never retrieved).*", log.read_text())
 
@@ -296,4 +296,4 @@ async def test_the_same_checks_pass_on_etcd(tmp_path):
     ):
         await check_storage(kube)
         await check_background_work(kube, channel)
-        assert not errors_beside(kube, EXPECTED_ERRORS)
+        assert not unexpected_errors(kube, EXPECTED_ERRORS)

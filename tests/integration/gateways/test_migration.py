@@ -1,4 +1,4 @@
-"""Migration from a real etcd and back. What arrives is compared through etcd's API on both sides."""
+"""Migration from a real etcd and back. The result is compared through etcd's API on both sides."""
 
 import asyncio
 import json
@@ -67,7 +67,7 @@ async def lease_of(address):
 
 
 async def first_response(address, revision):
-    """What a watch from ``revision`` receives first, when a key is written after it was created."""
+    """Create a watch from ``revision``, write a key, and return the watch's first response."""
     async with Channel(address, keepalive_s=None) as channel:
         watching = StreamClient(channel)
         watching.ask(create_request=pb.WatchCreateRequest(key=b"a", range_end=b"z", start_revision=revision))
@@ -104,14 +104,14 @@ async def test_without_a_bump_a_watch_that_was_up_to_date_continues(tmp_path, et
 
 
 async def test_a_source_that_is_written_meanwhile_is_reported_and_its_watches_end(etcd, synod):
-    class Written(Etcd):
+    class ConcurrentlyWrittenEtcd(Etcd):
         async def verify(self, stage):
             await put(etcd, b"late")
             await super().verify(stage)
 
     revision = await put(etcd, b"a")
     async with connect_async(synod) as store:
-        source = Written([etcd])
+        source = ConcurrentlyWrittenEtcd([etcd])
         report = await migrate(source, Synod(store), no_progress, gap=0)
         await source.close()
     assert f"revisions {revision + 1} to {revision + 1} were not copied" in report.warnings[0]
@@ -142,7 +142,7 @@ async def test_a_round_trip_through_snapshots_keeps_revisions(tmp_path, etcd, sy
         assert (await first_response(back, revision + 1)).events[0].kv.mod_revision == revision + 1
 
 
-async def test_the_live_way_back_resumes_keeps_the_order_of_writes_and_warns(etcd, synod):
+async def test_a_live_migration_back_resumes_keeps_the_write_order_and_warns(etcd, synod):
     def in_order(items):
         return [(each.key, each.value, each.lease) for each in sorted(items, key=lambda each: each.mod_revision)]
 
@@ -163,7 +163,7 @@ async def test_the_live_way_back_resumes_keeps_the_order_of_writes_and_warns(etc
     assert await lease_of(etcd) == await lease_of(synod)
 
 
-async def test_the_way_back_is_refused_before_any_write(etcd, synod):
+async def test_a_migration_back_is_rejected_before_any_write(etcd, synod):
     async with connect_async(synod) as store:
         await store.put("a", "small")
         await store.put("large", bytes(VALUE_BYTES_MAX))
@@ -173,7 +173,7 @@ async def test_the_way_back_is_refused_before_any_write(etcd, synod):
     assert "not empty" in (await synod_migrate(synod, "etcd", etcd, "--back", status=1)).stderr
 
 
-async def test_users_and_roles_that_stay_behind_are_named(tmp_path, etcd, synod):
+async def test_uncopied_users_and_roles_are_listed(tmp_path, etcd, synod):
     await put(etcd, b"a")
     for command in ("role add root", "role add ops", "user add root:secret", "user add ann:secret"):
         await etcdctl("--endpoints", etcd, *command.split())

@@ -1,4 +1,4 @@
-"""What operators of etcd use: HTTP routes, probes, metrics, and the refusals of administration."""
+"""The gateway's operator interface: HTTP routes, probes, metrics, and the errors for administrative calls."""
 
 import asyncio
 import gc
@@ -50,8 +50,8 @@ async def client(node):
 
 
 @pytest.fixture
-async def guarded(tmp_path):
-    """The address of a replica that asks for tokens, its tokens file, and a token of each role."""
+async def secured(tmp_path):
+    """The address of a replica that requires tokens, its tokens file, and a token of each role."""
     file = tmp_path / "my tokens.toml"
     tokens = {role: run_token(file, "--name", role, "--role", role) for role in ("read", "write", "admin")}
     async with nodes(tmp_path, 1, **ALONE, security__tokens=str(file)) as cluster:
@@ -67,8 +67,8 @@ async def test_leases_are_found_under_kv_too(client):
     assert [(await client.post("/v3/kv/lease/revoke", json={"ID": 7})).status_code for _ in range(2)] == [200, 404]
 
 
-async def test_the_added_routes_obey_tokens_and_roles_and_probes_need_none(guarded):
-    address, _, tokens = guarded
+async def test_the_added_routes_obey_tokens_and_roles_and_probes_need_none(secured):
+    address, _, tokens = secured
     async with httpx.AsyncClient(base_url=f"http://{address}") as client:
         for path, as_reader in (
             ("kv/lease/leases", 200),
@@ -135,7 +135,7 @@ async def test_etcds_series_and_the_process_metrics_are_exposed_as_documented(no
 
 
 async def command_for(address, method, request, secret=None):
-    """The arguments of the first command that a refusal names, behind ``synod``."""
+    """Return the arguments of the first ``synod`` command that the call's error names."""
     async with Channel(address) as channel:
         with pytest.raises(RpcError, match="nothing was changed") as refused:
             await call(channel, method, request, pb.MemberAddResponse, metadata=(("token", secret),) if secret else ())
@@ -143,8 +143,8 @@ async def command_for(address, method, request, secret=None):
     return shlex.split(re.search(r"`synod ((?:token|member) .*?)`", refused.value.details())[1])
 
 
-async def test_the_commands_that_refusals_name_do_the_job_for_users(guarded):
-    address, file, tokens = guarded
+async def test_the_commands_suggested_for_user_changes_work(secured):
+    address, file, tokens = secured
     name = "-o'hara; $(x)"
 
     async def follow(method, request):
@@ -172,7 +172,7 @@ async def test_the_commands_that_refusals_name_do_the_job_for_users(guarded):
 @pytest.mark.parametrize(
     "options", [["--name=other", "--revoke"], ["--name=a", "--rotate"], ["--name=a", "--update"], ["--name=b"]]
 )
-def test_a_token_change_that_makes_no_sense_leaves_the_file_alone(tmp_path, options):
+def test_an_invalid_token_change_leaves_the_file_unchanged(tmp_path, options):
     file = tmp_path / "tokens.toml"
     for _ in range(2):
         run_token(file, "--name=a", "--role=read")
@@ -181,7 +181,7 @@ def test_a_token_change_that_makes_no_sense_leaves_the_file_alone(tmp_path, opti
     assert file.read_text() == before
 
 
-async def test_the_commands_that_refusals_name_do_the_job_for_members(tmp_path):
+async def test_the_commands_suggested_for_member_changes_work(tmp_path):
     async with nodes(tmp_path, 3, etcd__enabled=True, protocol__name="raft") as cluster:
         await cluster.start()
         await cluster.ready()

@@ -1,4 +1,4 @@
-"""The client port behind real proxies, and under HTTP/2 clients that others wrote."""
+"""The client port behind real proxies, and with third-party HTTP/2 clients."""
 
 import asyncio
 import base64

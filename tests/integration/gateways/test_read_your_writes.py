@@ -1,4 +1,4 @@
-"""What a replica has acknowledged, it knows: as with etcd, also where it only handed the write on."""
+"""Read-your-writes at a follower: as in etcd, it reflects every write that it has forwarded and acknowledged."""
 
 import asyncio
 
@@ -6,14 +6,14 @@ import pytest
 
 from replica.rpc import Channel, RpcError
 from replica.wire.etcd import rpc_pb2 as pb
-from tests.integration.gateways.test_forwarding import Telling
+from tests.integration.gateways.test_forwarding import QueueReceiver
 from tests.support.etcd import call
 from tests.support.nodes import nodes
 
 
 @pytest.fixture
 async def follower(tmp_path):
-    """A channel to a follower that hears of decisions no sooner than with the next heartbeat."""
+    """A channel to a follower that learns of decisions only with the next heartbeat."""
     async with nodes(tmp_path, etcd__enabled=True, protocol__options="commit_delay_s=60.0") as cluster:
         await cluster.start()
         await cluster.ready()
@@ -34,17 +34,17 @@ async def test_a_serializable_read_sees_the_write_before_it(follower):
     assert found.responses[0].response_range.kvs[0].value == b"2"
 
 
-async def test_a_watch_from_now_on_does_not_hear_of_the_write_before_it(follower):
+async def test_a_watch_from_the_current_revision_omits_the_preceding_write(follower):
     await put(follower, b"before")
-    told = asyncio.Queue()
-    stream = follower.open("/etcdserverpb.Watch/Watch", Telling(told))
+    received = asyncio.Queue()
+    stream = follower.open("/etcdserverpb.Watch/Watch", QueueReceiver(received))
     stream.send(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k")).SerializeToString())
-    assert pb.WatchResponse.FromString(await told.get()).created
+    assert pb.WatchResponse.FromString(await received.get()).created
     await put(follower, b"after")
-    assert pb.WatchResponse.FromString(await told.get()).events[0].kv.value == b"after"
+    assert pb.WatchResponse.FromString(await received.get()).events[0].kv.value == b"after"
 
 
-async def test_what_was_compacted_is_gone_at_once(follower):
+async def test_a_compaction_is_visible_at_once(follower):
     old, new = await put(follower, b"1"), await put(follower, b"2")
     await call(follower, "KV/Compact", pb.CompactionRequest(revision=new), pb.CompactionResponse)
     with pytest.raises(RpcError, match="has been compacted"):

@@ -11,7 +11,7 @@ from replica.transport import LinkFault
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.integration.gateways.test_against_etcd import needs_etcd
 from tests.integration.gateways.test_gateway import ALONE, get, put
-from tests.support.etcd import SingleKeyRequests, call, difference, running_etcd
+from tests.support.etcd import SingleKeyRequests, call, first_difference, running_etcd
 from tests.support.nodes import eventually, nodes
 
 
@@ -46,7 +46,7 @@ async def swap(channel, key, revision, value, **options):
 async def test_responses_are_those_of_etcd(tmp_path, cluster):
     async with running_etcd(tmp_path) as etcd:
         ours = [client for _, client in cluster.members.values()]
-        found = await difference(etcd, ours, 5, 250, kind=SingleKeyRequests)
+        found = await first_difference(etcd, ours, 5, 250, kind=SingleKeyRequests)
         assert found is None, found
 
 
@@ -69,7 +69,7 @@ async def test_an_object_is_created_updated_read_and_deleted_without_the_general
             assert (await get(channel, b"k")).count == 0
 
 
-async def test_tokens_and_alarms_hold(tmp_path):
+async def test_tokens_and_alarms_are_enforced(tmp_path):
     (tmp_path / "tokens.toml").write_text(
         "".join(
             f'[[tokens]]\nname = "{role}"\nrole = "{role}"\n{more}\n'

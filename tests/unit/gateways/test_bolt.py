@@ -17,15 +17,11 @@ SIZES = [0, 1, 7, 100, 4000, 4096, 9000, 70_000]
 
 def contents(path, bucket):
     with path.open("rb") as file:
-        reader = Reader(file)
-        try:
-            return list(reader.items(bucket))
-        finally:
-            reader.close()
+        return list(Reader(file).items(bucket))
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 100, 5000])
-def test_what_was_written_is_read(tmp_path, count):
+def test_written_items_are_read_back(tmp_path, count):
     dice = random.Random(count)
     items = [(b"%08d" % number, bytes(dice.choice(SIZES[:5]))) for number in range(count)]
     path = write_database(tmp_path / "db", {b"key": items, b"lease": [], b"meta": [(b"a", b"b")]})
@@ -141,7 +137,7 @@ def test_random_damage_raises_nothing_but_corrupt_file(intact):
     assert refused > 1000
 
 
-def test_a_page_that_leads_to_itself_is_refused(tmp_path):
+def test_a_page_that_points_to_itself_is_rejected(tmp_path):
     path = write_database(tmp_path / "db", {b"key": [(b"%05d" % n, b"v" * 50) for n in range(2000)]})
     data = bytearray(path.read_bytes())
     branch = next(at for at in range(3 * PAGE_BYTES, len(data), PAGE_BYTES) if data[at + 8] == 1)

@@ -1,4 +1,4 @@
-"""Messages as JSON, beside what protobuf's own library makes of them."""
+"""The gateway's JSON encoding, compared with the protobuf library's."""
 
 import json
 import random
@@ -12,10 +12,10 @@ from tests.support.etcd import Requests
 
 
 def some_messages(count):
-    return [asked.request for _, asked in zip(range(count), Requests(3), strict=False)]
+    return [generated.request for _, generated in zip(range(count), Requests(3), strict=False)]
 
 
-def test_messages_read_as_they_were_written():
+def test_messages_round_trip():
     for message in some_messages(300):
         (found,) = read(write(message), type(message))
         assert found == message
@@ -32,7 +32,7 @@ def test_several_messages_follow_each_other():
     assert [each.ID for each in found] == [1, 2, 0]
 
 
-def test_whatever_comes_is_read_or_refused():
+def test_arbitrary_input_is_parsed_or_rejected():
     dice = random.Random(1)
     texts = [write(message) for message in some_messages(50)]
     for _ in range(3000):
@@ -51,7 +51,7 @@ def test_whatever_comes_is_read_or_refused():
 
 
 @pytest.mark.parametrize("depth", [10, 1000])
-def test_messages_may_be_nested_but_not_without_end(depth):
+def test_nesting_depth_is_limited(depth):
     text = b'{"success":[{"request_txn":' * depth + b"{}" + b"}]}" * depth
     if depth == 10:
         assert list(read(text, pb.TxnRequest))

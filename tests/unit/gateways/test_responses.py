@@ -1,4 +1,4 @@
-"""Responses that are encoded by hand are what the protobuf library reads back."""
+"""Manually encoded range responses decode correctly with the protobuf library."""
 
 from unittest.mock import Mock
 

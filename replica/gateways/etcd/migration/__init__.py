@@ -1,7 +1,6 @@
 """Migration of keys and leases from etcd to Synod, and back.
 
-Theory of operation
--------------------
+A migration has five steps:
 1. **Stage.** One revision of the source is copied to a temporary SQLite file (`staging`), so memory stays bounded and
    nothing that happens to the source afterwards can break the copy.
 2. **Verify the read.** The source compares the staged keys with what it holds, by another route than the one that
@@ -15,10 +14,23 @@ Theory of operation
 Revisions are in etcd's numbering everywhere but in `synod`, which converts them.
 """
 
+from replica.gateways._compat import Moved
+
 from .driver import abandon, migrate, move
 from .etcd import Etcd
-from .model import MigrationError, Moved, Report
+from .model import MigrationCounts, MigrationError, Report
 from .snapshot import Snapshot
 from .synod import Synod
 
-__all__ = ["Etcd", "MigrationError", "Moved", "Report", "Snapshot", "Synod", "abandon", "migrate", "move"]
+__all__ = [
+    "Etcd",
+    "MigrationCounts",
+    "MigrationError",
+    "Moved",
+    "Report",
+    "Snapshot",
+    "Synod",
+    "abandon",
+    "migrate",
+    "move",
+]

@@ -1,4 +1,4 @@
-"""The steps of a migration, in order."""
+"""Runs a migration between etcd and Synod: stage, verify, check, write and verify again."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from replica.kv.operations import ImportPhase
 
 from . import importer, replay
 from .etcd import Etcd, EtcdCallError
-from .model import KEY_SHOWN_BYTES, MigrationError, Moved, Progress, Report
+from .model import KEY_SHOWN_BYTES, MigrationCounts, MigrationError, Progress, Report
 from .snapshot import Snapshot
 from .staging import Source, Stage
 from .synod import Synod
@@ -88,7 +88,7 @@ async def _load(source: Source, stage: Stage, resumed_revision: int) -> None:
 
 
 def _complete_leases(stage: Stage) -> list[str]:
-    """Give the shortest lease to the keys whose own the source lacks; returns a warning if there are any."""
+    """Give the minimum TTL to leases that keys refer to but the source lacks. Return a warning if there are any."""
     ended = {lease: keys for lease, keys in stage.keys_per_lease().items() if lease not in stage.leases}
     for lease in stage.leases.keys() | ended.keys():
         stage.leases[lease] = max(stage.leases.get(lease, 0), TTL_MIN_S)
@@ -102,10 +102,10 @@ def _complete_leases(stage: Stage) -> list[str]:
     return [warning]
 
 
-async def move(source: Source, target: Synod | Etcd, told: Progress) -> Moved:
-    """`migrate` with its defaults, returning only the counts."""
+async def move(source: Source, target: Synod | Etcd, told: Progress) -> MigrationCounts:
+    """Run `migrate` with its defaults and return only the counts. ``told`` is the progress callback."""
     report = await migrate(source, target, told)
-    return Moved(report.keys, report.leases, report.counted)
+    return MigrationCounts(report.keys, report.leases, report.counted)
 
 
 async def abandon(target: Synod) -> int | None:

@@ -95,15 +95,15 @@ class Etcd:
     # ------------------------------------------------------------------------------------------------------- reading
 
     async def count(self, revision: int = 0) -> int:
-        """The number of keys, from etcd's own index."""
+        """Return the number of keys, from etcd's own index."""
         return (await self._range(key=END, range_end=END, count_only=True, revision=revision)).count
 
     async def current_revision(self) -> int:
-        """The revision of the store now."""
+        """Return the store's current revision."""
         return (await self._range(key=END, count_only=True)).header.revision
 
     async def scan(self, revision: int) -> AsyncIterator[KeyValue]:
-        """All keys at a revision, ascending."""
+        """Yield all keys at a revision, ascending."""
         first, limit, more = END, PAGE_KEYS_MIN, True
         while more:
             try:
@@ -148,7 +148,7 @@ class Etcd:
             raise MigrationError(f"{MISREAD}: etcd counts {counted} keys, and {staged} were read")
 
     async def accounts(self) -> Accounts:
-        """The users and roles. With authentication on, only the role ``root`` may list them."""
+        """Return the users and roles. With authentication on, only the role ``root`` may list them."""
         try:
             users = await self._call("Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)
             roles = await self._call("Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)
@@ -187,13 +187,13 @@ class Etcd:
         """Send one keep-alive for each lease."""
         if not leases:
             return
-        answers = _Answers(len(leases))
-        call = self._channel.open("/etcdserverpb.Lease/LeaseKeepAlive", answers, metadata=self._metadata)
+        responses = _ResponseCounter(len(leases))
+        call = self._channel.open("/etcdserverpb.Lease/LeaseKeepAlive", responses, metadata=self._metadata)
         for lease in leases:
             call.send(pb.LeaseKeepAliveRequest(ID=lease).SerializeToString())
         try:
             async with asyncio.timeout(CALL_TIMEOUT_S):
-                await answers.complete
+                await responses.complete
         except TimeoutError:
             raise MigrationError(f"{self._addresses[0]}: timed out renewing leases") from None
         finally:
@@ -204,7 +204,7 @@ def _put_of(item: KeyValue) -> pb.PutRequest:
     return pb.PutRequest(key=item.key, value=item.value, lease=item.lease)
 
 
-class _Answers:
+class _ResponseCounter:
     """Counts the responses of a streaming call."""
 
     def __init__(self, count: int) -> None:

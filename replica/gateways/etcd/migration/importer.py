@@ -15,7 +15,7 @@ from .staging import Source, Stage, batches
 from .synod import Synod
 
 BATCH_BYTES: Final = 512 << 10
-"""Keys and values in one import operation. A larger key travels alone."""
+"""Keys and values in one import operation. A larger item is sent on its own."""
 
 ABANDON: Final = "`synod migrate abandon`"
 
@@ -26,7 +26,7 @@ UNFINISHED: Final = (
 
 
 async def revision_to_resume(target: Synod) -> int:
-    """The source revision of an unfinished import, or 0 for an empty store. Raises `MigrationError` for any other."""
+    """Return the source revision of an unfinished import, or 0 for an empty store. Otherwise raise `MigrationError`."""
     status = await target.import_status()
     if status.phase == kv.ImportPhase.LOADING:
         return status.source_revision + 1
@@ -74,7 +74,7 @@ async def check_leases(stage: Stage, target: Synod) -> None:
 
 
 def lease_warnings(stage: Stage) -> list[str]:
-    """A warning if Synod shortens the time to live of any lease."""
+    """Return a warning if Synod shortens the time to live of any lease."""
     limit_s = kv.LEASE_TTL_MS_MAX // 1000
     count = sum(ttl_s > limit_s for ttl_s in stage.leases.values())
     return [f"the time to live of {count} leases is shortened to Synod's limit of {limit_s} s"] if count else []

@@ -32,7 +32,7 @@ class Accounts(NamedTuple):
     """Why they could not be listed."""
 
 
-class Moved(NamedTuple):
+class MigrationCounts(NamedTuple):
     """Counts of a finished migration."""
 
     keys: int

@@ -1,4 +1,4 @@
-"""A Synod cluster whose protocol orders each key separately, as the target of a migration.
+"""Migration target for a Synod cluster whose protocol orders each key separately.
 
 Such a store has no global revision, no leases and no import, so it is filled by plain puts (`replay`).
 """
@@ -15,7 +15,7 @@ from .model import MigrationError
 
 
 class PerKeyTarget:
-    """The `replay.Target` on this store's client."""
+    """A `replay.Target` that writes through Synod's client."""
 
     how_to_empty = "delete the keys of the target"
     warning = "the store's protocol has no global revision: the keys have new revisions and versions"
@@ -24,20 +24,20 @@ class PerKeyTarget:
         self._store = store
 
     async def current_revision(self) -> int:
-        """0: there is none."""
+        """Return 0: there is no global revision."""
         return 0
 
     async def count(self, revision: int = 0) -> int:
-        """The number of keys."""
+        """Return the number of keys."""
         return await self._store.count(b"", revision=revision)
 
     async def scan(self, revision: int) -> AsyncIterator[KeyValue]:
-        """All keys, ascending."""
+        """Yield all keys, ascending."""
         async for item in self._store.range(b"", revision=revision):
             yield item
 
     async def accepts(self, item: KeyValue) -> bool:
-        """True: the limits are known, and `importer.check` has applied them."""
+        """Return True: the limits are known, and `importer.check` has applied them."""
         return True
 
     async def put(self, items: Sequence[KeyValue]) -> None:

@@ -27,13 +27,13 @@ class Target(Protocol):
     """What the user must know about the revisions that the store assigns."""
 
     async def current_revision(self) -> int:
-        """The revision at which to count and scan."""
+        """Return the revision at which to count and scan."""
 
     async def count(self, revision: int = 0) -> int:
-        """The number of keys."""
+        """Return the number of keys."""
 
     def scan(self, revision: int) -> AsyncIterator[KeyValue]:
-        """All keys, ascending."""
+        """Yield all keys, ascending."""
 
     async def accepts(self, item: KeyValue) -> bool:
         """Return True if the key is within the store's size limit. Writes nothing."""
@@ -50,7 +50,7 @@ class Target(Protocol):
 
 async def check(stage: Stage, target: Target) -> int:
     """Check that the target accepts every key; returns how many an earlier attempt wrote. Raises `MigrationError`."""
-    done = await _written_before(stage, target)
+    done = await _mark_already_copied(stage, target)
     problems = Problems()
     accepted = 0
     for item in stage.by_key():
@@ -93,7 +93,7 @@ async def write(stage: Stage, target: Target, report: Report, progress: Progress
     report.warnings.append(target.warning)
 
 
-async def _written_before(stage: Stage, target: Target) -> int:
+async def _mark_already_copied(stage: Stage, target: Target) -> int:
     """Mark and count the keys that the target has already. It must hold nothing that the source lacks."""
     revision = await target.current_revision()
     count = await target.count(revision)

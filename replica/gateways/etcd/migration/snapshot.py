@@ -35,7 +35,7 @@ class Snapshot:
         """
         self._path = path
         self._revision = 0
-        with self._refusing():
+        with self._translate_errors():
             self._file = path.open("rb")
             try:
                 self._reader = bolt.Reader(self._file)
@@ -58,7 +58,7 @@ class Snapshot:
         self._file.close()
 
     @contextmanager
-    def _refusing(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except bolt.CorruptFile as error:
@@ -83,7 +83,7 @@ class Snapshot:
 
     async def load(self, stage: Stage, revision: int = 0) -> None:
         """Replay the history in the file up to its end, whatever ``revision`` is."""
-        with self._refusing():
+        with self._translate_errors():
             last = max(FIRST_REVISION, database.compacted_revision(self._reader))
             for record in database.records_of(self._reader):
                 last = max(last, record.revision)
@@ -96,7 +96,7 @@ class Snapshot:
 
     async def verify(self, stage: Stage) -> None:
         """Derive the live keys again without decoding a revision or a tombstone marker, and compare."""
-        with self._refusing(), closing(temporary_database()) as newest:
+        with self._translate_errors(), closing(temporary_database()) as newest:
             newest.execute("CREATE TABLE newest (key BLOB PRIMARY KEY, record BLOB)")
             records = ((database.decode_value(data).key, data) for _, data in self._reader.items(database.KEYS))
             newest.executemany("INSERT OR REPLACE INTO newest VALUES (?, ?)", records)
@@ -110,8 +110,8 @@ class Snapshot:
             await stage.compare(live(), MISREAD)
 
     async def accounts(self) -> Accounts:
-        """The users and roles in the file."""
-        with self._refusing():
+        """Return the users and roles in the file."""
+        with self._translate_errors():
             users, roles = (
                 tuple(name.decode(errors="replace") for name, _ in self._reader.items(bucket))
                 for bucket in (database.USERS, database.ROLES)
@@ -119,5 +119,5 @@ class Snapshot:
         return Accounts(users, roles)
 
     async def current_revision(self) -> int:
-        """The revision of the file."""
+        """Return the revision of the file."""
         return self._revision

@@ -22,7 +22,7 @@ _FIELDS: Final = ("value", "create_revision", "mod_revision", "version", "lease"
 
 
 def temporary_database() -> sqlite3.Connection:
-    """A database in an unnamed file of ``TMPDIR``, which disappears with the process."""
+    """Open a database in an unnamed file of ``TMPDIR``, which disappears with the process."""
     database = sqlite3.connect("")
     database.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -32768")
     return database
@@ -54,16 +54,16 @@ class Stage:
         self._database.execute("DELETE FROM keys WHERE key = ?", (key,))
 
     def count(self) -> int:
-        """The number of keys."""
+        """Return the number of keys."""
         count: int = self._database.execute("SELECT count(*) FROM keys").fetchone()[0]
         return count
 
     def get(self, key: bytes) -> KeyValue | None:
-        """The key, or None."""
+        """Return the key, or None."""
         return next(self._select("WHERE key = ?", key), None)
 
     def by_key(self, skip: int = 0) -> Iterator[KeyValue]:
-        """The keys in the order of their names, without the first ``skip``."""
+        """Yield the keys in ascending order, skipping the first ``skip``."""
         return self._select("ORDER BY key LIMIT -1 OFFSET ?", skip)
 
     def mark_copied(self, key: bytes) -> None:
@@ -71,16 +71,16 @@ class Stage:
         self._database.execute("INSERT INTO copied VALUES (?)", (key,))
 
     def uncopied(self) -> Iterator[KeyValue]:
-        """The keys that are not marked as copied, in the order of their last writes."""
+        """Yield the keys that are not marked as copied, in the order of their last writes."""
         self._database.execute("CREATE INDEX IF NOT EXISTS by_revision ON keys (mod_revision, key)")
         return self._select("WHERE key NOT IN copied ORDER BY mod_revision, key")
 
     def keys_per_lease(self) -> dict[int, int]:
-        """The number of keys of each lease that has any."""
+        """Return the number of keys of each lease that has any."""
         return dict(self._database.execute("SELECT lease, count(*) FROM keys WHERE lease != 0 GROUP BY lease"))
 
     def fingerprint(self) -> bytes:
-        """SHA-256 of the revision and all keys. It identifies the source when a migration resumes."""
+        """Return the SHA-256 of the revision and all keys. It identifies the source when a migration resumes."""
         digest = hashlib.sha256(b"%d" % self.revision)
         for item in self.by_key():
             digest.update(msgspec.msgpack.encode(item))
@@ -115,7 +115,7 @@ class Stage:
 
 
 class Source(Protocol):
-    """Where a migration reads. Methods raise `MigrationError`."""
+    """The source of a migration. Methods raise `MigrationError`."""
 
     async def load(self, stage: Stage, revision: int = 0) -> None:
         """Fill ``stage``. A source with a history reads at ``revision``, or for 0 at its current one."""
@@ -124,10 +124,10 @@ class Source(Protocol):
         """Compare the staged keys with the source, by a route that `load` does not use."""
 
     async def accounts(self) -> Accounts:
-        """Its users and roles."""
+        """Return the source's users and roles."""
 
     async def current_revision(self) -> int:
-        """Its revision now, which is above the staged one if it was written since."""
+        """Return the current revision, which is above the staged one if it was written since."""
 
 
 MISREAD: Final = "nothing was changed, because a second reading of the source differs from the first"

@@ -37,25 +37,25 @@ class Synod:
     # ------------------------------------------------------------------------------------------------------- reading
 
     async def count(self) -> int:
-        """The number of keys."""
+        """Return the number of keys."""
         return await self._store.count(b"")
 
     async def leases(self) -> dict[int, int]:
-        """The time to live of every lease in seconds, rounded up."""
+        """Return the time to live of every lease in seconds, rounded up."""
         return {each.lease: -(-each.ttl_ms // 1000) for each in await self._store.leases()}
 
     async def current_revision(self) -> int:
-        """The revision of the store now."""
+        """Return the store's current revision."""
         return (await self._store.read(kv.Get(b"\x00"))).revision + 1
 
     async def scan(self, revision: int) -> AsyncIterator[kv.KeyValue]:
-        """All keys at a revision, ascending."""
+        """Yield all keys at a revision, ascending."""
         first, more = b"", from_etcd_revision(revision) > 0
         while more:
             page = await self._store.read(kv.Range(first, b"", limit=PAGE_KEYS, revision=from_etcd_revision(revision)))
             assert isinstance(page, kv.Ranged)
             for item in page.items:
-                yield _shown(item)
+                yield _with_etcd_revisions(item)
             if more := page.more:
                 last = page.items[-1].key
                 first = last + b"\x00" if len(last) < kv.KEY_BYTES_MAX else kv.prefix_end(last)
@@ -79,7 +79,7 @@ class Synod:
             for batch in batches(stage.by_key(), LOOKUP_KEYS, LOOKUP_BYTES):
                 for item in await asyncio.gather(*(self._store.get(each.key, revision=revision) for each in batch)):
                     if item is not None:
-                        yield _shown(item)
+                        yield _with_etcd_revisions(item)
 
         try:
             staged = await stage.compare(looked_up(), MISREAD)
@@ -90,13 +90,13 @@ class Synod:
             raise MigrationError(f"{MISREAD}: the store counts {counted} keys, and {staged} were read")
 
     async def accounts(self) -> Accounts:
-        """Tokens are kept in a file on each replica, which clients cannot list."""
+        """Return no accounts: tokens are kept in a file on each replica, which clients cannot list."""
         return Accounts(problem="Synod keeps them in its token file" if self._store.options.token else "")
 
     # ----------------------------------------------------------------------------------------------------- the import
 
     async def as_target(self) -> Synod | PerKeyTarget:
-        """This client, or a plain one if the protocol has no global revision, which leases need too."""
+        """Return this client, or a `PerKeyTarget` if the protocol has no global revision, and so no leases."""
         try:
             await self._store.read(kv.ListLeases(limit=1))
         except Unsupported:
@@ -104,7 +104,7 @@ class Synod:
         return self
 
     async def import_status(self) -> kv.ImportStatus:
-        """The state of the last import. Like every result here, it is in Synod's numbering."""
+        """Return the state of the last import. Like every result here, it is in Synod's numbering."""
         return await self._execute(kv.DescribeImport())
 
     async def begin_import(self, source: bytes, revision: int) -> kv.ImportStatus:
@@ -155,7 +155,7 @@ class Synod:
 _COMPACTED: Final = "nothing was changed, because the store was compacted while it was read; run the command again"
 
 
-def _shown(item: kv.KeyValue) -> kv.KeyValue:
+def _with_etcd_revisions(item: kv.KeyValue) -> kv.KeyValue:
     return kv.KeyValue(
         item.key,
         item.value,
