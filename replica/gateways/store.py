@@ -101,9 +101,8 @@ class Store:
         """This replica's applied state, by revision. Raises `Unsupported` if the protocol has no total order."""
         machine = self.engine.state.ordered
         if machine is None:
-            raise Unsupported(
-                f"the protocol {self.engine.config.protocol.name!r} orders commands per object, but a total order is required"
-            )
+            name = self.engine.config.protocol.name
+            raise Unsupported(f"the protocol {name!r} orders commands per object, but a total order is required")
         return machine.history
 
     def check(self) -> None:

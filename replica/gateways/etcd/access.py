@@ -131,8 +131,8 @@ class AuthService:
         """Return the service's methods."""
         reject = self.reject_change
         return [
-            Method(service=SERVICE, name=name, request=request, answer=answer, json=f"/auth/{path}", open=is_open)
-            for name, request, answer, path, is_open in (
+            Method(SERVICE, name, request, handler, f"/auth/{path}", open=is_open)
+            for name, request, handler, path, is_open in (
                 ("Authenticate", pb.AuthenticateRequest, self.authenticate, "authenticate", True),
                 ("AuthStatus", pb.AuthStatusRequest, self.status, "status", True),
                 ("AuthEnable", pb.AuthEnableRequest, reject, "enable", False),

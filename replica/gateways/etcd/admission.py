@@ -63,7 +63,6 @@ class AdmissionController:
 
     async def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Admit a streaming call and yield its responses. Converts `SynodError` to `RpcError`."""
-        assert method.stream is not None
         callers = self._store.engine.sessions.callers
         streams_max = self._store.engine.config.limits.client_streams_max
         client = None
@@ -76,12 +75,12 @@ class AdmissionController:
                     raise RpcError(Status.RESOURCE_EXHAUSTED, problem)
             if method.writes and method.takes_stream:
                 request = self._throttle(request, caller, grant)
-            responses = method.stream(request, grant)
+            responses = method.handler(request, grant)
             try:
                 async for message in responses if grant is None else self._while_authorized(grant, responses):
                     yield message
             finally:
-                await responses.aclose()  # type: ignore[attr-defined]  # it is a generator
+                await responses.aclose()
         except SynodError as error:
             raise errors.to_rpc_error(error) from None
         finally:

@@ -127,11 +127,8 @@ class Alarms:
 
     def methods(self) -> list[Method]:
         """Return the methods served to clients."""
-        return [
-            Method(service=SERVICE, name="Alarm", request=pb.AlarmRequest, answer=self.alarm, json="/maintenance/alarm")
-        ]
+        return [Method(SERVICE, "Alarm", pb.AlarmRequest, self.alarm, "/maintenance/alarm")]
 
     def serve_peers(self, server: Server, authorize: Callable[[Call], None]) -> None:
         """Serve alarm requests forwarded by peers. ``authorize`` raises `RpcError` for any other caller."""
-        method = Method(service=SERVICE, name="Alarm", request=pb.AlarmRequest, answer=self._change)
-        add_peer_method(server, method, authorize)
+        add_peer_method(server, Method(SERVICE, "Alarm", pb.AlarmRequest, self._change), authorize)

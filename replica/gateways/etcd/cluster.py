@@ -58,14 +58,11 @@ class ClusterService:
     def methods(self) -> list[Method]:
         """Return the service's methods."""
         return [
-            Method(service=SERVICE, name=name, request=request, answer=answer, json=f"/cluster/member/{path}")
-            for name, request, answer, path in (
-                ("MemberList", pb.MemberListRequest, self.list_members, "list"),
-                ("MemberAdd", pb.MemberAddRequest, self.reject_change, "add"),
-                ("MemberRemove", pb.MemberRemoveRequest, self.reject_change, "remove"),
-                ("MemberUpdate", pb.MemberUpdateRequest, self.reject_change, "update"),
-                ("MemberPromote", pb.MemberPromoteRequest, self.reject_change, "promote"),
-            )
+            Method(SERVICE, "MemberList", pb.MemberListRequest, self.list_members, "/cluster/member/list"),
+            Method(SERVICE, "MemberAdd", pb.MemberAddRequest, self.reject_change, "/cluster/member/add"),
+            Method(SERVICE, "MemberRemove", pb.MemberRemoveRequest, self.reject_change, "/cluster/member/remove"),
+            Method(SERVICE, "MemberUpdate", pb.MemberUpdateRequest, self.reject_change, "/cluster/member/update"),
+            Method(SERVICE, "MemberPromote", pb.MemberPromoteRequest, self.reject_change, "/cluster/member/promote"),
         ]
 
 

@@ -94,26 +94,13 @@ class ElectionService:
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
-        unary = [
-            Method(
-                service=SERVICE,
-                name=name,
-                request=request,
-                answer=answer,
-                writes=name != "Leader",
-                json=f"/election/{name.lower()}",
-            )
-            for name, request, answer in (
-                ("Campaign", pb.CampaignRequest, self.campaign),
-                ("Proclaim", pb.ProclaimRequest, self.proclaim),
-                ("Leader", pb.LeaderRequest, self.leader),
-                ("Resign", pb.ResignRequest, self.resign),
-            )
+        return [
+            Method(SERVICE, "Campaign", pb.CampaignRequest, self.campaign, "/election/campaign", writes=True),
+            Method(SERVICE, "Proclaim", pb.ProclaimRequest, self.proclaim, "/election/proclaim", writes=True),
+            Method(SERVICE, "Leader", pb.LeaderRequest, self.leader, "/election/leader"),
+            Method(SERVICE, "Resign", pb.ResignRequest, self.resign, "/election/resign", writes=True),
+            Method(SERVICE, "Observe", pb.LeaderRequest, self.observe, "/election/observe", streams=True),
         ]
-        observe = Method(
-            service=SERVICE, name="Observe", request=pb.LeaderRequest, stream=self.observe, json="/election/observe"
-        )
-        return [*unary, observe]
 
 
 def _leader_of(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:

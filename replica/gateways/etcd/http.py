@@ -170,12 +170,11 @@ class HttpRouter:
         try:
             requests = list(messages.read(request.body, method.request))
             caller = CallerInfo(request.headers.items(), request.auth, request.peer)
-            if method.stream is not None:
+            if method.streams:
                 await self._stream(method, requests, caller, response)
                 return
             grant = self._admission.admit(method, caller)
-            assert method.answer is not None
-            response.send(200, await messages.write_response(await method.answer(requests[0], grant)), JSON)
+            response.send(200, await messages.write_response(await method.handler(requests[0], grant)), JSON)
         except messages.MalformedRequest as error:
             response.send(400, _error(str(error), Status.INVALID_ARGUMENT), JSON)
         except SynodError as error:

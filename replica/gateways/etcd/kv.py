@@ -287,8 +287,8 @@ class KVService:
                 raise
             raise RpcError(
                 Status.UNKNOWN,
-                f"synod: the request took effect at revision {to_etcd_revision(done.revision)}, but its response would be larger "
-                f"than {error.limit}; read what it wrote or deleted in pages",
+                f"synod: the request took effect at revision {to_etcd_revision(done.revision)}, but its response would "
+                f"be larger than {error.limit}; read what it wrote or deleted in pages",
             ) from None
         except (SynodError, RpcError):
             if not changed:
@@ -330,24 +330,14 @@ class KVService:
     def methods(self) -> list[Method]:
         """Return the service's methods."""
         get = FastPath(self._begin_get, self._encode_got, lambda request, _: self._read(request))
+        put = FastPath(self._begin_put, self._encode_written)
         swap = FastPath(self._begin_swap, partial(single_key.encode_swapped, self._headers), self._finish_swap)
         return [
-            Method(
-                service=SERVICE,
-                name=name,
-                request=request,
-                answer=answer,
-                fast_path=fast_path,
-                writes=name != "Range",
-                json=f"/kv/{path}",
-            )
-            for name, request, answer, fast_path, path in (
-                ("Range", pb.RangeRequest, self.range, get, "range"),
-                ("Put", pb.PutRequest, self.put, FastPath(self._begin_put, self._encode_written), "put"),
-                ("DeleteRange", pb.DeleteRangeRequest, self.delete, None, "deleterange"),
-                ("Txn", pb.TxnRequest, self.transact, swap, "txn"),
-                ("Compact", pb.CompactionRequest, self.compact, None, "compaction"),
-            )
+            Method(SERVICE, "Range", pb.RangeRequest, self.range, "/kv/range", fast_path=get),
+            Method(SERVICE, "Put", pb.PutRequest, self.put, "/kv/put", writes=True, fast_path=put),
+            Method(SERVICE, "DeleteRange", pb.DeleteRangeRequest, self.delete, "/kv/deleterange", writes=True),
+            Method(SERVICE, "Txn", pb.TxnRequest, self.transact, "/kv/txn", writes=True, fast_path=swap),
+            Method(SERVICE, "Compact", pb.CompactionRequest, self.compact, "/kv/compaction", writes=True),
         ]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any, Final
 
 from replica.client.errors import LeaseExists, LeaseUnknown
@@ -133,49 +134,17 @@ class LeaseService:
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
+
+        def under_kv_too(name: str, request: Any, handler: Any, path: str, *, writes: bool = False) -> Method:
+            return Method(SERVICE, name, request, handler, path, json_aliases=(f"/kv{path}",), writes=writes)
+
+        bidirectional = partial(Method, streams=True, takes_stream=True, writes=True)
         return [
-            Method(
-                service=SERVICE,
-                name="LeaseGrant",
-                request=pb.LeaseGrantRequest,
-                answer=self.grant,
-                writes=True,
-                json="/lease/grant",
-            ),
-            Method(
-                service=SERVICE,
-                name="LeaseRevoke",
-                request=pb.LeaseRevokeRequest,
-                answer=self.revoke,
-                writes=True,
-                json="/lease/revoke",
-                json_aliases=("/kv/lease/revoke",),
-            ),
-            Method(
-                service=SERVICE,
-                name="LeaseKeepAlive",
-                request=pb.LeaseKeepAliveRequest,
-                stream=self.keep_alive,
-                takes_stream=True,
-                writes=True,
-                json="/lease/keepalive",
-            ),
-            Method(
-                service=SERVICE,
-                name="LeaseTimeToLive",
-                request=pb.LeaseTimeToLiveRequest,
-                answer=self.time_to_live,
-                json="/lease/timetolive",
-                json_aliases=("/kv/lease/timetolive",),
-            ),
-            Method(
-                service=SERVICE,
-                name="LeaseLeases",
-                request=pb.LeaseLeasesRequest,
-                answer=self.list_leases,
-                json="/lease/leases",
-                json_aliases=("/kv/lease/leases",),
-            ),
+            Method(SERVICE, "LeaseGrant", pb.LeaseGrantRequest, self.grant, "/lease/grant", writes=True),
+            under_kv_too("LeaseRevoke", pb.LeaseRevokeRequest, self.revoke, "/lease/revoke", writes=True),
+            bidirectional(SERVICE, "LeaseKeepAlive", pb.LeaseKeepAliveRequest, self.keep_alive, "/lease/keepalive"),
+            under_kv_too("LeaseTimeToLive", pb.LeaseTimeToLiveRequest, self.time_to_live, "/lease/timetolive"),
+            under_kv_too("LeaseLeases", pb.LeaseLeasesRequest, self.list_leases, "/lease/leases"),
         ]
 
 

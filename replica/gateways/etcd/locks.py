@@ -42,10 +42,7 @@ class LockService:
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
-        methods = (("Lock", pb.LockRequest, self.lock), ("Unlock", pb.UnlockRequest, self.unlock))
         return [
-            Method(
-                service=SERVICE, name=name, request=request, answer=answer, writes=True, json=f"/lock/{name.lower()}"
-            )
-            for name, request, answer in methods
+            Method(SERVICE, "Lock", pb.LockRequest, self.lock, "/lock/lock", writes=True),
+            Method(SERVICE, "Unlock", pb.UnlockRequest, self.unlock, "/lock/unlock", writes=True),
         ]

@@ -130,31 +130,13 @@ class MaintenanceService:
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
-        unary = [
-            Method(service=SERVICE, name=name, request=request, answer=answer, json=f"/maintenance/{path}")
-            for name, request, answer, path in (
-                ("Status", pb.StatusRequest, self.status, "status"),
-                ("Defragment", pb.DefragmentRequest, self.defragment, "defragment"),
-                ("MoveLeader", pb.MoveLeaderRequest, self.move_leader, "transfer-leadership"),
-                ("Downgrade", pb.DowngradeRequest, self.downgrade, "downgrade"),
-            )
-        ]
+        aliases = ("/maintenance/hash",)  # without a revision, HashKV returns the same checksum as Hash
         return [
-            *unary,
-            Method(
-                service=SERVICE,
-                name="HashKV",
-                request=pb.HashKVRequest,
-                answer=self.hash_kv,
-                json="/maintenance/hashkv",
-                json_aliases=("/maintenance/hash",),  # without a revision it gives the checksum of Hash
-            ),
-            Method(service=SERVICE, name="Hash", request=pb.HashRequest, answer=self.hash),
-            Method(
-                service=SERVICE,
-                name="Snapshot",
-                request=pb.SnapshotRequest,
-                stream=self.snapshot,
-                json="/maintenance/snapshot",
-            ),
+            Method(SERVICE, "Status", pb.StatusRequest, self.status, "/maintenance/status"),
+            Method(SERVICE, "Defragment", pb.DefragmentRequest, self.defragment, "/maintenance/defragment"),
+            Method(SERVICE, "MoveLeader", pb.MoveLeaderRequest, self.move_leader, "/maintenance/transfer-leadership"),
+            Method(SERVICE, "Downgrade", pb.DowngradeRequest, self.downgrade, "/maintenance/downgrade"),
+            Method(SERVICE, "HashKV", pb.HashKVRequest, self.hash_kv, "/maintenance/hashkv", json_aliases=aliases),
+            Method(SERVICE, "Hash", pb.HashRequest, self.hash),
+            Method(SERVICE, "Snapshot", pb.SnapshotRequest, self.snapshot, "/maintenance/snapshot", streams=True),
         ]

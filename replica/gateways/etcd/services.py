@@ -37,10 +37,6 @@ _LOG = logging.getLogger(__name__)
 JOINED_BYTES_MAX: Final = 64 << 10
 """An `EncodedResponse` up to this size is sent in one write."""
 
-UnaryHandler: TypeAlias = Callable[[Any, "Grant | None"], Awaitable[Any]]
-StreamHandler: TypeAlias = Callable[[Any, "Grant | None"], AsyncIterator[Any]]
-"""A handler receives the request, or an iterator of requests, and the caller's grant (None: unrestricted)."""
-
 
 class SerializedMessage(NamedTuple):
     """A stream message that is already encoded."""
@@ -60,23 +56,23 @@ class FastPath(NamedTuple):
     """Builds the response from the request and the store's result, in a task."""
 
 
-class Method(msgspec.Struct, frozen=True, kw_only=True):
+class Method(msgspec.Struct, frozen=True):
     """One method of a service."""
 
     service: str
     """The fully qualified service name."""
     name: str
     request: type[Message]
-    answer: UnaryHandler | None = None
-    """The handler of a unary method."""
-    fast_path: FastPath | None = None
-    """Replaces `answer` for the most common requests."""
-    stream: StreamHandler | None = None
-    """The handler of a server-streaming method."""
-    takes_stream: bool = False
-    """The client streams requests too."""
+    handler: Callable[[Any, Grant | None], Any]
+    """A coroutine function of the request and the caller's grant (None: unrestricted)."""
     json: str = ""
     """The path of the JSON route, below ``/v3``."""
+    fast_path: FastPath | None = None
+    """Replaces the handler for the most common requests."""
+    streams: bool = False
+    """The handler is an asynchronous generator of responses."""
+    takes_stream: bool = False
+    """The handler receives an asynchronous iterator of requests."""
     json_aliases: tuple[str, ...] = ()
     writes: bool = False
     """The call, or each request of a stream, counts toward the caller's write rate limit."""
@@ -84,28 +80,15 @@ class Method(msgspec.Struct, frozen=True, kw_only=True):
     """The method needs no authentication."""
 
 
-class Caller(Protocol):
-    """The identity of a caller. `Call` implements it."""
-
-    @property
-    def metadata(self) -> Iterable[tuple[str, Any]]:
-        """The call's metadata or HTTP headers."""
-
-    @property
-    def auth(self) -> CertificateFields:
-        """The fields of the caller's certificate."""
-
-    @property
-    def peer(self) -> str:
-        """The caller's address."""
-
-
 class CallerInfo(NamedTuple):
-    """A `Caller` for JSON requests and streams."""
+    """The identity of the caller of a JSON request or a stream."""
 
     metadata: Iterable[tuple[str, Any]]
     auth: CertificateFields
     peer: str
+
+
+Caller: TypeAlias = Call | CallerInfo
 
 
 class Admission(Protocol):
@@ -145,8 +128,7 @@ class _UnaryCall:
         except (DecodeError, RpcError, SynodError) as error:
             self.set_exception(error)
             return
-        assert method.answer is not None
-        self._spawn(method.answer(request, grant))
+        self._spawn(method.handler(request, grant))
 
     def _spawn(self, answer: Awaitable[Any]) -> None:
         self._task = self._link.loop.create_task(self._respond(answer))
@@ -243,7 +225,7 @@ def _serialize(message: Message | SerializedMessage) -> bytes:
 def add_to(server: Server, methods: Iterable[Method], admission: Admission) -> None:
     """Register the methods on ``server``."""
     for method in methods:
-        if method.stream is None:
+        if not method.streams:
             server.add_stream(f"/{method.service}/{method.name}", partial(_UnaryCall, method, admission.admit))
         else:
             server.add_registered_method_handlers(method.service, {method.name: _StreamingAdapter(method, admission)})

@@ -36,6 +36,8 @@ from .services import Method, SerializedMessage, retrieve_exception
 
 __all__ = ["WatchService"]
 
+SERVICE: Final = "etcdserverpb.Watch"
+
 NO_WATCH: Final = -1
 """The watch id of responses that concern no watch, or all of them."""
 
@@ -76,16 +78,7 @@ class WatchService:
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
-        return [
-            Method(
-                service="etcdserverpb.Watch",
-                name="Watch",
-                request=pb.WatchRequest,
-                stream=self.watch,
-                takes_stream=True,
-                json="/watch",
-            )
-        ]
+        return [Method(SERVICE, "Watch", pb.WatchRequest, self.watch, "/watch", streams=True, takes_stream=True)]
 
 
 class _Watch:
@@ -315,7 +308,7 @@ class _WatchStream:
             watch.partial.append(self._encode([held]))
 
     def _encode(self, batches: list[WatchBatch]) -> bytes:
-        """Encode events as fields of a response. Encoded fields concatenate, so a large revision is encoded in pieces."""
+        """Encode events as response fields. Fields concatenate, so a large revision is encoded in parts."""
         events = [_event(each) for batch in batches for each in batch.events]
         self._converted += len(events)
         return pb.WatchResponse(events=events).SerializeToString()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final
 
 from replica.client import AsyncStore, Compacted, Indefinite, Overloaded, Unavailable, Unsupported
@@ -55,7 +55,7 @@ class Synod:
             page = await self._store.read(kv.Range(first, b"", limit=PAGE_KEYS, revision=from_etcd_revision(revision)))
             assert isinstance(page, kv.Ranged)
             for item in page.items:
-                yield _with_etcd_revisions(item)
+                yield _convert_revisions(item, to_etcd_revision)
             if more := page.more:
                 last = page.items[-1].key
                 first = last + b"\x00" if len(last) < kv.KEY_BYTES_MAX else kv.prefix_end(last)
@@ -79,7 +79,7 @@ class Synod:
             for batch in batches(stage.by_key(), LOOKUP_KEYS, LOOKUP_BYTES):
                 for item in await asyncio.gather(*(self._store.get(each.key, revision=revision) for each in batch)):
                     if item is not None:
-                        yield _with_etcd_revisions(item)
+                        yield _convert_revisions(item, to_etcd_revision)
 
         try:
             staged = await stage.compare(looked_up(), MISREAD)
@@ -118,17 +118,7 @@ class Synod:
 
     async def import_keys(self, source: bytes, position: int, items: Sequence[kv.KeyValue]) -> None:
         """Load the keys that follow the first ``position``."""
-        converted = tuple(
-            kv.KeyValue(
-                each.key,
-                each.value,
-                from_etcd_revision(each.create_revision),
-                from_etcd_revision(each.mod_revision),
-                each.version,
-                each.lease,
-            )
-            for each in items
-        )
+        converted = tuple(_convert_revisions(each, from_etcd_revision) for each in items)
         await self._execute(kv.ImportKeys(source, position, converted))
 
     async def finish_import(self, source: bytes, keys: int, gap: int) -> kv.ImportStatus:
@@ -155,12 +145,6 @@ class Synod:
 _COMPACTED: Final = "nothing was changed, because the store was compacted while it was read; run the command again"
 
 
-def _with_etcd_revisions(item: kv.KeyValue) -> kv.KeyValue:
-    return kv.KeyValue(
-        item.key,
-        item.value,
-        to_etcd_revision(item.create_revision),
-        to_etcd_revision(item.mod_revision),
-        item.version,
-        item.lease,
-    )
+def _convert_revisions(item: kv.KeyValue, convert: Callable[[int], int]) -> kv.KeyValue:
+    created, modified = convert(item.create_revision), convert(item.mod_revision)
+    return kv.KeyValue(item.key, item.value, created, modified, item.version, item.lease)
