@@ -14,8 +14,7 @@ A migration has five steps:
 Revisions are in etcd's numbering everywhere but in `synod`, which converts them.
 """
 
-from replica.gateways._compat import Moved
-
+from ._compat import Moved
 from .driver import abandon, migrate, move
 from .etcd import Etcd
 from .model import MigrationCounts, MigrationError, Report

@@ -1,5 +1,5 @@
 """Aliases that keep the names of earlier releases working."""
 
-from replica.gateways.etcd.migration.model import MigrationCounts
+from .model import MigrationCounts
 
 Moved = MigrationCounts
