@@ -89,9 +89,7 @@ class TableFile:
         if name.endswith(".zip") and head.startswith(b"PK"):
             archive = stack.enter_context(zipfile.ZipFile(raw))
             if len(members := _members(archive)) != 1:
-                raise NotATable(
-                    f"{self.name} holds {len(members)} files, but a zipped table must be one file: unpack it"
-                )
+                raise NotATable(f"{self.name} holds {len(members)} files, but a zipped table must be one: unpack it")
             try:
                 return stack.enter_context(archive.open(members[0]))
             except RuntimeError as error:  # encrypted, or an unknown method

@@ -48,11 +48,10 @@ class Sheet:
             start, names = find_header(sample, options, warn)
         except NotATable as error:
             raise NotATable(f"{self._file}: {error}") from None
-        if options.header is not False and (
-            problem := describe_non_data_row(fill_names(names), self.rows(skip + start))
-        ):
+        columns = fill_names(names)
+        if options.header is not False and (problem := describe_non_data_row(columns, self.rows(skip + start))):
             raise NotATable(f"{self._file}: {problem}")
-        return skip + start, fill_names(names)
+        return skip + start, columns
 
     def rows(self, start: int, *, drop_empty: bool = False) -> list[list[str]]:
         """Return the rows from ``start`` on."""

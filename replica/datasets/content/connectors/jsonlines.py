@@ -66,9 +66,8 @@ class JsonLines:
                 try:
                     table = _parse_with_arrow(chunk, kind)
                 except pa.ArrowException:  # a number in a column of text, or a line above a megabyte
-                    table = pa.Table.from_struct_array(
-                        pa.array([convert_value(row, kind) for row in parse_rows(chunk)], kind)
-                    )
+                    rows = [convert_value(row, kind) for row in parse_rows(chunk)]
+                    table = pa.Table.from_struct_array(pa.array(rows, kind))
             yield from table.to_batches()
 
 

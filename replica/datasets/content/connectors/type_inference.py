@@ -106,11 +106,8 @@ class TypeInference:
         if not len(cells):
             return
         cells, self._seen = _strip_thousands(cells, self._thousands), True
-        self._candidates = [
-            each
-            for each in self._candidates
-            if _all_match(cells[:16], PATTERNS[each]) and _all_match(cells, PATTERNS[each])
-        ]
+        for sample in (cells[:16], cells):  # a short prefix rules out most candidates cheaply
+            self._candidates = [each for each in self._candidates if _all_match(sample, PATTERNS[each])]
         if not self._candidates:
             return
         if self._candidates[0] in {"date32", "timestamp"}:

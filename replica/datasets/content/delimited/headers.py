@@ -49,17 +49,15 @@ def _profile_columns(first: Row, body: Sequence[Row]) -> list[tuple[str, list[st
     for index, cell in enumerate(first):
         values = [value for row in body if index < len(row) and (value := row[index].strip()) not in _NULL_VALUES]
         kinds = [classify_cell(value) for value in values]
-        dominant = max(sorted(set(kinds)), key=kinds.count, default="")
-        found.append((cell.strip(), values, dominant if kinds.count(dominant) >= TYPED_SHARE_MIN * len(kinds) else ""))
+        kind = max(sorted(set(kinds)), key=kinds.count, default="")
+        found.append((cell.strip(), values, kind if kinds.count(kind) >= TYPED_SHARE_MIN * len(kinds) else ""))
     return found
 
 
 def is_evident_header(first: Row, body: Sequence[Row]) -> bool:
     """Return True if a cell of the row differs in kind from the numbers, dates or the like below it."""
-    return any(
-        dominant and cell not in _NULL_VALUES and classify_cell(cell) != dominant
-        for cell, _, dominant in _profile_columns(first, body)
-    )
+    columns = _profile_columns(first, body)
+    return any(kind and cell not in _NULL_VALUES and classify_cell(cell) != kind for cell, _, kind in columns)
 
 
 def find_header(rows: Sequence[Row], options: ReadOptions, warn: Warn) -> tuple[int, list[str]]:
@@ -100,8 +98,8 @@ def _skip_titles(rows: Sequence[Row], start: int, warn: Warn) -> int:
     # A single word may name the first column, and a row that also holds a value of its column's kind may be data.
     word = count == 1 and _WORD.fullmatch(rows[start][0].strip()) is not None
     valued = any(
-        dominant and classify_cell(cell) == dominant and not _YEAR.fullmatch(cell)
-        for cell, _, dominant in _profile_columns(first, body)
+        kind and classify_cell(cell) == kind and not _YEAR.fullmatch(cell)
+        for cell, _, kind in _profile_columns(first, body)
     )
     if not ((is_evident_header(first, body) and not word and not valued) or set_apart or groups):
         warn(f"the first {count} row(s) were taken for a title and left out: set skip_rows to confirm, or header")
@@ -122,25 +120,19 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
     if is_evident_header(first, body):
         return True
     columns = _profile_columns(first, body)
-    typed = [(cell, values) for cell, values, dominant in columns if classify_cell(cell) and (dominant or not values)]
+    typed = [(cell, values) for cell, values, kind in columns if classify_cell(cell) and (kind or not values)]
     cells = [cell for cell, _ in typed]
     if typed and all(_YEAR.fullmatch(cell) and not any(map(_YEAR.fullmatch, values)) for cell, values in typed):
         if len(cells) > 1 and cells in (sorted(set(cells)), sorted(set(cells), reverse=True)):
             return True  # one column per year
         header = True
-    elif (
-        len(cells) > 1
-        and all(cell.isdecimal() and len(cell) < 9 for cell in cells)
-        and _are_column_numbers(cells, first)
-    ):
+    elif _are_column_numbers(cells, first):
         if not first[0].strip():
             return True  # a frame with an index and numbered columns
         header = True
-    elif typed or any(dominant and cell in MISSING for cell, _, dominant in columns):
+    elif typed or any(kind and cell in MISSING for cell, _, kind in columns):
         header = False
-    elif any(
-        dominant and not cell for cell, _, dominant in columns[1:]
-    ):  # only an index has no name, and it comes first
+    elif any(kind and not cell for cell, _, kind in columns[1:]):  # only an index has no name, and it comes first
         header = True
     else:
         others = [row for row in body if row != first]
@@ -157,6 +149,8 @@ def _is_header(first: Row, body: Sequence[Row], warn: Warn) -> bool:
 
 def _are_column_numbers(cells: Sequence[str], first: Row) -> bool:
     """Return True if the cells number the columns: 0, 1, 2."""
+    if len(cells) < 2 or not all(cell.isdecimal() and len(cell) < 9 for cell in cells):
+        return False
     consecutive = all(int(after) == int(before) + 1 for before, after in pairwise(cells))
     return consecutive and (cells[0] == "0" or (cells[0] == "1" and len(first) > len(cells) > 2))
 
