@@ -9,6 +9,6 @@ import sys
 
 from replica.aliases import AliasFinder
 
-__version__ = "0.1.0"
+__version__ = "0.3.0.dev0"
 
 sys.meta_path.insert(0, AliasFinder())

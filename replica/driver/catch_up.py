@@ -168,7 +168,8 @@ class Learner:
         return fresh
 
     def manifest(self, sealed: Sealed) -> SnapshotManifest | None:
-        """Return the next epoch's manifest for a snapshot of the current state, or None if this replica is no member.
+        """Return the next epoch's manifest for a snapshot of the current state, or None if this replica is not a
+        member.
 
         Raises `CatchUpAborted` if a position before the seal is missing.
         """

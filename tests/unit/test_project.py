@@ -1,6 +1,8 @@
 """Tests of the package metadata, and of the check that generated protobuf code is up to date."""
 
 import importlib.util
+import inspect
+import pkgutil
 from importlib.metadata import entry_points, metadata, version
 from pathlib import Path
 
@@ -81,3 +83,16 @@ def test_a_missing_generated_file_is_reported(check_protos, tree):
     check_protos.write_manifest(tree)
     (tree / "replica/wire/v1/peer_pb2.py").unlink()
     assert check_protos.differences(tree) == ["replica/wire/v1/peer_pb2.py: missing"]
+
+
+@pytest.mark.parametrize("package", ["replica.node", "replica.metadata", "deploy"])
+def test_objects_are_composed_and_not_built_from_chains_of_base_classes(package):
+    """A class may specialize one class or interface of the project. Exception hierarchies are exempt."""
+    chains = {}
+    for found in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}."):
+        module = importlib.import_module(found.name)
+        for name, cls in inspect.getmembers(module, inspect.isclass):
+            bases = [base.__name__ for base in cls.__mro__[1:] if base.__module__.startswith(("replica.", "deploy."))]
+            if cls.__module__ == found.name and len(bases) > 1 and not issubclass(cls, BaseException):
+                chains[name] = bases
+    assert chains == {}
