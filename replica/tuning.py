@@ -1,7 +1,4 @@
-"""For programs that use grpcio beside the client library, and were written when that used it, too.
-
-`replica.rpc` waits for its sockets on the event loop, so there is nothing left to choose.
-"""
+"""`tune_grpc`, a no-op kept for compatibility: the client uses `replica.rpc` instead of grpcio, and needs no tuning."""
 
 from __future__ import annotations
 
@@ -9,5 +6,5 @@ from collections.abc import MutableMapping
 
 
 def tune_grpc(environment: MutableMapping[str, str], *, child: bool = False) -> bool:
-    """Change nothing, and say so."""
+    """Do nothing and return False."""
     return False

@@ -1,9 +1,8 @@
 """A command group that imports a command only when it is called.
 
-Commands come from two places: a table of the program's own, and the entry points of a group, through which
-other packages add theirs. Listing the names imports nothing; calling a command imports that one; only help
-imports all, since it shows a line of each. A command that cannot be imported (an extra that is not
-installed) is still listed, with the reason, and does not affect the others.
+Commands come from a built-in table and from an entry-point group, through which other packages add theirs. Listing
+names imports nothing; help imports all commands, for their summaries. A command that cannot be imported, for example
+because an extra is missing, is still listed with the reason and does not affect the others.
 """
 
 import io

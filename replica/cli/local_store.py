@@ -1,4 +1,4 @@
-"""Fallback to the local store, for the metadata commands and the console when no endpoints are given."""
+"""Fallback to the local store (``local:`` URLs) when `synod md` or the console is given no endpoints."""
 
 from __future__ import annotations
 

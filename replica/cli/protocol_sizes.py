@@ -1,6 +1,6 @@
 """Line counts and dependencies of the built-in protocols, for `synod protocol --lines`.
 
-Comments, docstrings, blank lines and the `planted` modules are not counted.
+Comments, docstrings, blank lines and the `planted` modules (deliberate bugs for testing) are not counted.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Selects the transport (`Port`) for a URL, and exports the interface for custom transports.
+"""Selects the client's transport (a `Port`, unrelated to TCP ports) for a URL, and exports that interface.
 
 ``synod://host:port,host:port`` and plain ``host:port,host:port`` use gRPC. Other schemes are looked up in the
 entry-point group ``synod.ports``, whose entries are `PortFactory` callables. `replica.client.transport.interface`
-states the rules that a port must follow.
+states the rules for custom transports.
 """
 
 from __future__ import annotations

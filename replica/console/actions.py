@@ -1,4 +1,4 @@
-"""The console's write actions (aliases, tags, notes, archiving). Each is one transaction with the visitor's rights."""
+"""The console's write actions (aliases, tags, notes, archiving): one transaction each, authorized as the visitor."""
 
 from __future__ import annotations
 

@@ -4,8 +4,8 @@ A curve may have millions of points. `downsample` splits it into buckets of equa
 minimum and maximum of each (the M4 method), so no peak disappears. Smoothing uses all points, before downsampling.
 
 Points are stored in immutable chunks (`replica.metadata.metrics.points`), so the chunk names show what changed, and a
-cached curve is reread from the first affected step. The names are read with the visitor's rights before anything is
-served from the cache.
+cached curve is reread from the first affected step. The names are read with the visitor's permissions before anything
+is served from the cache.
 """
 
 from __future__ import annotations

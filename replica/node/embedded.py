@@ -1,12 +1,11 @@
 """Embedded single-replica store inside the application's process: ``connect("memory:")`` and ``connect("file:PATH")``.
 
 It is meant for tests, notebooks and scripts. It runs the protocol ``null`` without a network, on the same main loop,
-sessions and state machine as a server. An in-memory store is lost when its port closes. A file store is an ordinary
-data directory that one process may open at a time; ``?durability=none`` gives up safety against power failures for
-speed.
+sessions and state machine as a server. An in-memory store is lost when it is closed. A file store is an ordinary data
+directory that one process may open at a time; ``?durability=none`` gives up safety against power failures for speed.
 
-The client finds the two factories in the entry-point group ``synod.ports``. The replica starts with the first stream,
-on the event loop that is running then, and stops with `EmbeddedPort.close`.
+The client reaches it through `EmbeddedPort`, an in-process transport in the entry-point group ``synod.ports``. The
+replica starts with the first client stream, on the running event loop, and stops with `EmbeddedPort.close`.
 """
 
 from __future__ import annotations
@@ -206,7 +205,7 @@ class FileReplica:
 
 
 class EmbeddedPort:
-    """A client port to the embedded replica, which it starts on demand."""
+    """The client's in-process transport (`Port`) to the embedded replica, which it starts on demand."""
 
     def __init__(self, endpoint: str, make: Callable[[], MemoryReplica | FileReplica]) -> None:
         self._endpoint = endpoint

@@ -1,6 +1,6 @@
-"""Cooperative scheduler that runs long jobs (`replica.kv.steps`) in slices, so that they do not block the event loop.
+"""Cooperative scheduler that runs long jobs (`replica.kv.steps`) in time slices, to keep the event loop responsive.
 
-A slice ends with the step that reaches `SLICE_COST`. One iteration of the event loop runs at most one slice of each
+A slice ends once its work reaches `SLICE_COST`. One iteration of the event loop runs at most one slice of each
 kind: applied commands (`replica.node.mainloop.applier`), watches (`replica.node.clients.watches`), new jobs, and queued
 jobs. Queued jobs are scheduled round-robin.
 """

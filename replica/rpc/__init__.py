@@ -1,11 +1,11 @@
 """A low-latency gRPC client and server on asyncio and uvloop, with its own HTTP/2 implementation.
 
-`Server` and `Channel` interoperate with standard gRPC clients and servers. Hot methods use callbacks (`Call`,
-`Receiver`). Other methods use the servicers and stubs that grpcio's tools generate, through a ``grpc.aio``-compatible
-API.
+`Server` and `Channel` interoperate with standard gRPC clients and servers. Performance-critical methods use callbacks
+(`Call`, `Receiver`). Other methods use the servicers and stubs that grpcio's tools generate, through a
+``grpc.aio``-compatible API.
 
-From the bottom up: `frames` and `headers` encode, `connection` is the sans-I/O state machine, `link` binds it to a
-transport, and `server` and `channel` create links. `bounds` names every limit.
+From the bottom up: `frames` and `headers` encode, `connection` is the sans-I/O state machine, `link` binds it to an
+asyncio transport, and `server` and `channel` accept and open connections. `bounds` defines all limits.
 """
 
 from .call import Call

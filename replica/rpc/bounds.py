@@ -1,4 +1,4 @@
-"""Limits and timeouts of the gRPC engine. Times are in seconds and sizes in bytes, unless the name says otherwise."""
+"""Limits and timeouts of the gRPC client and server, in seconds and bytes unless the name says otherwise."""
 
 from __future__ import annotations
 

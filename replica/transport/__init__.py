@@ -1,7 +1,7 @@
 """The peer transport: gRPC streams between replicas, snapshot transfer, and injected link faults.
 
-`Transport` is the entry point, and the node implements `TransportHost`. The package may import `replica.consensus` for
-messages and `replica.wire` for frames, but never the node.
+`Transport` is the entry point, and calls back into the replica server through `TransportHost`. The package may import
+`replica.consensus` for messages and `replica.wire` for frames, but never `replica.node`.
 """
 
 from ._compat import Learning, LessonSource, PeerGreeting

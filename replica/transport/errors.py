@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class TransportError(Exception):
-    """Base of the errors of the transport."""
+    """Base class of the peer transport's errors."""
 
 
 class AddressUnavailable(TransportError):
@@ -24,7 +24,7 @@ class MessageTooLarge(TransportError, ValueError):
 
 
 class SnapshotError(TransportError):
-    """A snapshot could not be fetched. What the sink holds is incomplete and must be thrown away."""
+    """A snapshot could not be fetched. The sink's content is incomplete and must be discarded."""
 
 
 class SnapshotRefused(SnapshotError):

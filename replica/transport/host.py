@@ -1,4 +1,4 @@
-"""The interface between the peer transport and its host (the node): callbacks, link events and handshake data.
+"""Interface between the peer transport and its host, the replica server: callbacks, link events and handshake data.
 
 Everything runs on the event loop's thread. The host's synchronous methods are called from the transport's tasks, and
 must return quickly without blocking.
@@ -72,7 +72,7 @@ class PeerHandshake(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Accept(msgspec.Struct, frozen=True):
-    """The handshake is accepted. ``admitted``: the peer's disk is durably on record here under the peer's id."""
+    """The handshake is accepted. ``admitted``: this replica has durably recorded the peer's disk under its id."""
 
     admitted: bool = True
 
@@ -180,7 +180,7 @@ class SnapshotSource(Protocol):
 
     @property
     def total_bytes(self) -> int:
-        """Its size; constant."""
+        """The snapshot's size, which is constant."""
 
     def read(self, size: int, /) -> bytes:
         """Return up to ``size`` further bytes; empty at the end. Raises `OSError`."""
@@ -237,7 +237,7 @@ class SnapshotUnserved(Exception):
 
 
 class LocalLog(Protocol):
-    """The host's log, as far as the transport reads it."""
+    """The part of the host's log that the transport reads."""
 
     @property
     def last_promise(self) -> int:

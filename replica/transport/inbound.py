@@ -1,10 +1,10 @@
-"""The receiving side of the peer transport: validates handshakes and delivers incoming frames to the node.
+"""The receiving side of the peer transport: validates handshakes and delivers incoming frames to the replica.
 
-A handshake is checked twice: here (version, cluster, recipient, and whether a newer stream exists), then by the host
-(membership and the recorded disk). Every later frame of the stream is attributed to that peer.
+A handshake is checked twice: here (version, cluster, recipient, and whether a newer stream exists), then by the
+replica's `TransportHost` (membership and the recorded disk). The stream's later frames are attributed to that peer.
 
-Only a peer's newest stream, by (incarnation, connection), is valid. An older one is closed and its remaining frames are
-dropped, so that no frame from before a reconnect arrives among later ones.
+Only a peer's newest stream is valid, ordered by incarnation (its count of starts) and connection number. An older one
+is closed and its remaining frames are dropped, so that no frame from before a reconnect arrives among later ones.
 
 Frames of another epoch never reach the host: a sender that is behind gets a notice, and one that is ahead is reported
 to the host. Undecodable messages and frames are counted, logged and dropped, and never close the stream.

@@ -6,12 +6,12 @@ replies (epoch notices and echoes) are handled as they arrive.
 
 - Messages sent while the link is *down* are dropped. The protocol is notified when it comes up, and retransmits.
 - While it is *up* they join a bounded queue, which each `PeerLink.flush` sends as one frame. The transport flushes at
-  the end of the event loop iteration, except for paced peers.
-- The queue holds one epoch's messages. The first message of the next epoch discards them, since the seal voids them.
+  the end of the event loop iteration, except for non-quorum followers (see *Pacing*).
+- The queue holds one epoch's messages. The first message of the next epoch discards them as obsolete.
 - A frame leaves only once the socket has taken the previous one. A slow peer's queue fills and then drops, so it costs
   bounded memory and delays no other peer.
-- A shaped link (`replica.transport.faults`) has a delay line before the queue; an unshaped one pays one comparison.
-- Each connection attempt takes the incarnation's next connection number, so that the peer can order streams.
+- Injected delay and loss (`replica.transport.faults`) apply before the queue; without them the cost is one comparison.
+- Each connection attempt takes the next connection number of this process, so that the peer can order streams.
 
 **Pacing.** A leader decides with its fastest quorum. Non-quorum followers need every command, but not at once, and each
 frame costs a follower a wake-up, an fsync and a reply however small it is. So they get at most one frame per interval.
@@ -128,7 +128,7 @@ class Pacer:
 
 
 class PeerLink:
-    """One outgoing stream. Not thread-safe: made, used and closed on the event loop."""
+    """One outgoing stream. Not thread-safe: create, use and close it on the event loop."""
 
     def __init__(
         self,
@@ -186,13 +186,13 @@ class PeerLink:
     # -------------------------------------------------------------------------------------------------------- interface
 
     def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting."""
         assert self._task is None
         self._task = asyncio.get_running_loop().create_task(self._run(), name=f"link to replica {self.peer}")
         self._task.add_done_callback(report_failure)
 
     async def close(self) -> None:
-        """End the stream and the task. What is queued, or under way on a shaped link, is dropped."""
+        """End the stream and the task, and drop queued and delayed messages."""
         self._drop_queue()
         if self._pump is not None:
             self._pump.close()
@@ -239,7 +239,7 @@ class PeerLink:
         return self._fault
 
     def set_fault(self, fault: LinkFault) -> None:
-        """Shape the link from the next message on. What is under way arrives as it was going to, and in order."""
+        """Shape the link from the next message on. Messages in flight keep their arrival times and order."""
         if self._fault.blocked and not fault.blocked:
             self.reconnect_now()
         if fault != self._fault:
@@ -493,7 +493,7 @@ class PeerLink:
 
 
 def report_failure(task: asyncio.Task[None]) -> None:
-    """Report a failed task to the loop's exception handler at once: only a bug makes one of ours fail."""
+    """Report a failed task to the loop's exception handler at once, since it indicates a bug."""
     if not task.cancelled() and (error := task.exception()) is not None:
         task.get_loop().call_exception_handler(
             {"message": f"{task.get_name()} failed", "exception": error, "task": task}

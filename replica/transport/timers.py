@@ -1,11 +1,9 @@
 """Sub-millisecond timers on `timerfd`, for shaping links with short delays.
 
-Event loops wait in whole milliseconds (uvloop's timers count in them, asyncio's poll rounds up to one), which is as
-much as a round trip within a data centre: a link of 0.26 ms could not be shaped by them. `FineTimers` waits on a timer
-of the kernel instead (``timerfd``), whose expiry the loop sees like any readable file: to some ten microseconds, on
-every loop. Time is `time.monotonic`, not the loop's, which may stand still for a whole pass. One file descriptor serves
-all timers of one owner. Where the kernel has none (anything but Linux) the loop's own timers are used, and
-`FineTimers.resolution_s` says so.
+Event loops wait in whole milliseconds, too coarse for a data centre's round trip of, say, 0.26 ms. `FineTimers` uses
+one kernel timer per instance, which any loop can poll like a file, and is accurate to tens of microseconds. It reads
+`time.monotonic`, because the loop's clock may not advance during an iteration. Outside Linux it falls back on the
+loop's timers, as `FineTimers.resolution_s` reports.
 """
 
 from __future__ import annotations
@@ -71,7 +69,7 @@ class FineTimers:
 
     @property
     def resolution_s(self) -> float:
-        """How late a callback may come on an idle machine, about."""
+        """The approximate lateness of a callback on an idle machine."""
         return FINE_S if self._file >= 0 else COARSE_S
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:

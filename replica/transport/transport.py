@@ -69,7 +69,7 @@ class PeerState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Transport:
-    """Streams to and from all peers. Made, started, used and stopped on one event loop."""
+    """Streams to and from all peers. Create, start, use and stop it on one event loop."""
 
     def __init__(
         self,
@@ -134,9 +134,9 @@ class Transport:
     # ---------------------------------------------------------------------------------------------- lifecycle and peers
 
     async def start(self) -> None:
-        """Listen for peers. Raises `AddressUnavailable`, and then nothing has been started.
+        """Listen for peers, and begin calling the host. No link is opened before `set_peers`.
 
-        From here on the host's methods are called. No link is opened before `set_peers`.
+        Raises `AddressUnavailable`, leaving nothing running.
         """
         assert self._server is None
         server = create_server()
@@ -148,7 +148,7 @@ class Transport:
         self._prober = asyncio.get_running_loop().create_task(self._probe(), name="round trips")
 
     async def stop(self) -> None:
-        """End all streams, both ways. Messages that are still queued are dropped. May be called again."""
+        """End all incoming and outgoing streams, and drop queued messages. Idempotent."""
         if self._prober is not None:
             self._prober.cancel()
             await asyncio.gather(self._prober, return_exceptions=True)
@@ -163,14 +163,13 @@ class Transport:
 
     @property
     def port(self) -> int:
-        """The port that is listened on; 0 before the start."""
+        """The TCP port of the listener; 0 before `start`."""
         return self._port
 
     def set_peers(self, addresses: Mapping[ReplicaId, str]) -> None:
-        """From now on these are the peers, by id; this replica itself is passed over.
+        """Replace the set of peers, by id. This replica's own id is ignored.
 
-        Links to new ones begin to connect, links to others end, and so do the streams from others. A peer whose
-        address changed gets a new link.
+        New peers and changed addresses get a new link. Streams to and from removed peers are closed.
         """
         wanted = {replica: at for replica, at in addresses.items() if replica != self._identity.replica}
         for replica, link in list(self._links.items()):
@@ -228,10 +227,10 @@ class Transport:
         }
 
     async def measure_round_trips(self, samples: int, timeout_s: float) -> dict[ReplicaId, list[float]]:
-        """Measure the round trip to each peer that often, through whatever shapes the links; seconds.
+        """Return up to ``samples`` round-trip times per peer, in seconds, including any link shaping.
 
-        A probe travels with the messages and queues with them. Less than ``samples`` of a peer, or none, when it does
-        not answer for ``timeout_s``. At most ``ROUND_TRIPS_KEPT``.
+        Probes queue with the messages. A peer that does not reply for ``timeout_s`` yields fewer samples or none. At
+        most ``ROUND_TRIPS_KEPT`` are kept.
         """
         samples = min(samples, ROUND_TRIPS_KEPT)
         for link in self._links.values():
@@ -254,10 +253,10 @@ class Transport:
     # --------------------------------------------------------------------------------------------------------- messages
 
     def send(self, to: Iterable[ReplicaId], data: bytes) -> None:
-        """Queue one encoded message of the present epoch for each of ``to``. Encode once, however many recipients.
+        """Queue one encoded message of the current epoch for each peer in ``to``, without waiting.
 
-        Never waits and never fails for a peer's sake: for a peer that is unknown, not connected or not keeping up the
-        message is dropped (and counted, where there is a link). Raises `MessageTooLarge`, and then sends nothing.
+        The message is dropped for a peer that is unknown, disconnected or too slow, and counted if the peer has a link.
+        Raises `MessageTooLarge`, and then sends nothing.
         """
         self.queue(to, data)
         self._push_soon()
@@ -276,7 +275,7 @@ class Transport:
     def push(self, spare: Container[ReplicaId] = (), interval_s: float = 0.0) -> None:
         """Write the queued messages to the sockets, except where a peer is not keeping up.
 
-        The peers in ``spare`` are paced to one frame per ``interval_s`` (`replica.transport.links`).
+        The non-quorum followers in ``spare`` get at most one frame per ``interval_s`` (`replica.transport.links`).
         """
         for peer, link in self._links.items():
             if peer in spare:
@@ -306,10 +305,10 @@ class Transport:
     # ----------------------------------------------------------------------------------------------------------- faults
 
     def set_faults(self, faults: Mapping[ReplicaId, LinkFault], *, heal: bool = False) -> None:
-        """Replace the faults on the links to the peers named; with ``heal``, first remove all. Takes effect at once.
+        """Replace the faults on the links to the given peers, at once; with ``heal``, first remove all faults.
 
-        A link that is blocked keeps an established stream and loses the messages; while either direction is blocked no
-        new stream comes about. `NO_FAULT` removes one.
+        A blocked link keeps an established stream but loses its messages, and no new stream opens while either
+        direction is blocked. `NO_FAULT` removes a fault.
         """
         if heal:
             self._faults.clear()
@@ -336,11 +335,11 @@ class Transport:
         sink: SnapshotSink,
         stall_s: float = SNAPSHOT_STALL_S,
     ) -> int:
-        """Fetch a snapshot that covers at least ``frontier`` of at least ``epoch``; return its size in bytes.
+        """Fetch a snapshot that covers at least ``frontier``, from ``epoch`` or later; return its size in bytes.
 
-        ``sink.write`` gets the bytes in order, on a worker thread; the next come when it has returned. Raises
-        `SnapshotRefused` (ask another peer, or the same later if ``busy``), `SnapshotInterrupted` (ask again), and
-        what the sink raises. After an error what the sink holds is worthless. Safe to cancel.
+        ``sink.write`` receives the chunks one at a time, in order, on a worker thread. Raises `SnapshotRefused` (try
+        another peer, or retry later if ``busy``), `SnapshotInterrupted` (retry), and the sink's errors. After an error,
+        discard the sink's content. Safe to cancel.
         """
         return await snapshots.fetch_snapshot(
             identity=self._identity,

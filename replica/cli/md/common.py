@@ -1,4 +1,4 @@
-"""Shared options and helpers of the `synod md` commands: opening the store, resolving a REF, printing tables."""
+"""Shared options and helpers of the `synod md` commands: opening the store, finding objects, printing tables."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`synod md sync`, `cancel` and `download`: upload spooled runs, cancel a run, and fetch a model or file."""
+"""`synod md sync`, `cancel` and `download`: upload locally buffered runs, cancel a run, fetch a model or file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Asyncio driver of the session engine: connects it to a port, timers and futures.
+"""Runs the session engine on asyncio: connects it to the transport (`Port`), timers and futures.
 
 A *supervisor* task opens client streams while there is work. On an open stream everything runs in callbacks, with no
 task, timer or lock per operation. `submit` appends the operation and its waiter (usually a future) to the engine's

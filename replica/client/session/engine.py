@@ -1,20 +1,20 @@
 """Sans-I/O state machine of a client session: exactly-once writes, retries and deadlines.
 
 The engine receives operations, frames and the time. It returns frames to send, completed operations, reconnect requests
-and pauses. It never blocks, reads a clock or touches the network: `replica.client.session.connection` drives it over a
-port, and tests drive it directly. Each operation has an opaque *token*, such as a future. This module handles the
+and pauses. It never blocks, reads a clock or touches the network: `replica.client.session.connection` runs it over a
+transport, and tests drive it directly. Each operation has an opaque *token*, such as a future. This module handles the
 stream and the session; `WriteTracker` and `ReadTracker` hold the operations.
 
-**Sequences.** Writes are sent in *batches* (``runs`` on the wire): operations with consecutive sequence numbers,
+**Sequence numbers.** Writes are sent in *batches* (``runs`` on the wire): operations with consecutive sequence numbers,
 encoded once. A batch is outstanding until all its operations have completed. When a stream is lost, outstanding batches
 are resent on the next one with the same sequence numbers, and the session's window in the replicated state deduplicates
 them. Duplicate or late results are ignored.
 
-**Watermark.** Each batch carries ``acknowledged``, the sequence before the first outstanding one. The cluster may
-discard results up to it. An operation that timed out counts as completed and is never resent.
+**Watermark.** Each batch carries ``acknowledged``, the sequence number before the first outstanding one. The cluster
+may discard results up to it. An operation that timed out counts as completed and is never resent.
 
-**Window.** No sequence beyond ``acknowledged + session_window`` is used. Further operations wait in a bounded queue;
-beyond `QUEUE_OPERATIONS_MAX` they fail with `Overloaded`.
+**Window.** No sequence number beyond ``acknowledged + session_window`` is used. Further operations wait in a bounded
+queue; beyond `QUEUE_OPERATIONS_MAX` they fail with `Overloaded`.
 
 **Batching.** Operations are sent at once while nothing is in flight, and otherwise linger until a response arrives
 (`replica.client.session.batching`). Stale reads, large reads and retransmissions never linger.
@@ -35,7 +35,7 @@ served while nothing can be decided.
 **One invalid operation must not fail its batch.** When a replica rejects a whole batch as malformed, its operations are
 resent individually, keeping their sequence numbers.
 
-**Without exactly-once support** (stated in the welcome), an operation that may have taken effect is never resent.
+**Without exactly-once support** (per the handshake reply), an operation that may have taken effect is never resent.
 
 **Reads** are idempotent: they carry a per-stream id, are resent freely and never fail as indefinite.
 """

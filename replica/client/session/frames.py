@@ -144,7 +144,7 @@ def split_marks(marks: list[tuple[int, float]], index: int) -> tuple[list[tuple[
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """The replica's limits, from its welcome; until then, this release's defaults."""
+    """The replica's limits, from its handshake reply; until then, this release's defaults."""
 
     key_bytes_max: int = KEY_BYTES_MAX
     value_bytes_max: int = VALUE_BYTES_MAX

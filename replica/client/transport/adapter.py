@@ -1,4 +1,4 @@
-"""Adapts an awaitable `ClientStream` to the `CallbackStream` interface, for ports that lack it."""
+"""Adapts an awaitable `ClientStream` to the `CallbackStream` interface, for transports that lack it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Background tasks that stay silent if their event loop is closed first.
+"""Background tasks that log no warning if their event loop is closed first.
 
 An application may close its event loop without closing its store. Nothing can be cleaned up then, and a warning about
 the store's internal tasks would not help its author.

@@ -1,15 +1,15 @@
 """Transport interface between the client and the replicas: `Port` and `ClientStream`.
 
-A *port* reaches the replicas of one cluster; a *client stream* is one bidirectional stream to one replica. The client
-handles sessions, sequence numbers, retries and deadlines. A port only delivers frames in order, or fails. Frames are
-the messages of ``client.proto`` on every transport, so a replica serves all ports with the same code.
+A *port* is a transport to the replicas of one cluster, not a TCP port; a *client stream* is one bidirectional stream to
+one replica. A port only delivers frames in order, or fails; the client handles sessions, sequence numbers, retries and
+deadlines. Frames are always the messages of ``client.proto``, so a replica serves all ports with the same code.
 
 `replica.client.port` selects the port for a URL. Creating a port must not start anything: it may be created on one
 thread and used on another, and is first used on a running event loop.
 
 The client relies on these rules:
 
-- `Port.attach` opens a stream and sends ``hello``. It does not wait for the welcome, the first frame received.
+- `Port.attach` opens a stream and sends the handshake (``hello``). The reply arrives later, as the first frame.
 - `ClientStream.send` returns when the transport has accepted the frame, which provides backpressure. One call at a
   time. Neither side modifies the frame afterwards.
 - `ClientStream.receive` returns the replica's frames in order. One call at a time, concurrently with `send`.

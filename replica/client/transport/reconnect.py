@@ -47,7 +47,7 @@ def reconnect_after(error: BaseException) -> Reconnect:
 
 
 def nearer_endpoint(welcome: ServerFrame.Welcome, region: str, zone: str, tried: Container[str]) -> str:
-    """Return an untried endpoint that is nearer than the welcoming replica; empty if there is none."""
+    """Return an untried endpoint that is nearer than the connected replica; empty if there is none."""
 
     def distance(endpoint: Endpoint) -> int:
         if zone and (endpoint.region, endpoint.zone) == (region, zone):

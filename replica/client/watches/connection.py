@@ -1,4 +1,4 @@
-"""Asyncio driver of the watch engine: connects it to a port and wakes the consumers.
+"""Runs the watch engine on asyncio: connects it to the transport (`Port`) and wakes the consumers.
 
 A supervisor task opens streams while watches exist, with one reader and one writer task per stream. Individual watches
 have no task.

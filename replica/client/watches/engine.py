@@ -1,7 +1,7 @@
 """Sans-I/O state machine of a client's watches: resumption, deduplication and backpressure.
 
 The engine receives watches, frames and the time, and returns frames to send and reconnect requests.
-`replica.client.watches.connection` drives it over a port; tests drive it directly.
+`replica.client.watches.connection` runs it over a transport; tests drive it directly.
 
 A watch is a position in the history: the first revision not yet received (`WatchState.next_revision`). After any stream
 failure it is requested again from there, at any replica. A lagging replica waits, so a watch never moves backwards.
@@ -135,7 +135,7 @@ class WatchEngine:
 
     @property
     def attached(self) -> bool:
-        """True once the current stream has received its welcome."""
+        """True once the current stream has completed its handshake."""
         return self._welcomed
 
     # -------------------------------------------------------------------------------------------------------- watches

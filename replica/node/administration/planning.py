@@ -1,8 +1,7 @@
 """Plans a membership change: computes the next configuration, and rejects a change that would lose the quorum.
 
-`replica.consensus.membership` checks a change against which members are up and which may vote. The first is known from
-the links. The second comes from each peer's handshake, which may be stale, so peers that were not admitted then are
-asked to repeat it.
+`replica.consensus.membership` needs to know which members are up and which may vote. The peer connections tell the
+first, and each peer's handshake the second. A handshake may be stale, so peers that could not vote then repeat it.
 """
 
 from __future__ import annotations

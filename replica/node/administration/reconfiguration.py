@@ -1,4 +1,4 @@
-"""Executes a membership change: waits for the new member to catch up, proposes the change, and awaits its epoch."""
+"""Executes a membership change: waits for the new member to catch up, proposes the change, and awaits the new epoch."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Range pages for clients that assume keys of at most 250 bytes (no ``Hello.long_keys``).
+"""Shortens range pages for older clients, which assume keys of at most 250 bytes (no ``Hello.long_keys``).
 
-After a page that ends at a key of 250 bytes or more, such a client continues at the first key that does not begin with
-it, and so skips every key that extends it. Its pages are therefore shortened to end where that skips nothing. A page
-without such a place is refused, which takes a key or a value beyond the client's own limits.
+If a page ends at a key of 250 bytes or more, such a client then skips every key that starts with that key. Its pages
+are therefore cut where nothing would be skipped. If that is impossible the read fails, which happens only with a key or
+value beyond the client's own limits.
 """
 
 from __future__ import annotations

@@ -7,8 +7,8 @@ The differences from a total order:
   support an operation, the whole batch is rejected before any of it is proposed.
 - The replica generates session ids (`replica.kv.objects.session_ids`) instead of registering sessions through a log.
   The deduplication state is stored with the keys, so closing a session needs no command.
-- A read is granted for the keys that it reads. Where the protocol reads through the log, and for registers, it becomes
-  one read-only command per key.
+- The protocol grants (permits) a read only for the keys that it names. With registers, or a protocol that reads through
+  the log, a read becomes one read-only command per key.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Serves client reads: from the local state, after a grant from the protocol, or through the log.
+"""Serves client reads: from the local state at once, after the protocol grants (permits) them, or through the log.
 
-A read that exceeds the budget of one slice continues as a task. It waits until the client has received earlier
-responses and the replica has memory for this one, and then runs in slices.
+A read that is too large for one time slice (`replica.node.slices`) continues as a task. It waits until the client has
+received earlier responses and the replica has memory for this one, and then runs in slices.
 """
 
 from __future__ import annotations
@@ -239,7 +239,7 @@ class Reads:
             pending.stream.reject(rejection)
 
     def refuse_pending(self, pending: PendingRead, code: wire.Code, message: str) -> None:
-        """Reject a waiting read on the replica's own account."""
+        """Reject a waiting read for a reason of the replica, not of the protocol."""
         self._release(pending)
         if not pending.stream.ended:
             self.refuse(pending.stream, pending.id, code, message)

@@ -6,24 +6,23 @@ stream.
 
 Guarantees to clients:
 
-- The first frame is the handshake. ``session`` 0 with a ``nonce`` opens a session through the log, and the welcome
-  carries its id. ``session`` 0 without a nonce attaches without a session, for reads only. A session id in the
-  handshake is not verified: if it is unknown, its batches fail.
-- A failed handshake is answered with a `Rejection` for no batch and no read, which names the leader where that helps.
-  The stream then ends.
+- The first frame is the handshake. ``session`` 0 with a ``nonce`` opens a session through the log, and the reply
+  (`Welcome`) carries its id. ``session`` 0 without a nonce attaches without a session, for reads only. A session id in
+  the handshake is not verified: if it is unknown, its batches fail.
+- A failed handshake ends the stream with a `Rejection`, which names the leader where that helps.
 - A client belongs to the cluster that it names or whose session it holds. A client from before a restore from backup or
   a forced recovery is rejected with ``WRONG_CLUSTER``.
 - While storage is nearly full, writes are rejected with ``STORAGE_FULL``. Opening a session, and batches of only
   deletes, compactions and reads, pass up to a second threshold (`replica.storage.disk.space`).
-- Every sequence of a batch is answered, by one or more `RunResult` or by a `Rejection`. A rejection by the replica
+- Every write of a batch is answered, in a batch result (`RunResult`) or by a `Rejection`. A rejection by the replica
   itself is definite: the batch was never proposed.
-- A sequence is executed exactly once but may be answered more than once, because replicas forward again what seems
-  lost. Clients use the first response and ignore the others.
+- A write, identified by its sequence number, is executed exactly once. It may be answered more than once, because
+  replicas forward again what seems lost; clients use the first response.
 - Every replica that applies a command sends the results to the session's stream there, if it has one. A second stream
   for the same session replaces the first, which is closed.
 - A read is answered by one `ReadResult` or one `Rejection`.
-- A watch gets `WatchNews` messages: its start, its events (`replica.node.clients.watches`), and its end unless the
-  client or the stream ended it. It needs no session, and any replica can serve it.
+- Watch updates (`WatchNews`) report a watch's start, its events (`replica.node.clients.watches`), and its end unless
+  the client or the stream ended it. A watch needs no session, and any replica can serve it.
 
 Nothing here awaits a command. Frames are parsed and queued synchronously, and all output of one main loop iteration for
 a client is sent in one frame.

@@ -17,7 +17,7 @@ by key, prefix or interval, and a group's events are encoded once for all its wa
 has a fixed cost, so after a broadcast the next one is delayed by about as long as that took, and events are batched
 meanwhile. With many streams this leaves half the time for other work; with few, the delay is negligible.
 
-Each event loop iteration runs one slice (`replica.node.slices`) for live watches and one for those that are behind.
+Each event loop iteration runs one time slice (`replica.node.slices`) for live watches and one for those catching up.
 
 **Everything is bounded.** Unsent bytes are counted per stream. When a stream is full, its live watches end as *slow*,
 with the revision to resume from. Catch-up is subject to backpressure, so a slow client that resumes costs only its

@@ -1,1 +1,1 @@
-"""A replica as a cluster member: peer connections, admission, epoch changes, state transfer and joining."""
+"""A replica as a cluster member: peer connections, admission as a voter, epoch changes, state transfer and joining."""

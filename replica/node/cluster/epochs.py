@@ -1,8 +1,8 @@
 """Epoch changes: starts a replica in its stored epoch, and moves it to the next one after a reconfiguration.
 
-The seal of an epoch occupies a log position that has nothing to apply. The state is checkpointed and snapshotted just
-*before* it: a state that had passed the seal before the new manifest was durable would not see the seal again after a
-crash. `ReplicatedState.skip_seal` advances over it once the manifest is durable.
+The *seal*, the decision that ends an epoch, occupies a log position with nothing to apply. The state is checkpointed
+and snapshotted just *before* it: otherwise, after a crash before the new snapshot manifest was durable, the replica
+would never see the seal again. `ReplicatedState.skip_seal` advances over it once the manifest is durable.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Handles everything that the transport receives from peers: handshakes, messages, link events and requests.
 
-A handshake is accepted if the peer is a member of the current configuration and presents the disk that is recorded for
-its id, and that disk has not been rolled back (`replica.node.peers.disk_registry`).
+A handshake is accepted if the peer is a current member, and its data directory is the one recorded for its id and has
+not been rolled back (`replica.node.peers.disk_registry`).
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""A replica's connections to its peers: owns the transport, sends protocol messages, and tracks admission.
+"""A replica's connections to its peers: owns the transport, sends protocol messages, and tracks admission as a voter.
 
 - **Rollback check.** After a start, the replica sends no protocol message until its peers have had time to report that
   its disk was rolled back.
-- **Admission.** A newly formatted replica does not vote until enough peers have recorded its disk that any two such
-  sets intersect. A wiped disk that returns under the old id is then rejected by a peer that it needs.
+- **Admission.** A newly formatted replica does not vote until enough peers have recorded its disk id that any two such
+  sets of peers intersect. If it later returns with a wiped disk, at least one peer that it needs rejects it.
 
 `replica.node.cluster.host` handles what arrives from the peers.
 """

@@ -7,11 +7,11 @@ An iteration is one synchronous call, so nothing interleaves with it. `MainLoop`
 2. Read the clock and step the protocol driver.
 3. Send the messages that do not depend on the disk. They reach the sockets before the commit starts, so that leader and
    followers sync in parallel.
-4. Commit the iteration's write group: inline as the next event loop callback, or on the writer thread while iterations
-   continue.
+4. Commit the iteration's writes to the log as one group: inline as the next event loop callback, or on the writer
+   thread while iterations continue.
 5. When the group is durable, call `ProtocolDriver.durable`, which releases the dependent messages and may produce more
    effects.
-6. Apply decided commands, return their results, and answer the reads whose frontier has been reached (`Applier`).
+6. Apply decided commands, return their results, and answer the reads whose log position has been applied (`Applier`).
    Applying is sliced (`replica.node.slices`): work beyond the budget continues in the next event loop iteration, while
    the protocol keeps stepping. Later commands and linearizable reads wait for it.
 7. After the responses are sent, flush the state machine's deferred work.

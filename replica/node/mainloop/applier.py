@@ -1,4 +1,4 @@
-"""Applies the protocol's decisions to the state machine, in order and in slices, and delivers the results."""
+"""Applies the protocol's decisions to the state machine, in order and in time slices, and delivers the results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Interfaces that the main loop requires of the network, the log writer and its owner."""
+"""Interfaces that the main loop requires of the network, the log writer and the replica that runs it."""
 
 from __future__ import annotations
 

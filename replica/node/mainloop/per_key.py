@@ -1,7 +1,7 @@
 """Variants of the main loop, read grants and applier for per-key and register protocols.
 
-Installs precede deliveries, and everything is applied before the protocol's next step, because the protocol may read
-the state (`replica.consensus.interface.Objects`). `replica.node.clients.per_key` is the client-facing counterpart.
+Copied key states (`Install`) are applied before decided commands, and both before the protocol's next step, which may
+read the state (`replica.consensus.interface.Objects`). `replica.node.clients.per_key` is the client-facing part.
 """
 
 from __future__ import annotations

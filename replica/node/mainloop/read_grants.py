@@ -1,4 +1,4 @@
-"""Tracks linearizable reads and other requests to the protocol until they are granted and their frontier is applied."""
+"""Tracks linearizable reads and other requests until the protocol grants them and the state has caught up."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""Cross-replica consistency check: compares fingerprints of all members' states, periodically or on request.
+"""Cross-replica consistency check: compares hashes (fingerprints) of all members' states, periodically or on request.
 
-1. *Prepare.* The initiator (the leader or, without one, the lowest reachable member) sends a unique mark to all
-   members.
+1. *Prepare.* The initiator (the leader, else the lowest reachable member) sends all members a unique id, the *mark*.
 2. With a total order, it then proposes the mark as a no-op command. Each replica applies it at the same position,
    checkpoints, and computes a fingerprint (`replica.kv.fingerprints`) on a worker thread while it continues to serve.
    Per-key fingerprints need no mark, because they record which parts are comparable.

@@ -1,7 +1,7 @@
 """Registry of the peers' disk identities, which detects wiped or rolled-back data directories in the handshake.
 
-`replica.storage.rollback` explains what is stored about a peer, and why. This module verifies handshakes, makes new
-facts durable before it accepts them, and periodically persists how far each peer's log is known to have advanced.
+`replica.storage.rollback` explains what is stored about a peer, and why. This module verifies handshakes, makes what
+they report durable before it accepts them, and periodically persists how far each peer's log is known to have advanced.
 """
 
 from __future__ import annotations

@@ -2,18 +2,18 @@
 
 Theory of operation
 -------------------
-Every replica advertises in the peer handshake the level that its release supports, and the cluster's level as it knows
-it. The cluster's level rises when the last advertised level of every member is at least that high. It never falls. Two
-rules keep it true afterwards:
+In the peer handshake, every replica advertises the level that its release supports, and the cluster's level as it knows
+it. The cluster's level rises to the lowest level that the members last advertised, and never falls. Two rules ensure
+that all members keep supporting it:
 
 - A release that raises `SUPPORTED_LEVEL` also raises the format of the data directory, and converts the directory
   before its first handshake. Earlier releases refuse it from then on, so a member cannot take back what it advertised.
 - A replica adds a new member only if the newcomer supports at least the level that the replica itself supports. So
   every learner has the level, even one that is being added while the level rises.
 
-The level is thus a stable fact that any replica may act on as soon as it has learned it, from its own handshakes, from
-a peer or from the log. That is all that per-key and register protocols need. Where there is one log, the leader also
-records the level in the replicated state, so that applying can depend on it and snapshots carry it.
+Any replica may therefore use a level as soon as it learns it, from its own handshakes, a peer or the log. That is all
+that per-key and register protocols need. Where there is one log, the leader also records the level in the replicated
+state, so that applying can depend on it and snapshots carry it.
 """
 
 from __future__ import annotations

@@ -1,12 +1,10 @@
 """Latency breakdown of commands by stage, measured by tracing one sampled command at a time.
 
-`STAGES` lists the stages, as seen by the replica that serves the client. *sync* is not recorded if the iteration
-defers its writes.
+`STAGES` lists the stages, as seen by the replica that serves the client. *sync* is not recorded if the iteration defers
+its writes. The peers' round-trip times show how much of *decide* is spent in the network.
 
-The links' round-trip times tell how much of *decide* is network.
-
-Between traces, a varying number of commands below `SKIPPED_MAX` is skipped, so that the sample is not always the first
-of a batch. Tracing costs one comparison per batch and a few clock readings per iteration.
+A varying number of commands (fewer than `SKIPPED_MAX`) is skipped between traces, so that the sample is not always the
+first of a batch. Tracing costs one comparison per batch and a few clock readings per iteration.
 """
 
 from __future__ import annotations
