@@ -5,8 +5,8 @@ queries the leader's revision with a linearizable read, waits until this replica
 releases the reads that arrived *before the query was sent*. Later ones form the next batch, so at most one round is in
 flight. The query is an ordinary `Get`, which leaders of every release answer.
 
-No read has a task, future or timer of its own. With the encoding in `etcd.single_key`, that takes 40 % off the CPU time
-of a get on a single replica at 64 callers. With three replicas, the messages of the rounds cost more than the gets.
+Reads use callbacks instead of tasks, futures or timers. With the encoding in `etcd.single_key`, that saves 40 % of a
+get's CPU time on a single replica at 64 callers. With three replicas, the rounds' messages cost more than the gets.
 """
 
 from __future__ import annotations

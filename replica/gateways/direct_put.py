@@ -1,7 +1,7 @@
-"""Fast path that proposes a lone put at the leader without a client session.
+"""Fast path that proposes a put at the leader without a client session, when no other write is likely to follow.
 
 A session makes retries idempotent. No message can be lost between the leader's gateway and its own log, so there a put
-is proposed once and never retried. This saves 12 % of a lone put's CPU time end to end.
+is proposed once and never retried. This saves 12 % of such a put's CPU time end to end.
 
 If the leader definitely rejects the put, it is resubmitted in the session. If the leader is deposed meanwhile, the
 client receives `MaybeCommitted`. At most one put takes this path at a time; the others are batched in the session,

@@ -1,7 +1,7 @@
-"""Deletes and guards with bounds of more than 250 bytes, while the cluster is at the base feature level.
+"""Shortens range bounds of over 250 bytes in etcd deletes and guards, for a cluster at the base feature level.
 
-Such a bound cannot be proposed then, and where no longer key exists, a short bound selects the same keys. This replica
-may not know yet that the level has risen, so the absence of longer keys is checked in the history and guarded.
+That level allows no such bound, and without longer keys a short bound selects the same keys. This replica may not know
+yet that the level has risen, so it checks the history for longer keys, and a guard ensures that none appear.
 """
 
 from __future__ import annotations

@@ -5,9 +5,9 @@ flat branches. Only the conditions and the writes go through the log. All reads 
 (`replica.gateways.etcd.transaction_responses`).
 
 A transaction that Synod cannot evaluate natively (`is_native`) uses optimistic concurrency control. The gateway chooses
-the branches at some revision of this replica's state, and proposes the writes with guards that the compared keys are
-unchanged since. If a guard fails, it retries. A guard fails only if another write succeeded, so the system as a whole
-makes progress.
+the branches at some revision of this replica's state, and proposes the writes with *guards*: conditions that the
+compared keys are unchanged. If a guard fails, it retries. That happens only if another write succeeded, so the system
+as a whole makes progress.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """Migration of keys and leases from etcd to Synod, and back.
 
 A migration has five steps:
+
 1. **Stage.** One revision of the source is copied to a temporary SQLite file (`staging`), so memory stays bounded and
    nothing that happens to the source afterwards can break the copy.
-2. **Verify the read.** The source compares the staged keys with what it holds, by another route than the one that
-   produced them (`Source.verify`).
-3. **Check.** Every key and lease is checked against the limits of the target. Nothing was written so far.
+2. **Verify the read.** The staged keys are compared with the source, read in a different way (`Source.verify`).
+3. **Check.** Every key and lease is checked against the limits of the target. Up to here, nothing is written.
 4. **Write.** Into Synod by the replicated import of `replica.kv.importer`, which keeps revisions (`importer`); into a
    running etcd, or a protocol without a global revision, by plain puts, which cannot (`replay`). Both resume where an
    earlier attempt stopped.

@@ -1,4 +1,4 @@
-"""Writes a staged source into Synod by the replicated import (`replica.kv.importer`)."""
+"""Imports a migration's staged keys into Synod, keeping their revisions (`replica.kv.importer`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writes a staged source by plain puts, into a store that cannot be given revisions or versions."""
+"""Writes a migration's staged keys with plain puts, for targets that cannot import revisions or versions."""
 
 from __future__ import annotations
 
