@@ -21,7 +21,7 @@ Guarantees to clients:
 - Every replica that applies a command sends the results to the session's stream there, if it has one. A second stream
   for the same session replaces the first, which is closed.
 - A read is answered by one `ReadResult` or one `Rejection`.
-- Watch updates (`WatchNews`) report a watch's start, its events (`replica.node.clients.watches`), and its end unless
+- Watch updates (``WatchNews``) report a watch's start, its events (`replica.node.clients.watches`), and its end unless
   the client or the stream ended it. A watch needs no session, and any replica can serve it.
 
 Nothing here awaits a command. Frames are parsed and queued synchronously, and all output of one main loop iteration for
