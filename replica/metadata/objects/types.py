@@ -121,7 +121,8 @@ class TypeCatalog:
                 await txn.prefetch(keys)
                 for each in keys:
                     item = await txn.get(each)
-                    assert item is not None
+                    if item is None:  # deleted since the scan
+                        continue
                     for entry in index_entries(self._keys, decode_object(item), found.building):
                         txn.put(entry)
 

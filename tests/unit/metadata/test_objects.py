@@ -6,9 +6,10 @@ from itertools import pairwise
 
 import pytest
 
-from replica.client import ConditionFailed
+from replica.client import ConditionFailed, connect_async
 from replica.metadata import (
     AlreadyExists,
+    AsyncMetadata,
     CyclicParent,
     InvalidValue,
     Metadata,
@@ -21,6 +22,7 @@ from replica.metadata import (
     WrongLayout,
     WrongValue,
 )
+from replica.metadata.check import check
 
 
 def test_a_type_grows_by_additions(md):
@@ -38,6 +40,26 @@ def test_an_index_added_later_covers_existing_objects(md):
         md.put_artifact("Data", properties={"rows": number, "source": "s"})
     assert md.define_type("Data", index=["rows", "source"]).index == ("rows", "source")
     assert len(md.find("Data", "properties.rows >= 140")) == 10
+
+
+@pytest.mark.parametrize("kept", [0, 2])
+async def test_an_index_backfill_skips_objects_that_were_deleted_after_its_scan(kept, monkeypatch):
+    async with connect_async("memory:") as store:
+        md, other = AsyncMetadata(store), AsyncMetadata(store)
+        await md.define_type("Data", properties={"rows": int})
+        deleted, *rest = [await md.put_artifact("Data", properties={"rows": rows}) for rows in range(1 + kept)]
+        transact = md.backend.db.transact
+
+        async def delete_first(action, build, **options):
+            if action == "fill index":
+                await other.delete(deleted)
+            return await transact(action, build, **options)
+
+        monkeypatch.setattr(md.backend.db, "transact", delete_first)
+        assert (await md.define_type("Data", index=["rows"])).index == ("rows",)
+        assert list(await md.find("Data", "properties.rows >= 0")) == rest
+        report = await check(store)
+        assert (report.count, report.entries) == (0, kept)
 
 
 def test_an_artifact_is_found_as_it_was_put(lab):
