@@ -1,7 +1,7 @@
 """MessagePack serialization of the messages and durable records that a protocol declares.
 
 Bytes that do not decode raise `MalformedValue`. The caller decides what follows: a frame is dropped, whereas a record
-counts as unknown (never as absent).
+is treated as corrupt, never as absent: it may have held a vote.
 """
 
 from __future__ import annotations

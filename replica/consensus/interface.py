@@ -1,19 +1,19 @@
 """The plug-in contract for consensus protocols: events in, effects out, and declared capabilities.
 
-A protocol is a pure state machine. A *driver* (the node, the simulator or a test) calls `Protocol.step` with the
-current time and the pending events, and executes the returned `Effects`. A protocol never blocks, reads a clock, sends
-or touches a disk. Its only synchronous access to storage is `Stable`, a reader over its own writes.
+A protocol is a pure state machine. The *protocol driver* (in the node, the simulator or a test) calls `Protocol.step`
+with the current time and the pending events, and executes the returned `Effects`. A protocol never blocks, reads a
+clock, sends or touches a disk. Its only synchronous access to storage is `Stable`, a reader over its own writes.
 
 **What the driver guarantees.** In each iteration it does the following:
 
 1. Drain the inbox, sample `now` *after* that, and call `step(now, events)`.
 2. Send every message whose `after` is `NO_TICKET` at once, so that leader and followers sync in parallel, and submit
-   the step's writes as one atomic group.
+   the step's writes as one atomic group. A *ticket* is the number that identifies a set of writes.
 3. When the group is durable, release the messages that waited for its tickets and report `Persisted(ticket)` for each.
    Tickets complete in issue order and each is atomic. A crash preserves a prefix of them that includes all reported
-   ones. While `Protocol.patient` is true, the report may be deferred and prepended to the next events.
+   ones. If no reply depends on the report (`Protocol.patient`), it may be deferred to the next step.
 4. Apply `installs`, then `deliveries` in the given order, and return `answers`. Serve reads once the state has reached
-   the granted frontier.
+   the granted *frontier* (applied position).
 
 **What a protocol must guarantee.**
 
@@ -22,7 +22,8 @@ or touches a disk. Its only synchronous access to storage is `Stable`, a reader 
 - A write completion is matched by content (ballot and slot, or the equivalent), never by position alone: a later write
   to the same position may have superseded it while it was in flight.
 - The network may lose, duplicate and reorder messages; a reconnect can do all three. Protocols retransmit.
-- Every identifier that a replica generates is durably reserved, or includes the `incarnation`, before it is sent.
+- Every identifier that a replica generates is durably reserved, or includes its `incarnation` (start count), before it
+  is sent.
 - Safety never depends on `now`. Declared leases are the only exception, and they rely on `now` alone, not on timers.
 - No set iteration order, or other order that differs between executions, may affect the effects.
 
@@ -30,8 +31,8 @@ or touches a disk. Its only synchronous access to storage is `Stable`, a reader 
 
 *Total order* (`total_order`). Positions are 1, 2, 3 … without gaps, applied to one state machine with global revisions.
 
-*Per-object order.* `Deliver.object` names the sequence that a position belongs to. What an object stands for is up to
-the protocol: a key with its own log (WPaxos), or the instances led by one replica (EPaxos).
+*Per-object order.* `Deliver.object` names the log that a position belongs to. What an object stands for is up to the
+protocol: a key with its own log (WPaxos), or the instances led by one replica (EPaxos).
 
 - Positions count from 1 in each object. Keys have their own revisions, and there is no global one.
 - Different objects need no common order, but interfering commands are delivered in the same order on every replica.
@@ -60,10 +61,10 @@ is kept with the keys that a command may write (`Footprint.writes`). Commands th
 even if they are duplicates of each other.
 
 **Reconfiguration.** A `Configuration` fixes the members, the protocol and its options for one *epoch*. To change any of
-them the driver sends `Reconfigure`. The protocol decides a *seal* in its own order, delivers nothing from the seal's
-position on, and reports it in `Effects.sealed`. The driver takes a snapshot at the sealed frontier, makes it durable
-together with the next configuration, and starts a new protocol instance whose first position follows that frontier. The
-driver also answers messages of other epochs; they never reach a protocol.
+them the driver sends `Reconfigure`. The protocol decides a *seal*, the epoch's final entry, delivers nothing from the
+seal's position on, and reports it in `Effects.sealed`. The driver takes a snapshot at the sealed frontier, makes it
+durable together with the next configuration, and starts a new protocol instance whose first position follows that
+frontier. The driver also answers messages of other epochs; they never reach a protocol.
 
 With `ProtocolSpec.inherits`, the records are self-contained and carry over into the next epoch. The seal's frontier is
 then the position of the local state, which may differ between replicas, and none of the log is discarded. A replica

@@ -2,9 +2,9 @@
 
 Components never build `Effects` themselves. They write, send and set timers through the replica's one `StepState`.
 
-All writes of a step share one ticket, so "durable once everything written so far is" is a single number, `written`. A
-message that reports durable state waits for it (`after=state.written`), and the replica's own vote counts once that
-ticket has been reported.
+All writes of a step share one *ticket* (write number), so the latest, `written`, covers every write so far. A message
+that reports durable state waits for it (`after=state.written`), and the replica's own vote counts once that ticket has
+been reported.
 """
 
 from __future__ import annotations

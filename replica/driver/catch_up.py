@@ -4,9 +4,10 @@ A learner is not in the current configuration: it has no vote, counts in no quor
 Instead a member, the *sender*, transfers a snapshot and then streams every command decided after it, by position. The
 stream is independent of the protocol, so a slow learner cannot delay a decision.
 
-Once the learner has nearly caught up, the epoch in which it votes is proposed. The seal of the current epoch ends the
-stream, and the learner enters the next epoch as the old members do, with a snapshot of its own state. An aborted
-catch-up changes nothing: the learner starts over, or fetches the seal's snapshot if the seal has been decided.
+Once the learner has nearly caught up, the epoch in which it votes is proposed. The current epoch's final entry (its
+*seal*) ends the stream, and the learner enters the next epoch as the old members do, with a snapshot of its own state.
+An aborted catch-up changes nothing: the learner starts over, or fetches the seal's snapshot if the seal has been
+decided.
 
 `CatchUpSender` and `Learner` are the two sides. They require a total order; under other protocols a new replica
 receives the state after it has become a member.

@@ -6,12 +6,12 @@ A `ProtocolDriver` owns one protocol object at a time and enforces the contract 
 - **Write groups.** All writes of one step form one *group*, which is committed atomically. Groups are numbered from 1,
   committed in order and reported through `durable`. A host may commit several groups in one transaction and report only
   the last.
-- **Persist before send.** A message that names a ticket is held back until that ticket's group is durable. Other
-  messages are sent at once, before the sync starts.
+- **Persist before send.** A message that depends on a write names its *ticket*, and waits until that group is durable.
+  Other messages are sent at once, before the sync starts.
 - **Timers.** The host reads `next_deadline` and calls `step` when it is due.
 - **Atomic snapshot switch.** `manifest_writes` returns the writes that install a new `SnapshotManifest` in one log
   commit. After that commit, `switch` notifies the protocol (same epoch) or starts a new protocol object (later epoch).
-  Work in flight from the old epoch is dropped, because the seal has invalidated it.
+  Work in flight from the old epoch is dropped, because that epoch has ended.
 
 One iteration of a host:
 
@@ -20,8 +20,9 @@ One iteration of a host:
     commit result.writes as result.group    # inline or on the writer thread; a failure stops the replica
     handle driver.durable(now, group)       # held-back messages, and the protocol's response to Persisted
 
-The host handles a `StepResult` in this order: installs, deliveries, answers, reads, rejections, the seal. A seal stops
-the protocol: the host takes a snapshot at the sealed frontier, commits the next manifest and calls `switch`.
+The host handles a `StepResult` in this order: installs, deliveries, answers, reads, rejections, the seal. A *seal* ends
+the epoch and stops the protocol: the host takes a snapshot at the sealed frontier, commits the next manifest and calls
+`switch`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Encoding, validation and footprints of operation batches, and the command payloads that carry them.
+"""Encoding, validation and footprints (keys read and written) of operation batches and their command payloads.
 
 A *batch* is a MessagePack array of operations with consecutive sequence numbers in one session. Its *payload*, which
 consensus decides on, is ``[acknowledged, operations]``: ``acknowledged`` is the sequence number up to which the client

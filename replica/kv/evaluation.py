@@ -2,7 +2,7 @@
 
 An operation reads through and writes into a *draft*, its write set. The draft is applied at one revision when the
 operation completes. So an operation that fails midway changes nothing, and the operations of a transaction see each
-other's writes. Work that may touch many keys runs in steps (`replica.kv.steps`).
+other's writes. Work that may touch many keys runs in resumable steps (`replica.kv.steps`).
 
 Failure messages are stored in sessions and so are replicated state: rewording one changes the state's digest.
 """

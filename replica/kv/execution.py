@@ -1,4 +1,4 @@
-"""Executes a client's batch in the general case: mixed operations, retries, and sequences outside the session window.
+"""Executes a client's batch in the general case: mixed operations, retries, and out-of-window sequence numbers.
 
 The results of one batch share a size limit. Once they reach `RESULT_BYTES_MAX`, the remaining operations fail as
 ``crowded``. Those are neither executed nor recorded, so the client can resend them with the same sequence numbers.

@@ -1,7 +1,7 @@
 """Garbage collection: removes the versions that compaction has made unreadable.
 
-`History.compact` moves the line below which revisions cannot be read. That is replicated state. Freeing the space is
-each replica's own background work, and stays behind the oldest revision that a running read has pinned.
+`History.compact` raises the oldest readable revision. That is replicated state. Freeing the space is each replica's own
+background work, and stays behind the oldest revision that a running read has pinned.
 
 The collector follows the change log in batches. For each key of a batch it removes everything before the key's last
 write in the batch, and that write too if it is a deletion. A batch's last change record stays until the next batch, so

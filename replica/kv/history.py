@@ -5,9 +5,9 @@ to the key's list in memory, and the key to the change log. A key's *pending* ve
 record, at the latest at commit, so a key overwritten a hundred times between commits costs one insertion. A large
 backlog is written a few keys at a time, to keep iterations short.
 
-Most writes are plain puts, whose result is just a revision. They are only queued. `run_deferred` indexes them by key
-after the replies are sent, or a reader does so first. They are then pending, and become versions only when needed, all
-of a key's at once.
+Most writes are plain (unconditional) puts, whose result is just a revision. They are only queued. `run_deferred`
+indexes them by key after the replies are sent, or a reader does so first. They are then pending, and become versions
+only when needed, all of a key's at once.
 
 The lists are also a cache, so a put to a recently used key does not touch the store. All versions after a list's first
 are pending, and the key's plain puts follow them. Two invariants hold:
@@ -229,7 +229,7 @@ class History:
         return versions
 
     def write(self, draft: Draft) -> Steps[None]:
-        """Apply a draft at the next revision; keys in it carry that revision already."""
+        """Apply an operation's write set at the next revision, which its items already have."""
         self.index_queued_puts()
         revision, meter = self.revision + 1, self.meter
         uncached: list[bytes] = []

@@ -1,15 +1,13 @@
 """The replicated import: fills an empty store with keys that keep the revisions they had in another store.
 
-Theory of operation
--------------------
 `BeginImport` moves an empty store to the source's revision, or above its own if that is higher, and counts everything
 before as compacted. `ImportLeases` and `ImportKeys` add leases and keys without taking revisions. `FinishImport` moves
 to a later revision, at which nothing was written, and compacts there. So a client of the source cannot miss a change:
 its watch either starts at that revision or fails as compacted. Revisions never decrease, not even by `AbortImport`.
 
-While an import is open, clients are refused (`refusal`): a write would take a revision in the middle of the source's
-history, and a read would take a part of the keys for all of them. Leases do not expire meanwhile. The importer reads
-the keys back by ranges that name the store's revision. Leases that the empty store had before are left as they are.
+While an import is open, client operations are rejected (`refusal`): a write would take a revision in the middle of the
+source's history, and a read would see only some of the keys. Leases do not expire meanwhile. The importer reads the
+keys back by ranges that name the store's revision. Leases that the empty store had before are left as they are.
 
 Every operation is idempotent, and the progress is part of the replicated state, so an import survives leader changes
 and restarts, and any process that has the same source can resume it.

@@ -1,7 +1,7 @@
-"""The log of creations and deletions, which turns the index of live keys into an index of any past revision.
+"""The log of key creations and deletions, which turns the index of live keys into an index of any past revision.
 
-The keys at revision R are the live keys, less those created since R, plus those deleted since. A reader of the past
-therefore pays for the creations and deletions since its revision, and nothing for overwrites.
+The keys at revision R are the live keys, less those created since R, plus those deleted since. A historical read
+therefore scans the creations and deletions since its revision, but no overwrites.
 
 Entries are numbered, so that a reader can pause anywhere, even inside a revision that deletes 100,000 keys.
 

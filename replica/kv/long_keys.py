@@ -1,7 +1,5 @@
 """Keys of any length, in byte order, on tables whose keys are limited to 511 bytes (LMDB).
 
-Theory of operation
--------------------
 A key shorter than `ROW_BYTES` is stored as it is. A longer one is cut into chunks that form a path in a trie::
 
     its own table   first 511 bytes of the key            ->  number of children      (a branch)
@@ -14,8 +12,8 @@ are adjacent and sort as their keys do, and the first branch sorts among the sho
 it do. A seek therefore costs two scans of the underlying store per level at most, however many keys share a prefix.
 
 A branch exists exactly as long as it has children, so the rows are a function of the keys alone. They are ordinary
-rows: layers, snapshots, checksums and scrubbing carry them without knowing. A store that never held a long key has the
-same rows with and without this wrapper.
+rows: layers, snapshots, checksums and scrubbing need no special handling for them. A store that never held a long key
+has the same rows with and without this wrapper.
 """
 
 from __future__ import annotations

@@ -211,7 +211,7 @@ class StateMachine:
         self.checkpoint()
 
     def checkpoint_steps(self) -> Steps[None]:
-        """Do most of the work of the next `checkpoint` ahead. Commands may be applied in between."""
+        """Do most of the work of the next `checkpoint` in advance. Commands may be applied in between."""
         if self.history.feature_level == BASE_LEVEL:
             yield from self.history.garbage.finish_batch()
         yield from self.history.flush_steps()

@@ -1,9 +1,9 @@
-"""The range index of a history: its live keys and their log, kept consistent with the state and rebuilt when stale.
+"""The MVCC store's range index: the live keys and the log of their creations and deletions, rebuilt when stale.
 
-The index is derived data. Each checkpoint records the revision that it is valid for. A state without a matching record
-was written by a release that has no index, or restored from a backup; then the index is built from the ``history``
-table, in steps, before the next command is applied or range is read. So replicas of either release can exchange
-snapshots.
+The index is derived data. Each commit of the state records the revision that it is valid for. A state without a
+matching record was written by a release that has no index, or restored from a backup; then the index is built from the
+``history`` table, in steps, before the next command is applied or range is read. So replicas of either release can
+exchange snapshots.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The view that a `Range` operation reads: a key range of the history, overlaid with its transaction's own writes."""
+"""The view that a `Range` operation reads: a key range at one revision, overlaid with its transaction's own writes."""
 
 from __future__ import annotations
 

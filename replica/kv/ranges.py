@@ -1,11 +1,11 @@
-"""Range reads: the keys of an interval at any revision, listed or counted in steps.
+"""Range reads: the keys of an interval at any revision, listed or counted in resumable steps.
 
 Native ranges, deletes, transactions and the etcd gateway all read intervals through this module. A count costs two
 lookups in the range index; a scan one lookup more for each key that it returns. At a past revision both also read the
 creations and deletions since (`replica.kv.index_log`).
 
 Writes may be applied between any two steps. The caller keeps the revision readable meanwhile: by `History.pinned`, or
-by being the command that is applied. An empty ``last`` is the end of all keys. System keys are skipped unless
+by running inside the command being applied. An empty ``last`` is the end of all keys. System keys are skipped unless
 ``system``.
 """
 

@@ -2,14 +2,14 @@
 
 A session is registered through the log and numbered by a counter, so its ID is the same on every replica. A client
 numbers its operations from 1, and may have `SESSION_WINDOW` in flight beyond ``acknowledged``, the number up to which
-it has all results. The session records every executed sequence number above that mark, with its result. It records a
-*set*, not a maximum: with several batches in flight, a retry of 5 may be decided after 7.
+it has all results. The session records every executed sequence number above ``acknowledged``, with its result. It
+records a *set*, not a maximum: with several batches in flight, a retry of 5 may be decided after 7.
 
 Batches are recorded whole. A batch of only successful puts, the usual case, is recorded as its first revision, and
 consecutive ones are merged. Any other is recorded as its encoded results, with nil for reads, which a retry executes
 again.
 
-Evictions and limits are a function of the log, so all replicas forget the same things.
+Evictions and limits are a function of the log, so all replicas evict the same sessions and results.
 """
 
 from __future__ import annotations

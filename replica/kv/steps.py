@@ -1,10 +1,10 @@
-"""Resumable work: generators that yield their cost, so that a driver can interleave them with other work.
+"""Resumable work: generators that yield their cost, so that the caller can interleave them with other work.
 
-Work that may touch many keys is written as `Steps`. It does a little, yields the cost of that step, and finally
-returns its result. The state machine has no clock, so cost is counted in records: reading or writing one record costs
-1, and so does every `COST_BYTES` that are copied. One unit is 5 to 10 microseconds of CPU time.
+Work that may touch many keys is written as `Steps`. It does a little, yields the cost of that step, and finally returns
+its result. The state machine has no clock, so cost is counted in records: reading or writing one record costs 1, and so
+does every `COST_BYTES` that are copied. A cost of 1 is 5 to 10 microseconds of CPU time.
 
-No store cursor is open across a yield, and the result does not depend on where a driver pauses. A replica's event loop
+No store cursor is open across a yield, and the result does not depend on where the caller pauses. A replica's main loop
 runs steps in slices (`replica.node.slices`); everything else calls `finish`.
 """
 
@@ -57,7 +57,7 @@ class CostMeter:
 
     @property
     def step_due(self) -> bool:
-        """Whether a step's worth has been done."""
+        """Whether enough work has been done to yield."""
         return self.records + self.bytes // COST_BYTES >= STEP_RECORDS
 
     def take(self) -> int:

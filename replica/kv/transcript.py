@@ -1,4 +1,4 @@
-"""Converts operations and results to plain values, for the histories that the linearizability checker reads.
+"""Converts operations and results to plain values, for the client histories that the linearizability checker reads.
 
 The names are those of the history format's ``kv`` model, which evaluates them with its own code. Bytes become Latin-1
 text, which is lossless and preserves key order. An indefinite result (`is_indefinite`) must be recorded as an unknown

@@ -1,4 +1,4 @@
-"""Reads watch events from the history in pages, one batch of events per revision.
+"""Reads watch events from the MVCC history in pages, one batch of events per revision.
 
 The change log lists the writes after any revision that has not been compacted. So a watch's only state is a cursor into
 the history: it can stop anywhere, and resume on any replica. A cursor lies between revisions, or inside one that is too

@@ -1,4 +1,4 @@
-"""Switches that disable guarantees of the simulated storage, snapshots and sessions, to test the checks themselves."""
+"""Switches that break the simulated storage, snapshots or sessions, to show that the simulator's checks detect it."""
 
 from __future__ import annotations
 

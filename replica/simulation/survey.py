@@ -1,4 +1,4 @@
-"""Coverage statistics over many simulation reports, and the events that a thorough set of runs must contain."""
+"""Coverage statistics over many simulation reports, and the coverage that a thorough set of runs must reach."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Storage errors.
+"""Storage errors: the reasons why a replica cannot start or continue on its data directory.
 
 Every message is one line that names the path, what was found and what to do. A failed commit was never acknowledged,
 because acknowledgement comes after the commit.

@@ -5,8 +5,8 @@ rewritten to contain only the survivors. Their logs are kept, and the next leade
 them has accepted, as after a crash. Only writes that no survivor has on disk are lost. Their number is unknown, and
 some may have been acknowledged.
 
-The new leader must hear from all survivors. Otherwise a quorum of them could decide a different value for a slot that
-another survivor has already applied. So a phase-1 quorum must need every survivor, which allows two under majority
+The new leader needs a reply from every survivor. Otherwise a quorum of them could decide a different value for a slot
+that another survivor has already applied. So a phase-1 quorum must need every survivor, which allows two under majority
 quorums. Further replicas are added as new members.
 
 The survivors get a new cluster identity, because the lost members may return and form a majority of their own. Clients

@@ -5,7 +5,7 @@ Opening is safe against a crash at any point:
 1. The identity is checked and the directory is locked, before anything is written.
 2. The log's tables are verified in a child process, where corruption cannot crash the replica.
 3. The format is upgraded, and the log is opened, which replays the WAL.
-4. The start is recorded durably: the *incarnation* precedes everything that the replica does.
+4. The start count (*incarnation*) is incremented durably, before the replica does anything else.
 5. The state is reused if it can be trusted. Otherwise it is rebuilt on the layers of the manifest's snapshot, and the
    protocol redelivers the rest of the log. So a corrupt state loses no data.
 """

@@ -14,9 +14,9 @@ commit, and every frame of messages carries that commit. Peers record both (`rep
   once a second and at shutdown, as part of another commit, so no write waits for it. A copy made *during* the last
   start is therefore detected too, unless the peer crashed within a second of learning of a commit that the copy lacks.
 
-**The check** (`check_rollback`). A disk was rolled back if it lacks the last known start, or if that start ended, or
-still is, before the last known commit. Both conditions are permanent: the copy never regains a lost start, and its next
-start records where the previous one ended. A handshake from a start that is known to have ended was in flight when its
+**The check** (`check_rollback`). A disk was rolled back if it lacks the last known start, or if that start has not
+reached the last known commit. Both conditions are permanent: the copy never regains a lost start, and its next start
+records where the previous one ended. A handshake from a start that is known to have ended was in flight when its
 process died, and says nothing about the disk. A killed replica keeps all its starts and durable commits, so it is never
 a false positive.
 
@@ -24,10 +24,10 @@ a false positive.
 handshake or proved unreachable, which takes at most half a second. So any objection precedes its first vote.
 
 **Safety.** A write is acknowledged once a quorum has it on disk. If one of them, r, is rolled back, a later quorum can
-miss the write only if r takes part. It cannot if any reachable peer has heard from r since the copy: that peer rejects
-it and ignores its messages, and r stops. The remaining case is r together with members that have been down or
-partitioned from it ever since. That includes a removed replica that is still running, if the copy is from an epoch in
-which it was a member. If those form a quorum, none of them can know, and the first informed peer to return raises a
+miss the write only if r takes part. It cannot if any reachable peer has received a message from r since the copy: that
+peer rejects it and ignores its messages, and r stops. The remaining case is r together with members that have been down
+or partitioned from it ever since. That includes a removed replica that is still running, if the copy is from an epoch
+in which it was a member. If those form a quorum, none of them can know, and the first informed peer to return raises a
 late alarm. No store can do better without waiting for more than a quorum at every restart.
 
 **After a rejection**, the replica writes a marker (`replica.storage.markers`) and stops, and never starts on that

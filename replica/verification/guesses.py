@@ -1,6 +1,6 @@
 """Initial guess of the revisions at which operations with unknown outcomes took effect.
 
-A guess proves nothing by itself. It is a linearization only if the replay confirms it.
+A guess is a linearization only if replaying the history in that order gives the recorded results.
 """
 
 from __future__ import annotations

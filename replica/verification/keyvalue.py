@@ -1,10 +1,7 @@
 """The checker's ``kv`` model: a revisioned key-value store with transactions.
 
-Theory of operation
--------------------
-
-Keys that are connected by a transaction or a range are checked together; all others are checked separately. A part's
-state is the exact items of its keys, plus the revision of the last linearized operation.
+Keys that are connected by a transaction or a range are checked together; all others are checked separately. The state
+of such a *part* is the exact items of its keys, plus the revision of the last linearized operation.
 
 If results carry revisions, they determine almost the whole order: a mutation sits at the revision that it created, and
 any other operation after the one that it observed. What remains open is which operations with unknown outcomes took

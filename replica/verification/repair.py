@@ -1,12 +1,12 @@
 """Best-first search that repairs a guess about unknown outcomes after the replay has rejected it.
 
-The replay of a part stops at an operation whose result differs from the table. Either an operation with an unknown
-outcome touched those keys earlier, or one that was assumed to did not. Each such single change yields a new guess.
-Guesses are tried in order of how far their replay gets, until one succeeds or the budget is spent. A failed repair
-proves nothing.
+A replay in revision order stops at an operation whose recorded result differs from the replayed state. Either an
+operation with an unknown outcome touched those keys earlier, or one that was assumed to did not. Each such single
+change yields a new guess. Guesses are tried in order of how far their replay gets, until one succeeds or the budget is
+spent. A failed repair proves nothing.
 
 A guess differs from its parent in one place, usually just before the mismatch. Its replay therefore resumes from a
-checkpoint of the parent's table, so a long history costs no more to repair than a short one.
+saved copy of the parent's state, so a long history costs no more to repair than a short one.
 """
 
 from __future__ import annotations

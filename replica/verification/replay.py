@@ -1,4 +1,4 @@
-"""Data structures for replaying a history in revision order: the mutable table, and the set of unclaimed revisions."""
+"""Data structures for replaying a history in revision order: the key-value table, and the unclaimed revisions."""
 
 from __future__ import annotations
 

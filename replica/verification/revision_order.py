@@ -1,8 +1,5 @@
 """Linearizability check without a search, using the revisions in the results as the candidate linearization.
 
-Theory of operation
--------------------
-
 Under a total order every result carries the revision at which its operation took effect. The order is therefore known
 and only needs to be verified, in O(n log n):
 

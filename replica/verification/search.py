@@ -1,7 +1,4 @@
-"""Linearizability search for one part of a history: the Wing and Gong algorithm with Lowe's improvements.
-
-Theory of operation
--------------------
+"""Linearizability search for one independent part of a history: the Wing and Gong algorithm with Lowe's improvements.
 
 J. M. Wing and C. Gong, "Testing and verifying concurrent objects" (1993); G. Lowe, "Testing for linearizability"
 (2017). A depth-first search repeatedly linearizes an operation that no remaining operation precedes, and steps the

@@ -1,11 +1,8 @@
-"""Scheduling heuristic that assigns operations with unknown outcomes to the unobserved writes implied by version jumps.
+"""Heuristic that matches operations with unknown outcomes to the unobserved writes that key versions imply.
 
 If a key's version rose by more than the known writes (a *jump*), each missing write needs an operation that writes the
-key and a gap between the two revisions. One operation may explain jumps of several keys, or write one key twice, and no
-two operations can share a gap.
-
-Theory of operation
--------------------
+key and a *gap* (an unclaimed revision) between the two observations. One operation may explain jumps of several keys,
+or write one key twice, and no two operations can share a gap.
 
 With puts alone, using them in order of invocation and assigning gaps by earliest deadline first finds a schedule of
 unit jobs if one exists. Transactions make it hard: two keys may have been written by one transaction or by two puts,

@@ -4,8 +4,8 @@
 writers, Lynch, Shvartsman, *Robust Emulation of Shared Memory Using Dynamic Quorum-Acknowledged Broadcasts* (FTCS
 1997).
 
-**Roles.** For each key, every replica stores a record and its *stamp* (timestamp): (counter, writer, incarnation). Any
-replica serves any client.
+**Roles.** For each key, every replica stores a record and its *stamp* (timestamp): (counter, writer, incarnation). The
+*incarnation* is the writer's start count. Any replica serves any client.
 
 **Flow.**
 
@@ -17,8 +17,8 @@ majorities, that means that the quorum was unanimous.
 
 **Quorums.** `phase1` for queries and `phase2` for stores; each of the first intersects each of the second. The default
 is majorities. A smaller `q1` makes reads cheaper and writes more expensive, and fewer reads can skip the write-back.
-Every request goes to every replica. A replica that was in neither of the last two quorums and has no clients is
-reported as `spare`, and the driver batches its messages.
+Every request goes to every replica. A replica that was in neither of the last two quorums and has no clients is a
+non-quorum member (`spare`), and the protocol driver batches its messages.
 
 **Invariants.**
 
@@ -26,14 +26,15 @@ reported as `spare`, and the driver batches its messages.
   remembers the highest counter that it has used on a key until all its writes of that key are done, including those
   still querying. Writes before and after a crash never do, because the stamp contains the incarnation.
 - A replica's stamp for a key never decreases.
-- Replies to queries and stores report only durable state: a reply waits for the ticket of the write that it reports,
-  and the replica's own reply counts no earlier.
+- Replies to queries and stores report only durable state: a reply, even the replica's own, waits until the write that
+  it reports is on disk.
 - Messages may be lost, duplicated or delayed. Replies carry a request id that no other incarnation of the replica uses,
   and are counted as sets of replicas. Unanswered requests are retransmitted.
 
-**Limits.** A write is applied whatever it replaces, so operations that depend on the current value are impossible: no
-compare-and-set, additions or transactions. A write with an unknown outcome may surface at any later time. A retried
-write would get a new stamp and bring an old value back, so writes are *not exactly-once* and clients never retry them.
+**Limits.** A write overwrites the value without reading it, so operations that depend on the current value are
+impossible: no compare-and-set, additions or transactions. A write with an unknown outcome may surface at any later
+time. A retried write would get a new stamp and bring an old value back, so writes are *not exactly-once* and clients
+never retry them.
 
 **Reconfiguration** uses `replica.consensus.handover`: the registers of a quorum are merged by highest stamp and carried
 into the next epoch. Stamps stay unique across epochs: a new counter exceeds every counter that was found, and the

@@ -1,6 +1,6 @@
 """State handover for ABD and Dynamo: copies registers from other members, key by key.
 
-The register with the higher stamp wins, as always. Stamps are compared first, so members that agree send no records.
+The higher stamp (timestamp) wins. Stamps are compared first, so members that agree send no records.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""ABD's messages and durable records. A message batches a whole step's items, split to fit a frame."""
+"""ABD's messages and durable records. One step's queries, stores or replies are batched, up to a frame's size."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ def refit_options(before: Configuration, after: Configuration, chosen: frozenset
 
 
 def validate(configuration: Configuration, options: AbdOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     if not options.repeat_s > 0:
         raise ConfigurationError(f"protocol.options.repeat_s: {options.repeat_s} is not a positive number of seconds")
     require_positive(options, "repeat_max", "queue_max", "queue_bytes_max")

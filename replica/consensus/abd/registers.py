@@ -1,7 +1,6 @@
 """Durable register storage of ABD and Dynamo: one stamped record per key, with query and store handling.
 
-Replies report only durable state: each waits for the ticket of the write that it reports, and the replica's own reply
-counts no earlier.
+Replies report only durable state: each, even the replica's own, waits until the write that it reports is on disk.
 """
 
 from __future__ import annotations

@@ -16,18 +16,18 @@ A replica that has just promised a rival's ballot lets the rival propose before 
 wait at a replica are batched into one record and one round.
 
 **Reads** ask a majority what it has accepted. If all report the same ballot, the record is decided and the read takes
-one round without a write. Otherwise the read runs as an identity change.
+one round without a write. Otherwise the read runs both phases, with a function that changes nothing.
 
 **Exactly-once.** The change function may run more than once, because the next proposer may or may not find a record
 that a minority accepted. The record itself contains the client sessions and their results (`replica.kv.objects`), so a
 proposer that finds its command already applied returns the original result.
 
-**Invariants.** A ballot is used by one proposer for one record: it contains the replica and its incarnation. Promises
+**Invariants.** A ballot is used by one proposer for one record: it contains the replica's id and start count. Promises
 and votes are durable before they are sent or counted, including the proposer's own. An acceptor accepts nothing below
 its promise.
 
-**Limits.** There is no order across keys, and so no multi-key transactions. There is no log to hand over, and members
-cannot be changed. A deleted key leaves a tombstone for ever.
+**Limits.** There is no order across keys, and so no multi-key transactions. Reconfiguration is not supported. A deleted
+key leaves a tombstone for ever.
 """
 
 from .options import CasPaxosOptions

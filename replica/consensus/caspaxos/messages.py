@@ -1,4 +1,4 @@
-"""CASPaxos's messages and durable records. A message batches a whole step's items."""
+"""CASPaxos's messages and durable records. A message batches one step's requests or replies for many keys."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ class CasPaxosOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def validate(_configuration: Configuration, options: CasPaxosOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     require_durations(options, "repeat_s", "pause_s")
     require_positive(options, "queue_max")
     require_chunk_size(options.chunk_bytes_max, COMMAND_BYTES_MAX)

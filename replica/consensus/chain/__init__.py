@@ -10,7 +10,7 @@ learn the decisions and try to rejoin.
 
 **Views.** A *view* is a numbered list of the chain's members. Views are decided by a replicated master: a MultiPaxos
 group of all cluster members (`master`). Every message carries its view number, and messages of other views are ignored.
-So a partitioned tail decides nothing that counts: its view has ended.
+So a partitioned tail's announcements have no effect once its view has ended.
 
 **Invariant.** Every member of a view holds everything that was ever decided, and its log is a prefix of its
 predecessor's. No member ever has to undo an entry. These rules preserve that:
@@ -26,8 +26,8 @@ predecessor's. No member ever has to undo an entry. These rules preserve that:
 - A snapshot names the view in which it was taken, and a replica that installs it leaves any earlier view.
 
 **A restarted head** assigns no position until its successor confirms that it holds no more than the head. With a
-rolled-back disk, the head would otherwise reuse positions and believe the tail that they are decided; over a detour it
-even gets replies from replicas that would refuse its connection.
+rolled-back disk, the head would otherwise reuse positions and believe the tail that they are decided; through a third
+replica it can even reach peers that would reject its handshake.
 
 **Broken links.** Messages between two replicas that cannot reach each other take a *detour* through a third (`links`).
 So the chain works whenever the master does: while some replica reaches a majority.

@@ -162,7 +162,7 @@ class Log:
             self.record()
 
     def record(self) -> None:
-        """Persist the marks if they have changed."""
+        """Persist the watermarks if they have changed."""
         marks = Marks(self.decided, self.floor)
         if marks != self._recorded:
             self._recorded = marks

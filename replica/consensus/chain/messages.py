@@ -119,7 +119,7 @@ class ViewRequest(Message, frozen=True, tag=12):
 
 
 class CurrentView(Message, frozen=True, tag=13):
-    """A view and its slot in the master's log. Sent to lagging replicas, and used as the mark of a snapshot."""
+    """A view and its slot in the master's log. Sent to lagging replicas, and stored as snapshot metadata."""
 
     slot: int
     view: View

@@ -18,7 +18,7 @@ class ChainOptions(MultiPaxosOptions, frozen=True, kw_only=True):
 
 
 def validate(configuration: Configuration, options: ChainOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     validate_multipaxos(configuration, options)
     require_positive(options, "passing_max")
     if options.suspicion_s < 2 * options.heartbeat_s:

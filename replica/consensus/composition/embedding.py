@@ -4,8 +4,8 @@ Used for per-group logs (KPaxos) and for a replicated master (chain replication)
 a complete protocol that runs under the contract of `replica.consensus.interface`. Its number namespaces its records,
 tickets, timers and messages.
 
-A part is stepped at most once per host step, so that it always reads its own writes. All parts write under the host's
-single ticket, so many small logs cost one sync.
+A part is stepped at most once per host step, so that it always reads its own writes. All parts' writes join the host's
+one write group, so many small logs cost one sync.
 """
 
 from __future__ import annotations

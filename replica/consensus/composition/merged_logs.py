@@ -1,11 +1,11 @@
 """Base of Mencius and SDPaxos: several MultiPaxos logs merged deterministically into one total order.
 
-A replica proposes its clients' commands in its home log or, while it does not lead that, in another that it leads. A
-`Merger` on every replica puts the decided slots of all logs into the same order.
+A replica proposes its clients' commands in its home log (of which it is the preferred leader), or else in any log that
+it leads. A `Merger` on every replica puts the decided slots of all logs into the same order.
 
 Only slots with commands get positions. Each position since the last snapshot has a `MergePoint`, and the snapshot's own
-is stored as its mark. After a restart or a snapshot installation, merging resumes from there and skips what the state
-already contains.
+is stored as its mark (protocol metadata). After a restart or a snapshot installation, merging resumes from there and
+skips what the state already contains.
 
 The epoch ends when a seal command in any log (see `sealing`) reaches its position in the total order.
 """

@@ -1,4 +1,4 @@
-"""Planted bug in epoch sealing, shared by the protocols that are composed of several logs."""
+"""Planted bug in ending (sealing) an epoch, shared by the protocols that are composed of several logs."""
 
 from typing import Final
 

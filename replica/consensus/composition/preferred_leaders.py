@@ -1,7 +1,7 @@
 """Preferred leaders for multi-log protocols: each log's leadership returns to its *home* replica when that is up.
 
 A log may list several homes; the first live one should lead. A replica elected in the home's absence transfers
-leadership back once it hears from the home. Transfers are rate-limited, so that a home that is up but unable to lead
+leadership back once the home is reachable. Transfers are rate-limited, so that a home that is up but unable to lead
 causes only occasional pauses.
 """
 

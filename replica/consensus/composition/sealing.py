@@ -1,11 +1,11 @@
 """Sealing an epoch (reconfiguration) in protocols that are composed of several logs.
 
-Each log is a complete MultiPaxos. If it decided a native seal it would fall silent while lagging replicas still need
-it. So the epoch ends with a *seal command* instead: an ordinary command that names the next configuration. Commands in
-the same or later slots are never executed, and their clients retry. The logs keep running until the replica leaves the
-epoch, so catch-up still works.
+Each log is a complete MultiPaxos. If it ended the epoch with MultiPaxos's own seal, it would stop while lagging
+replicas still need it. So the epoch ends with a *seal command* instead: an ordinary command that names the next
+configuration. Commands in the same or later slots are never executed, and their clients retry. The logs keep running
+until the replica leaves the epoch, so catch-up still works.
 
-A replica that has delivered everything before the seal command lingers briefly, so that its peers learn the last
+A replica that has delivered everything before the seal command waits briefly, so that its peers learn the last
 decisions, and then reports the seal. Slower replicas fetch a snapshot from those that have moved on.
 
 `merged_logs` has a total order and needs one seal command. `replica.consensus.logs` needs one in each log.

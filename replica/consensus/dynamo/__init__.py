@@ -15,11 +15,11 @@ commands.
 With `r + w > n`, a read sees the last acknowledged write as long as the homes are up. With the default `r = w = 1`, a
 home answers reads locally, and writes after its own sync.
 
-**Conflict resolution** is last-writer-wins by stamp: (counter, writer, request). The counter exceeds that of the
-writer's record, so a write replaces whatever its coordinator knew; a coordinator that is not a home queries `r` homes
-first. Stamps are unique because no other incarnation of a replica uses the same request id. The paper keeps concurrent
-versions for the client to merge, but this store has one value per key. A client that switches to a replica that has not
-seen its last write may lose its next write to that one.
+**Conflict resolution** is last-writer-wins by *stamp* (timestamp): (counter, writer, request). The counter exceeds that
+of the writer's record, so a write replaces whatever its coordinator knew; a coordinator that is not a home queries `r`
+homes first. Stamps are unique because a replica never reuses a request id, even after a restart. The paper keeps
+concurrent versions for the client to merge, but this store has one value per key. A client that switches to a replica
+that has not seen its last write may lose its next write to that one.
 
 **Convergence.**
 
@@ -32,7 +32,7 @@ seen its last write may lose its next write to that one.
 replicates or acknowledges it. After a crash it therefore continues above every stamp that it issued, and no older write
 replaces one that it acknowledged. With `w > 1` that takes two syncs in sequence.
 
-**Reconfiguration** uses `replica.consensus.hints`, as in ABD; `quorums` describes the difference. It needs a
+**Reconfiguration** uses `replica.consensus.handover`, as in ABD; `quorums` describes the difference. It needs a
 majority, and pauses writes briefly. A leaving member that is reachable hands over the records that only it has.
 
 **Limits.** No operation can depend on the current value: no conditions, additions or transactions. A write with an

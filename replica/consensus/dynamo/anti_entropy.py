@@ -1,7 +1,7 @@
 """Dynamo's anti-entropy: pairs of replicas compare their records, one key range at a time.
 
-One replica sends a range and its digest. The other confirms it or replies with its stamps in that range, and each is
-then sent the records that are newer at the other. This is a Merkle tree of one level: a range is as large as one
+One replica sends a range and its digest. The other confirms it or replies with its timestamps in that range, and each
+is then sent the records that are newer at the other. This is a Merkle tree of one level: a range is as large as one
 message, so no tree has to be maintained on writes.
 """
 

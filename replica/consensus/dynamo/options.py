@@ -48,7 +48,7 @@ def refit_options(_before: Configuration, after: Configuration, chosen: frozense
 
 
 def validate(configuration: Configuration, options: DynamoOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     members = len(configuration.members)
     if not 0 <= options.n <= members:
         raise ConfigurationError(f"protocol.options.n: {options.n} is not from 0 to {members}, the number of members")

@@ -1,4 +1,4 @@
-"""Dynamo's hash ring: the home replicas of each key, and which peers are reachable."""
+"""Dynamo's hash ring: the home replicas (preference list) of each key, and which peers are reachable."""
 
 from __future__ import annotations
 

@@ -6,8 +6,8 @@ implements the one that Ryabinin, Gotsman, Sutra give and prove as `EPaxos*` in 
 Simplifying Egalitarian Paxos* (2025).
 
 **Roles.** Every replica proposes for its own clients, votes, executes, and recovers instances that others left
-undecided. There is no global leader. Each *instance* has a command leader: the replica in whose instance *space* it is
-numbered.
+undecided. There is no global leader. An *instance* decides one batch. Its leader numbers it in its own *space* of
+instances.
 
 **Quorums.** The protocol tolerates `f` failures, and keeps its fast path with up to `e`. Classic quorums have `n - f`
 members, fast quorums `n - e` including the instance's leader, and `n >= max(2e + f - 1, 2f + 1)`. So a fast quorum is 2
@@ -53,8 +53,8 @@ with instances that block execution. Only replicas that receive from a quorum do
 them. A replica has at most `window_instances` unexecuted instances of its own, so dependency chains are finite however
 many clients write one key.
 
-**Reconfiguration** takes two decrees outside the instances: the next configuration, and where each space ends
-(`epoch_end`). Everything up to that bound is decided and executed, and the state is sealed there.
+**Reconfiguration** takes two decrees (single-decree Paxos) outside the instances: the next configuration, and where
+each space ends (`epoch_end`). Everything up to that bound is decided and executed, and the epoch ends there.
 
 **Limits.**
 

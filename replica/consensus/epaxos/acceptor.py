@@ -1,6 +1,6 @@
 """The EPaxos acceptor: pre-accepts, votes, promises and validates instances that other replicas coordinate.
 
-Every reply waits until it is durable. Any request about an instance that is decided here is answered with the decision.
+Replies report only durable state. Any request about an instance that is decided here is answered with the decision.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """EPaxos catch-up and log compaction: gossips progress, fetches missed decisions and discards executed instances.
 
 A commit is sent once. A replica that misses it sees the gap in a peer's next `Progress`, and if the gap persists,
-fetches the decisions in chunks. If the peer has discarded them, it asks the driver for a snapshot. Instances that all
-replicas have executed are dropped from memory; on disk, some are retained before the local snapshot.
+fetches the decisions in chunks. If the peer has discarded them, it requests a snapshot. Instances that all replicas
+have executed are dropped from memory; on disk, some are retained before the local snapshot.
 
 A snapshot replaces the whole state, so two replicas that each lack what the other has discarded cannot help each other.
 Records that a peer lacks are therefore discarded only if this replica has executed everything that the peer recently

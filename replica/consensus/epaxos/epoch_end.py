@@ -1,8 +1,9 @@
-"""EPaxos reconfiguration: agrees on the last instance of each space, finishes all instances and seals the epoch.
+"""EPaxos reconfiguration: agrees on each replica's last instance, finishes all instances and ends (seals) the epoch.
 
-The next configuration is a decree (`replica.consensus.handover`). A replica that learns it *freezes*: it proposes
-nothing more, and does not vote, promise or recover until the *bound* is known. The bound is a second decree: for each
-space, the highest number known to a quorum of frozen members, plus ``window_instances``.
+The next configuration is a *decree*, decided by single-decree Paxos (`replica.consensus.handover`). A replica that
+learns it *freezes*: it proposes nothing more, and does not vote, promise or recover until the *bound* is known. The
+bound is a second decree: for each space, the highest number known to a quorum of frozen members, plus
+``window_instances``.
 
 **Why it is a bound.** Every decision had a quorum of votes, one of them from a member of the reporting quorum before it
 froze. So no number above the highest reported one can be decided, now or later. A replica has at most
@@ -12,8 +13,8 @@ was ever proposed or used as a dependency.
 The instances between the highest number and the bound are therefore no-ops by decree. The rest are finished as usual,
 by their leader or by recovery, among the members of the old epoch. Every replica executes up to the bound, all reach
 the same state, and the epoch is sealed there. As with any seal, a snapshot and empty tables follow, and a replica that
-missed it fetches the snapshot. Commands whose instance became a no-op were never executed and are rejected definitely.
-The others were answered, or are found in the keys' sessions when a client retries.
+missed it fetches the snapshot. Commands whose instance became a no-op were never executed and are rejected as safe to
+resend. The others were answered, or are found in the keys' sessions when a client retries.
 
 A leaving member seals only after a remaining member has executed everything. It may be the only one that knows a
 decision, and without it the others may be too few to recover that.

@@ -4,7 +4,7 @@ A recovery asks whether a decided instance *conflicts* with a value: it interfer
 dependencies, and does not depend on it (`recovery`). Records of executed instances are discarded after snapshots, but
 the question may come much later, from a replica that pre-accepted a value, was partitioned, and recovers it after its
 leader has failed. So the keys of executed instances are kept longer than their values, and across restarts: they go
-into each snapshot's mark (`Protocol.snapshot_mark`), and a replica that installs the snapshot knows what its sender
+into each snapshot's metadata (`Protocol.snapshot_mark`), and a replica that installs the snapshot knows what its sender
 knew. Instances executed after the snapshot are read from disk on demand.
 
 *Traces* are the latest instances, each with its dependencies. Older ones are folded into *generations*, which hold for

@@ -1,4 +1,4 @@
-"""EPaxos's `Instance` and instance `Space`: plain mutable data."""
+"""In-memory state of an EPaxos `Instance` (one consensus decision) and of a `Space` (one leader's instances)."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""The EPaxos instance table: the proposed, accepted, decided and executed instances of each space.
+"""The EPaxos instance table: the proposed, accepted, decided and executed instances of each space (leader).
 
 Memory holds the known, unexecuted instances; executed ones stay on disk until they are discarded. Each space has four
-marks, ``executed <= decided <= known <= highest``. The first three end the prefixes that are executed (single instances
-above it may be too), decided, and known to have a given value or none. ``highest`` is the highest number ever seen. The
-state machine is at the executed marks. Installing a peer's snapshot may move those back, but never the others.
+watermarks, ``executed <= decided <= known <= highest``. The first three end the prefixes that are executed (single
+instances above it may be too), decided, and known to have a given value or none. ``highest`` is the highest number ever
+seen. The state machine is at ``executed``. Installing a peer's snapshot may move that back, but never the others.
 """
 
 from __future__ import annotations

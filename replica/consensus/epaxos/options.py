@@ -66,7 +66,7 @@ def quorums_of(configuration: Configuration, options: EPaxosOptions) -> Egalitar
 
 
 def validate(configuration: Configuration, options: EPaxosOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     for name in ("f", "e"):
         if getattr(options, name) < -1:
             raise ConfigurationError(f"protocol.options.{name}: must be 0 or more, or -1 for as many as possible")

@@ -1,8 +1,8 @@
 """Reconfiguration and state handover for protocols that have no single log.
 
-A protocol with one log ends its epoch with a seal in that log, and one with several logs with a final entry in each
-(`replica.consensus.composition.sealing`). EPaxos, WPaxos, ABD and Dynamo have no such log. They agree on the next
-configuration separately, and finish the epoch before the next one begins.
+A protocol with one log ends its epoch with a final entry (the *seal*) in that log, and one with several logs with a
+final entry in each (`replica.consensus.composition.sealing`). EPaxos, WPaxos, ABD and Dynamo have no such log. They
+agree on the next configuration separately, and finish the epoch before the next one begins.
 
 **References.** Lamport, *The Part-Time Parliament* (1998), for the decree; Lynch, Shvartsman, *RAMBO: A Reconfigurable
 Atomic Memory Service for Dynamic Networks* (DISC 2002); Lamport, Malkhi, Zhou, *Vertical Paxos and Primary-Backup
@@ -25,7 +25,7 @@ Replication* (PODC 2009), for reading the old configuration before the new one i
    the state of one complete member before it promises, votes or creates a stamp or ballot.
 
 Where there is much to compare (ABD), state is also *pre-copied* before the freeze, while clients are served. A pre-copy
-counts for nothing by itself: after the freeze, each source reports what it has written since.
+does not make a replica complete: after the freeze, each source reports what it has written since.
 
 **Why no write is lost.** Let a write be acknowledged in epoch e. A phase-2 quorum of e holds it, each member since
 before it froze, because a frozen member accepts nothing. The phase-1 quorum from which a member collects intersects
@@ -44,7 +44,7 @@ requests the rest.
 
 **Retries.** In WPaxos, the sessions that make commands exactly-once are part of the objects and move with them.
 Commands in flight when the epoch ends have an unknown outcome, and clients retry. ABD never retries a write: it lets
-writes in flight finish before it freezes, and rejects the others definitely.
+writes in flight finish before it freezes, and rejects the others before they have any effect.
 
 A replica that missed a change learns of the later epoch from any message of its members, as in every protocol. It
 applies the new configuration to the records that it has, and joins as above.

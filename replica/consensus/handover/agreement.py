@@ -1,4 +1,4 @@
-"""Agreement on the next configuration: validates a reconfiguration request and decides it by a decree."""
+"""Agreement on the next configuration: validates a reconfiguration request and runs single-decree Paxos on it."""
 
 from __future__ import annotations
 

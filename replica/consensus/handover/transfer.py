@@ -1,4 +1,4 @@
-"""State handover between epochs: freezes a replica, merges a quorum's records and seals the epoch.
+"""State handover between epochs: stops a replica's voting, merges a quorum's records and ends (seals) the epoch.
 
 This is for protocols whose records are self-contained, such as a register with its stamp (ABD) or an object with its
 accepted values (WPaxos). The protocol provides a `HandoverState`. The package docstring has the safety argument.

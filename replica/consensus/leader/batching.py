@@ -1,7 +1,7 @@
 """The leader's command queue: admission control and batching of commands into log slots.
 
-Commands wait here until the window has space. Those that exceed the queue's limits are rejected before anything is
-proposed, so the rejection is definite. A command is never split across slots.
+Commands wait here while too many slots are undecided. Those that exceed the queue's limits are rejected before anything
+is proposed, so they have no effect. A command is never split across slots.
 """
 
 from __future__ import annotations

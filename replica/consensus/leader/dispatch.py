@@ -1,7 +1,7 @@
 """Event dispatch shared by MultiPaxos and Raft.
 
 The two differ in their messages. All other events are routed to their components here, and so are the rejections of a
-replica that does not lead or whose epoch is sealed.
+replica that does not lead or whose epoch has ended.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
-"""The leader's proposal pipeline, shared by MultiPaxos and Raft: in-flight slots, sealing and commit notifications.
+"""The leader's proposal pipeline, shared by MultiPaxos and Raft: in-flight slots, epoch end and commit notices.
 
 Commands go out in the step in which they arrive, within a window of undecided slots. When the window is full they
 queue, and when the queue is full they are rejected.
 
-To end an epoch, the leader proposes a seal after everything it has queued, and no command after it. A later leader that
-inherits the seal completes it. Slots after it may have been accepted, even by a quorum, but delivery is in order and
-stops at the seal, so they never take effect. A replica that reaches the seal reports it and falls silent; the driver
-takes a snapshot and starts the next epoch. A replica that misses the decision sees its peers' higher epoch and fetches
-that snapshot.
+To end an epoch, the leader proposes a *seal* (final entry) after everything it has queued, and no command after it. A
+later leader that inherits the seal completes it. Slots after it may have been accepted, even by a quorum, but delivery
+is in order and stops at the seal, so they never take effect. A replica that reaches the seal reports it and stops; the
+protocol driver takes a snapshot and starts the next epoch. A replica that misses the decision sees its peers' higher
+epoch and fetches that snapshot.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Base of protocols that partition keys over several MultiPaxos logs, each with a preferred leader.
 
-`PartitionedLogs` presents the logs to the driver as one protocol. Subclasses route each command to a log: by key hash
-in `replica.consensus.kpaxos`, by the key's current location in `replica.consensus.placement`.
+`PartitionedLogs` presents the logs to the protocol driver as one protocol. Subclasses route each command to a log: by
+key hash in `replica.consensus.kpaxos`, by the key's current location in `replica.consensus.placement`.
 
 **Snapshots.** One snapshot covers all logs. A replica that lacks slots discarded by a log's leader requests one, and
 tries other replicas if the leader has none that fits. Installing it replaces the whole state and may roll other logs

@@ -1,4 +1,4 @@
-"""Wire messages of the partitioned-log protocols."""
+"""Wire messages of the partitioned-log protocols: per-log MultiPaxos messages, forwarding and delivery reports."""
 
 from __future__ import annotations
 

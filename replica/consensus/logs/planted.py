@@ -1,4 +1,4 @@
-"""Planted bug for partitioned logs: commands after the seal command are executed."""
+"""Planted bug for partitioned logs: commands after the epoch's final (seal) command are executed."""
 
 from replica.consensus.composition.planted import IGNORES_SEAL
 from replica.consensus.composition.sealing import sealed_configuration

@@ -67,7 +67,7 @@ def quorums_of(configuration: Configuration, options: M2PaxosOptions) -> Quorums
 
 
 def validate(configuration: Configuration, options: M2PaxosOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     for name in ZONES:
         if getattr(options, name) != getattr(WPaxosOptions(), name):
             raise ConfigurationError(f"protocol.options.{name}: M2Paxos has no zones; leave it out")

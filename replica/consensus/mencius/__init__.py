@@ -17,10 +17,10 @@ connection two replicas could infer different things.
 on. Nothing is delivered in the meantime: Mencius runs at the pace of its slowest replica. A returning replica gets its
 log back. Its clients retry lost commands, which sessions make safe.
 
-**Positions.** Only turns with commands get a position. A snapshot's mark records each log's slot and round, and merging
-resumes from there after a restart or a snapshot installation.
+**Positions.** Only turns with commands get a position. A snapshot's metadata records each log's slot and round, and
+merging resumes from there after a restart or a snapshot installation.
 
-**Reconfiguration** uses a seal command in one of the logs.
+**Reconfiguration** ends the epoch with a seal command in one of the logs.
 
 **Limits.** Nothing is delivered while a replica is suspected but not yet replaced. Reads are ordered like writes.
 """

@@ -1,4 +1,4 @@
-"""Mencius options."""
+"""Mencius options: those of MultiPaxos, applied to every log."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ decided prefix, proposes the highest-ballot vote of each later slot again, and f
    proposes in a slot that a member of its phase-1 quorum knows to be decided: it fetches the value or a snapshot.
 4. A commit index from the leader of *b* says nothing about votes at other ballots.
 5. Slots are delivered in order, exactly once, and only after the local record is durable.
-6. Nothing is delivered at or after a seal.
+6. Nothing is delivered at or after a *seal*, the entry that ends an epoch.
 
 **Durability.** A promise is durable before `Promised` is sent, and the candidate's own before `Prepare`. Votes are
 durable before `Accepted` is sent, and before the leader counts its own. `Accept`, heartbeats, commits and PreVotes wait
@@ -44,11 +44,11 @@ for no write. The decided index is persisted along with other writes and may lag
 **Limits.**
 
 - Deciding needs a phase-2 quorum, and electing a phase-1 quorum.
-- A replica that loses its disk must not rejoin as its former self. The driver admits a new disk as a new voter (see
+- A replica that loses its disk must not rejoin as its former self. A new disk is admitted as a new voter (see
   `Context.voting`).
 - Progress is not guaranteed while message delays exceed the election timeout.
 - Followers do not serve linearizable reads.
-- A command in flight when its leader is deposed may be decided later or never. It is rejected as indefinite, and
+- A command in flight when its leader is deposed may be decided later or never. Its outcome is reported as unknown, and
   sessions make the retry safe.
 """
 

@@ -7,7 +7,7 @@ A read is granted at an index taken after it arrived, under three conditions:
 2. A heartbeat round that began after the index was taken is acknowledged at the leader's ballot by replicas that
    intersect every phase-1 quorum (the leader included). None had promised a higher ballot by then, so no later leader
    decided anything before the read arrived.
-3. The state is applied up to the index, which the driver ensures.
+3. The state is applied up to the index, which the protocol driver ensures.
 
 Other replicas reject reads with a leader hint, since a client that contacts the leader directly saves a hop.
 """

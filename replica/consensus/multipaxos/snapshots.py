@@ -1,4 +1,4 @@
-"""MultiPaxos handling of snapshots fetched from a peer."""
+"""MultiPaxos state transfer: continues from a peer's installed snapshot, or handles a failed fetch."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 **Purpose.** It measures the cost of the node, the disk and the client, and hence how much of another protocol's cost is
 due to consensus.
 
-**Roles and quorums.** There is a single member, which leads once it is admitted. Larger configurations are rejected.
+**Roles and quorums.** There is a single member, which leads as soon as it may vote. Larger configurations are rejected.
 
 **Normal operation.** The commands of a step are batched into the next slots. A slot is decided, and delivered, when its
 record is durable. The log keeps whatever no durable snapshot covers, and a restart replays what the state lacks. A
@@ -11,7 +11,7 @@ record that became durable just before a crash is therefore delivered although n
 outcome of an unanswered command is unknown.
 
 **Invariants.** Slots are delivered in order, exactly once, and only after their record is durable. Nothing follows a
-seal. No slot is reused: the next one is after everything in the log and in the state.
+*seal*, the entry that ends an epoch. No slot is reused: the next one is after everything in the log and in the state.
 
 **Reads** are granted at the delivered position, which covers every acknowledged write. They wait for a replay to
 finish.

@@ -13,14 +13,15 @@ keys are served where they are and do not move.
 **Strays.** A command that is decided in a log that its key has left is a *stray*: every replica skips it. The replica
 at which its client waits resubmits it to the key's current log.
 
-**Quorums** (`options`). With `f_z >= 1`, every log is decided by majorities in `f_z + 1` regions, and its leader is
-elected by majorities in all but `f_z`. Losing a region loses no write, and other regions lead its log until it returns.
-With `f_z = 0`, a majority of the region alone decides and elects, and losing the region stops its keys. The master's
-log then needs a majority of all replicas, or with `local_master` a majority of its own region. A key's history reaches
-a quorum of its new region before the key arrives there, so losing one region stops no other. Losing a local master
-stops all moves, and may stop the regions that keys are moving from or to.
+**Quorums** (`options`). `f_z` is the number of region failures to tolerate. With `f_z >= 1`, every log is decided by
+majorities in `f_z + 1` regions, and its leader is elected by majorities in all but `f_z`. Losing a region loses no
+write, and other regions lead its log until it returns. With `f_z = 0`, a majority of the region alone decides and
+elects, and losing the region stops its keys. The master's log then needs a majority of all replicas, or with
+`local_master` a majority of its own region. A key's history reaches a quorum of its new region before the key arrives
+there, so losing one region stops no other. Losing a local master stops all moves, and may stop the regions that keys
+are moving from or to.
 
-**Snapshots** record the keys' locations in their mark.
+**Snapshots** record the keys' locations in their metadata (`Protocol.snapshot_mark`).
 
 **Reconfiguration** works as in `replica.consensus.logs`. Keys stay in their region, under its log's number in the next
 epoch. The keys of a region that loses its last member return to their initial log. A region without a leader cannot end

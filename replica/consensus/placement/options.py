@@ -136,7 +136,7 @@ def homes_by_log(configuration: Configuration, options: PlacementOptions) -> lis
 
 
 def validate(configuration: Configuration, options: PlacementOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     validate_log_options(options)
     if options.f_z < -1:
         raise ConfigurationError("protocol.options.f_z: must be 0 or more, or -1 for the default")

@@ -35,7 +35,7 @@ replicas.
    with the leader of the follower's term.
 7. A follower advances its commit index only as far as its log is known to match the leader's.
 8. Entries are delivered in order, exactly once, and only after the local record is durable. Nothing is delivered at or
-   after a seal.
+   after a *seal*, the entry that ends an epoch.
 
 **Durability.** Term and vote are durable before any message that reveals them. Entries are durable before `Appended` is
 sent, and before the leader counts its own. `Append`, heartbeats, commits and PreVotes wait for no new write. The commit
@@ -44,7 +44,7 @@ index is persisted along with other writes and may lag, since it is not a vote.
 **Reads** use ReadIndex at the leader, after it has committed an entry of its own term. Lease reads depend on bounded
 clock drift and are off unless `lease_s` is set. Followers reject reads with a leader hint.
 
-**Snapshots** are marked with the term of their last entry and the term of the replica that took them.
+**Snapshots** record the term of their last entry and the term of the replica that took them.
 
 **Reconfiguration** decides a seal that ends the epoch, as in MultiPaxos, instead of using Raft's own membership
 changes. A seal needs a later entry of the leader's term only if it was inherited from an earlier term.
@@ -52,14 +52,14 @@ changes. A seal needs a later entry of the leader's term only if it was inherite
 **Limits.**
 
 - Committing and electing need a majority.
-- A replica that loses its disk must not rejoin as its former self. The driver admits a new disk as a new voter (see
+- A replica that loses its disk must not rejoin as its former self. A new disk is admitted as a new voter (see
   `Context.voting`); until then it is a learner whose acknowledgements do not count.
 - If the only replica that reaches a majority has a stale log, no leader is elected. (MultiPaxos elects it, because its
   candidates fetch what they lack.)
 - Progress is not guaranteed while message delays exceed the election timeout.
 - Followers do not serve linearizable reads.
-- A command in flight when its leader is deposed may be committed later or never. It is rejected as indefinite, and
-  sessions make the retry safe.
+- A command in flight when its leader is deposed may be committed later or never. Its outcome is reported as unknown,
+  and sessions make the retry safe.
 """
 
 from .options import RaftOptions

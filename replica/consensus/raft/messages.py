@@ -1,4 +1,4 @@
-"""Raft wire messages, durable records and snapshot marks.
+"""Raft wire messages, durable records and snapshot metadata (`Mark`).
 
 Tags are part of the wire and disk format: they are never reused, and fields are only appended, with defaults. Every
 message has its sender's term, except `PreVote`, which has the term of the prospective campaign.
@@ -227,12 +227,12 @@ _marks: msgspec.msgpack.Decoder[Mark] = msgspec.msgpack.Decoder(Mark)
 
 
 def encode_mark(mark: Mark) -> bytes:
-    """Encode a mark for the driver to store."""
+    """Encode snapshot metadata for the protocol driver to store."""
     return _encoder.encode(mark)
 
 
 def decode_mark(data: bytes) -> Mark:
-    """Decode a mark; empty bytes mean the start of an epoch. Raises `CorruptRecord`."""
+    """Decode snapshot metadata; empty bytes mean the start of an epoch. Raises `CorruptRecord`."""
     try:
         return _marks.decode(data) if data else Mark()
     except msgspec.DecodeError as error:

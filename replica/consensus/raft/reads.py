@@ -7,7 +7,7 @@ A read is granted at an index taken after it arrived, under three conditions:
 2. A heartbeat round that began after the index was taken is acknowledged in the leader's term by replicas that
    intersect every majority (the leader included). None had voted in a later term by then, so no later leader committed
    anything before the read arrived. A valid lease gives the same guarantee without a round, if the read allows it.
-3. The state is applied up to the index, which the driver ensures.
+3. The state is applied up to the index, which the protocol driver ensures.
 
 Every heartbeat is a round. Other replicas reject reads with a leader hint, which saves the client a hop.
 """

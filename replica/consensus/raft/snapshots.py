@@ -1,9 +1,9 @@
-"""Raft handling of snapshots fetched from a peer.
+"""Raft state transfer: continues from a peer's installed snapshot, or handles a failed fetch.
 
-Raft compares logs by the term of their last entry, so a snapshot's mark records that term. It also records the current
-term of the replica that took it, which is at least the term in which that entry was committed. A replica that installs
-the snapshot adopts this term. Otherwise it could follow the leader of an earlier term, which may have different entries
-at these indexes, and help to commit them.
+Raft compares logs by the term of their last entry, so a snapshot's metadata (`Mark`) records that term. It also records
+the current term of the replica that took it, which is at least the term in which that entry was committed. A replica
+that installs the snapshot adopts this term. Otherwise it could follow the leader of an earlier term, which may have
+different entries at these indexes, and help to commit them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""SDPaxos wire messages: those of the logs, plus two about the order."""
+"""SDPaxos wire messages: those of the logs, the sequencer's votes, and notices of slots that await a value."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SDPaxos options."""
+"""SDPaxos options: those of MultiPaxos, applied to every log."""
 
 from __future__ import annotations
 

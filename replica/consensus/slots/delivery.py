@@ -3,7 +3,7 @@
 Three watermarks satisfy `floor <= delivered <= decided`. Slots up to `floor` are discarded or invalid, those up to
 `delivered` were passed to the state machine, and those up to `decided` are known to be decided. A slot is delivered
 only when it is decided *and* its local record is durable, so after a process crash the state is never ahead of the log
-(unless a snapshot was installed). Delivery is bounded per step and stops at a seal.
+(unless a snapshot was installed). Delivery is bounded per step and stops at the seal that ends an epoch.
 
 Each protocol defines its records, how slots become decided, and how records are loaded into the window.
 """

@@ -22,7 +22,7 @@ of the others. Beyond that, owners that reach a phase-2 quorum can still write, 
 
 **Flow.**
 
-1. *Claim* (phase 1, `stealer`). A replica claims a requested object that has no owner, or whose owner offers it or is
+1. *Claim* (phase 1, `stealing`). A replica claims a requested object that has no owner, or whose owner offers it or is
    suspected. It durably creates a ballot and asks all replicas to promise. It proposes nothing until it has delivered
    as far as every member of its quorum.
 2. *Replicate* (phase 2, `replication`). The owner assigns positions to commands, and all replicas persist them and
@@ -51,7 +51,7 @@ owner counts its own, and an image before it is installed. The decided position 
 the object is idle. It only saves claims after a restart, and is not needed for safety.
 
 **Reconfiguration** uses `replica.consensus.handover` to carry over the objects and their accepted values (`handover`).
-Ballots of the old epoch own nothing in the new one, so objects are claimed again on demand.
+Ownership does not carry over, so objects are claimed again on demand.
 
 **Limits.** Nothing spans two objects: no transactions, no order between keys and no global revision. Reads are commands
 in the object's log.

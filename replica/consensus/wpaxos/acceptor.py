@@ -1,7 +1,7 @@
 """The WPaxos acceptor: promises, votes and learns decisions for each object.
 
-Promises and votes are durable before the reply is sent (`state.GATED`). A promise reports the delivered position, which
-the claimant must reach before it proposes, and every value accepted beyond it. So a steal never loses a decision.
+Promises and votes are durable before the reply is sent. A promise reports the delivered position, which the claimant
+must reach before it proposes, and every value accepted beyond it. So a steal never loses a decision.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""WPaxos catch-up: compares object positions with peers and fetches images of the objects that lag.
+"""WPaxos catch-up: compares object positions with peers and fetches copies (images) of the objects that lag.
 
 A decision is announced only once. Each replica numbers the changes of its objects and sends a checksum of their
 positions in its heartbeats. A replica whose checksum differs asks which objects have changed since it last asked. An

@@ -1,4 +1,4 @@
-"""WPaxos log compaction: discards the votes and images that a local snapshot covers.
+"""WPaxos log compaction: discards the votes and object copies (images) that a local snapshot covers.
 
 Votes that were cast together share a record, which is discarded once all of them are covered. After each snapshot the
 records are scanned incrementally, so that no step takes long. The objects and positions of the records written since

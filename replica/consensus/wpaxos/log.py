@@ -1,12 +1,12 @@
 """WPaxos's per-object logs: the promise and the accepted, decided and delivered positions of each object.
 
-Memory holds an object's marks and its undelivered entries. Earlier positions are in the state machine, and a lagging
-peer receives them as an image of the object. Entries stay on disk until a local snapshot covers them (`compaction`), so
-that a replica that lost its state can deliver them again. Storage therefore grows with the number of objects, not with
-the number of writes.
+Memory holds an object's watermarks and its undelivered entries. Earlier positions are in the state machine, and a
+lagging peer receives them as an image of the object. Entries stay on disk until a local snapshot covers them
+(`compaction`), so that a replica that lost its state can deliver them again. Storage therefore grows with the number of
+objects, not with the number of writes.
 
 For each object ``delivered <= decided``, and no entry up to ``delivered`` is in memory. An entry counts as decided if
-it was accepted at the ballot of the announcement, or if a decided mark that was persisted after it covers it.
+it was accepted at the ballot of the announcement, or if a decided position that was persisted after it covers it.
 """
 
 from __future__ import annotations

@@ -141,7 +141,7 @@ def validate_policy(options: ZoneOptions) -> None:
 
 
 def validate(configuration: Configuration, options: WPaxosOptions) -> None:
-    """Raises `ConfigurationError` naming the option."""
+    """Raise `ConfigurationError`, naming the option, if the configuration is invalid."""
     for name in ("f_z", "f_n"):
         if getattr(options, name) < -1:
             raise ConfigurationError(f"protocol.options.{name}: must be 0 or more, or -1 for the default")

@@ -1,9 +1,8 @@
 """Migration policies: decide from the zones of an object's accesses when it should move.
 
 A policy sees the zone of every access, including the owner's, and names the zone that should own the object, if any.
-`Consecutive` is the study's choice (three in a row): two zones that alternate move nothing, so they do not duel.
-`Majority` evaluates one window of accesses at a time. `MovingAverage` weights recent accesses more, and requires a
-clear lead.
+`Consecutive` (by default three in a row) leaves an object in place if two zones alternate. `Majority` evaluates one
+window of accesses at a time. `MovingAverage` weights recent accesses more, and requires a clear lead.
 """
 
 from __future__ import annotations

@@ -11,8 +11,8 @@ owner) in four cases:
 
 Broken links may leave this replica unable to claim while a peer that it reaches can (the hub of a star). Commands are
 then *relayed* to that peer, which claims their objects regardless of the owner, and stuck claims and objects are
-offered to it. Without such a peer, commands that were never sent to an owner are rejected definitely, so that clients
-try another replica.
+offered to it. Without such a peer, commands that were never sent to an owner are rejected without effect, so that
+clients try another replica.
 
 A ballot is durable as the claimant's own promise before it is sent, so it is never used twice. After a phase-1 quorum
 has promised, the claimant must have *delivered* as far as each of its members before it proposes. For later positions

@@ -3,8 +3,8 @@
 Reads are always executed and are not recorded. An operation that may write is executed exactly once:
 
 1. If any of its keys has recorded the sequence number, that result is returned.
-2. If a key's acknowledged mark has passed it, it was executed or abandoned, and is not executed again.
-3. If a key does not know the session and cannot prove it new, it fails as *session unknown*, with the floor.
+2. If the client has acknowledged it to one of the keys, it was executed or abandoned, and is not executed again.
+3. If a key may have evicted the session, it fails as *session unknown*, with the key's highest evicted ID (its floor).
 4. Otherwise it is executed, and its result is recorded with every key that it may write.
 
 A malformed or unsupported operation fails the same way on every retry, so it is not recorded.

@@ -9,7 +9,7 @@ The applied positions of each object are stored in the same commit as the data, 
 
 An object that represents a key (`replica.consensus.interface.object_of`) can migrate between replicas: `export` returns
 its record with its sessions, and `install` replaces an older one. A long key's object is named by a digest, so the
-table ``names`` maps it back to the key, and its image includes the key.
+table ``names`` maps it back to the key, and its export includes the key.
 
 The state does not depend on how commands are split into calls, when `commit` is called, or how often the process
 restarts. Uncommitted commands are delivered again after a crash.
@@ -386,7 +386,7 @@ class ObjectMachine:
 
     @property
     def deferred_done(self) -> bool:
-        """Whether little enough is waiting for the next checkpoint."""
+        """Whether the unwritten changes are few enough to leave to the next commit."""
         return len(self._changed) <= PENDING_RECORDS_MAX and len(self._advanced) <= PENDING_RECORDS_MAX
 
     def run_deferred(self) -> None:

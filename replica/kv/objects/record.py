@@ -1,7 +1,7 @@
 """The per-key record: a key's item, its revision, and the session state for exactly-once writes.
 
 Without a total order there is no single place to register a session, so each key tracks the sessions that write it. For
-each it keeps the executed sequence numbers above the client's acknowledged mark, with their results. Only commands that
+each it keeps the executed sequence numbers that the client has not acknowledged, with their results. Only commands that
 may write a key touch its sessions (a key that a transaction only compares is not touched), and those have the same
 order on every replica.
 
@@ -14,9 +14,9 @@ to the evicted ID. An unknown session is then classified by its ID:
 The rejection is stable, because the floor never falls. It reports the floor, so that the client's next session gets a
 higher ID (`replica.kv.objects.session_ids`).
 
-A late duplicate is harmless. While its session is recorded, it is among the executed sequence numbers or at most the
-acknowledged mark; afterwards its ID is at most the floor. A transaction is recorded with every key that it may write,
-so any of them can identify a retry.
+A late duplicate is harmless. While its session is recorded, it is among the executed sequence numbers or already
+acknowledged; afterwards its ID is at most the floor. A transaction is recorded with every key that it may write, so any
+of them can identify a retry.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Generates unique session IDs without coordination between replicas.
 
-An ID is a Lamport clock with the replica and its incarnation in the low bits::
+An ID is a Lamport clock with the replica and its incarnation (start count) in the low bits::
 
     clock (31 bits) · replica (12) · incarnation (20)
 

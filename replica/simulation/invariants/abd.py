@@ -1,4 +1,4 @@
-"""Invariant checker for ABD registers."""
+"""Invariant checker for ABD: a timestamp identifies one record on all replicas."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Invariant checker for chain replication and CRAQ."""
+"""Invariant checker for chain replication and CRAQ: durable decisions, and the master's MultiPaxos invariants."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Invariant checker for Dynamo."""
+"""Invariant checker for Dynamo: unique timestamps, and durability of acknowledged writes."""
 
 from __future__ import annotations
 

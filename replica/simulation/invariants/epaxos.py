@@ -1,4 +1,4 @@
-"""Invariant checker for EPaxos."""
+"""Invariant checker for EPaxos: one decision per instance, and a dependency between interfering instances."""
 
 from __future__ import annotations
 

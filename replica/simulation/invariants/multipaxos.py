@@ -1,4 +1,4 @@
-"""Invariant checker for MultiPaxos and its variants."""
+"""Invariant checker for MultiPaxos and its variants: one value per ballot and slot, kept promises, durability."""
 
 from __future__ import annotations
 

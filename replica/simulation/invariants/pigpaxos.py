@@ -1,4 +1,4 @@
-"""Invariant checker for PigPaxos."""
+"""Invariant checker for PigPaxos: the MultiPaxos invariants, applied to relayed messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""End-of-run checks on the clients' history: real-time order, definite rejections and completeness.
+"""End-of-run checks on the clients' history: real-time order holds, no rejected operation was decided, all finished.
 
 The oracle has already compared every result with the decided sequence. What remains is real time: an operation that
 began after another ended must not take effect before it. Under a total order every result carries its revision, so the

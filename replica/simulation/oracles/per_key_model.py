@@ -1,7 +1,7 @@
 """Reference model of the key-value store under per-key ordering, against which the real state machine is compared.
 
-Unlike in `total_order_model`, every key has its own revision counter and its own session table. The model forgets no
-result and limits no reply.
+Unlike in `total_order_model`, every key has its own revision counter and its own session table. The model keeps every
+result and has no limit on the size of a reply.
 """
 
 from __future__ import annotations

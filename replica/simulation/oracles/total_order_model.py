@@ -1,8 +1,8 @@
 """Reference model of the key-value store under a total order, against which the real state machine is compared.
 
 It executes every decided command exactly once, in order, on dictionaries. It shares the operation and result types with
-`replica.kv`, but none of the implementation. It forgets no result and limits no reply, so workloads must stay below the
-real store's limits.
+`replica.kv`, but none of the implementation. It keeps every result and has no limit on the size of a reply, so
+workloads must stay below the real store's limits.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Peer handshakes of a simulated replica: record each peer's disk and start, then admit or reject the peer."""
+"""Peer handshakes of a simulated replica: record each peer's disk ID and process start, then admit or reject it."""
 
 from __future__ import annotations
 

@@ -344,7 +344,7 @@ class Process:
             self.world.at(at, self.enter, self.on_timer, at, deadline)
 
     def on_timer(self, at: float, deadline: float) -> None:
-        """Handle a wake-up, unless it was superseded."""
+        """Handle the timer, unless it was rescheduled."""
         if self._wake_at != at:
             return
         self._wake_at = None

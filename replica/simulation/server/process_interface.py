@@ -1,6 +1,4 @@
-"""Interface of a simulated replica process, which lets its host, its components and the operator avoid an import
-cycle.
-"""
+"""Interface of a simulated replica process, used by its host and components to avoid an import cycle."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""State transfer in the simulator: a joining replica catches up as a learner before it votes
-(`replica.driver.catch_up`).
-"""
+"""Simulated state transfer: a joining replica catches up as a learner before it votes (`replica.driver.catch_up`)."""
 
 from __future__ import annotations
 

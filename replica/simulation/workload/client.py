@@ -3,8 +3,8 @@
 It behaves like the client library. It numbers its operations within a session, keeps several batches outstanding,
 resends the same sequence numbers (to another replica if necessary) until it has their results, and acknowledges the
 results that it holds. After too long a wait it abandons the session, and every outstanding operation gets an *unknown*
-outcome. If a batch that was sent only once is rejected definitely, the client may record it as failed; it must then
-never be decided.
+outcome. If a batch that was sent only once is rejected as not executed, the client may record it as failed; the run
+fails if it is then decided.
 """
 
 from __future__ import annotations

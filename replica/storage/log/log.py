@@ -10,7 +10,7 @@ LMDB's two flushes over dozens or hundreds of commits, and a record that each of
 small enough to finish before the WAL is full, to replay quickly after a crash, and to occupy the disk for only a few
 milliseconds. Checkpoints run on their own thread in both modes of `replica.storage.log.writer`, and progress while the
 main loop has released the GIL for a flush. An idle loop triggers none: it would save nothing, and could delay the next
-commit. The only early checkpoint is for discards, when `usage` is called.
+commit. Only `usage` starts one early, to apply pending discards.
 
 **A commit bypasses the WAL**, and goes to LMDB in one transaction with the memtable, if:
 

@@ -1,4 +1,4 @@
-"""Record types of the log's ``meta`` table: identity, starts, admission, peer disks and the WAL checkpoint."""
+"""Record types of the log's ``meta`` table: identity, start count, admission to vote, peer disks and WAL checkpoint."""
 
 from __future__ import annotations
 

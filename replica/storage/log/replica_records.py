@@ -1,4 +1,4 @@
-"""In-memory view of the log's ``meta`` table: the snapshot manifest, starts, admission and peer disks."""
+"""In-memory view of the log's ``meta`` table: snapshot manifest, process starts, admission to vote and peer disks."""
 
 from __future__ import annotations
 

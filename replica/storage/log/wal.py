@@ -3,8 +3,8 @@
 An LMDB commit needs two flushes: its data pages, then its meta page. A log commit is instead appended here, with one
 write and one flush. A background *checkpoint* moves many commits into LMDB, after which their space is reused. The log
 is thus LMDB's contents followed by the WAL entries after the checkpoint, in one order over all records: the protocol's,
-manifests, incarnations and admissions. LMDB always holds a prefix of whole commits, so it never has a manifest without
-the records that it depends on, or the reverse.
+snapshot manifests and the replica's own. LMDB always holds a prefix of whole commits, so it never has a manifest
+without the records that it depends on, or the reverse.
 
 An *entry* holds one commit. It starts on a block boundary and fills whole blocks, so writing it touches no other
 entry's blocks. Integers are big endian:

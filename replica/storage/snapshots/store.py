@@ -1,7 +1,7 @@
-"""The snapshot store: writes, publishes and garbage-collects a data directory's snapshots and layers.
+"""The snapshot store: writes, publishes and garbage-collects a data directory's snapshots and layer files.
 
-A snapshot holds the whole state at one frontier (`replica.storage.snapshots.format`). It is written to ``staging/``,
-synced and renamed. It becomes current only when a manifest that names it is committed to the log.
+A snapshot holds the whole state at one applied position (`replica.storage.snapshots.format`). It is written to
+``staging/``, synced and renamed. It becomes current only when a manifest that names it is committed to the log.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Background scrubbing: finds silent corruption of the state while the replica runs.
 
-`Scrub` reads the whole state on a worker thread. It verifies each layer's file checksum, and for the generations above
-them each record's checksum, the key order, the record count, and that lookups find every key. `TruncationDetector` only
-checks file sizes, which is cheap: reading past the end of a truncated, memory-mapped file kills the process with
-SIGBUS.
+`Scrub` reads the whole state on a worker thread. It verifies each layer's file checksum, and for the newer LMDB
+environments (generations) each record's checksum, the key order, the record count, and that lookups find every key.
+`TruncationDetector` only checks file sizes, which is cheap: reading past the end of a truncated, memory-mapped file
+kills the process with SIGBUS.
 """
 
 from __future__ import annotations
