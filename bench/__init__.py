@@ -2,8 +2,7 @@
 
 It may import `replica` and `deploy`; neither imports it. Its additional dependencies are in the `bench` extra.
 
-Programs in `load/`, `micro/` and `runs/` run without their subpackage name: ``python -m bench.micro_log`` runs
-``micro/micro_log.py``.
+Programs in `load/`, `micro/` and `runs/` also run without the subpackage name, as in ``python -m bench.micro_log``.
 """
 
 __path__ += [f"{__path__[0]}/{package}" for package in ("load", "micro", "runs")]

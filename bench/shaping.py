@@ -1,16 +1,16 @@
 """Client-side WAN emulation: a client transport that adds the delays of a topology.
 
-A port for ``shaped://ADDRESS=REGION,ADDRESS=REGION?region=HERE&topology=NAME`` connects over gRPC as if the client were
-in region HERE. Frames pass through a delay line in each direction, with the model that also shapes links between
-replicas: delay, jitter and a rate limit, without reordering. The client library is unaware of it, and no proxy process
-distorts the measurement.
+The transport (`ShapedPort`) for ``shaped://ADDRESS=REGION,ADDRESS=REGION?region=HERE&topology=NAME`` connects over gRPC
+as if the client were in region HERE. Frames pass through a delay line in each direction, with the model that also
+shapes links between replicas: delay, jitter and a rate limit, without reordering. The client library is unaware of it,
+and no proxy process distorts the measurement.
 
 - Opening a stream costs one round trip before the first frame, as in TCP.
 - A stream loses nothing. A lost segment is retransmitted, which delays it and all later frames by a round trip
   (`StreamShaper`).
 - Delays use kernel timers (`replica.transport.timers`), accurate to tens of microseconds rather than to the event
   loop's millisecond.
-- A replica's region comes from the URL, or from the welcome frame for replicas that join later. The default is the
+- A replica's region comes from the URL, or from the handshake reply for replicas that join later. The default is the
   client's region.
 - ``ADDRESS=REGION@OTHER`` is a replica that advertises ADDRESS but is reached at OTHER, for clients inside the
   replicas' network.
@@ -65,7 +65,7 @@ def shaped_url(
 
 
 def shaped_port(url: str, options: PortOptions) -> ShapedPort:
-    """Open the port for a URL from `shaped_url`. Raises `InvalidArgument`."""
+    """Open the client transport for a URL from `shaped_url`. Raises `InvalidArgument`."""
     places, _, query = url.removeprefix(f"{SCHEME}:").removeprefix("//").partition("?")
     fields = {name: values[-1] for name, values in parse_qs(query, keep_blank_values=True).items()}
     try:
@@ -127,7 +127,7 @@ class StreamShaper(Shaper):
 
 
 class ShapedPort:
-    """Wraps a port with the delays seen from one region of a topology."""
+    """Wraps a client transport with the delays seen from one region of a topology."""
 
     def __init__(
         self,
@@ -175,7 +175,7 @@ class ShapedPort:
         return reply
 
     async def close(self) -> None:
-        """Close the wrapped port and the timers."""
+        """Close the wrapped transport and the timers."""
         await self._port.close()
         if self._timers is not None:
             self._timers.close()
@@ -198,7 +198,7 @@ class ShapedPort:
 
 
 class _WelcomeTap:
-    """Wraps a stream and passes its welcome frame to a callback."""
+    """Wraps a stream and passes its handshake reply (`Welcome`) to a callback."""
 
     def __init__(self, stream: ClientStream, learn: Callable[[ServerFrame], None]) -> None:
         self.send = stream.send

@@ -1,7 +1,7 @@
 """Tools to deploy and operate a cluster: locally, in containers, under systemd or on Kubernetes.
 
-A `Cluster` is a directory that describes a set of replicas. A *driver* (`deploy.drivers`) starts, stops and pauses them
-in one kind of environment. This package may import `replica`, but never `bench`.
+A `Cluster` is a directory that describes a set of replicas. A *deployment driver* (`deploy.drivers`) starts, stops and
+pauses them in one kind of environment. This package may import `replica`, but never `bench`.
 """
 
 from deploy.cluster import Cluster, ClusterError

@@ -1,4 +1,4 @@
-"""The ``synod cluster`` commands, which manage a local cluster.
+"""The ``synod cluster`` commands, which start, stop, inspect, partition and recover a local cluster.
 
 Exit status: 0 success; 1 failure, with a one-line reason; 2 usage error; 3 (``status``) not all replicas are ready.
 """

@@ -1,4 +1,4 @@
-"""The cluster directory: initial placement of replicas, the saved layout, certificates and replica configurations."""
+"""A local cluster's directory: ``cluster.json``, certificates, replica configurations and initial replica placement."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Schema and atomic storage of ``cluster.json``, the description of a local cluster.
+"""Schema and atomic storage of ``cluster.json``, the description (*layout*) of a local cluster.
 
 The file records the requested settings and where each replica runs. It is not authoritative for replica state: the
 replicas decide the membership, and `Cluster` updates the file to match.

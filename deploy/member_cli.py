@@ -1,4 +1,4 @@
-"""The ``synod member``, ``leader``, ``drain`` and ``defrag`` commands.
+"""Commands that administer a running cluster: ``synod member``, ``leader``, ``drain`` and ``defrag``.
 
 With ``--folder`` they act on a local cluster, and also start and stop its replicas. With ``--endpoints`` they act on
 any cluster, and the operator starts and stops the replicas.

@@ -12,8 +12,8 @@ The htb classes are unlimited; netem enforces the rate, and queues like a real l
 without one netem reorders packets under jitter, and a topology's links are FIFO. Loss applies to packets, which TCP
 retransmits; transport shaping drops whole messages instead.
 
-The functions are pure; the driver runs the scripts (`deploy.drivers`). Partitions use blackhole routes, which need
-neither netem nor a firewall.
+The functions are pure; the deployment driver runs the scripts (`deploy.drivers`). Partitions use blackhole routes,
+which need neither netem nor a firewall.
 """
 
 from __future__ import annotations

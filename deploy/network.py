@@ -1,4 +1,4 @@
-"""Applies topologies, client hosts and network partitions to a running local cluster."""
+"""Applies topologies and network partitions to a running local cluster, and creates hosts for each region's clients."""
 
 from __future__ import annotations
 

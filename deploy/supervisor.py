@@ -1,4 +1,4 @@
-"""Starts, stops and monitors the replicas of a local cluster through its driver."""
+"""Starts, stops and monitors the replicas of a local cluster through its deployment driver."""
 
 from __future__ import annotations
 

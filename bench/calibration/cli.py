@@ -1,4 +1,4 @@
-"""The commands ``synod model calibrate`` and ``synod bench calibrate``."""
+"""The commands ``synod model calibrate`` and ``synod bench calibrate``, which measure this machine's cost constants."""
 
 from __future__ import annotations
 

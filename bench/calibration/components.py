@@ -2,20 +2,20 @@
 
 Every constant of `Calibration` comes from a component that runs in isolation:
 
-- *hop, frame, byte*: two real transports in two processes. Round trips of one frame (`bench.micro_transport`), and
-  one-way frames with sender and receiver timed separately (t_out and t_in).
+- *hop, frame, byte*: two real transports in two processes. Round trips of one frame (`bench.micro.micro_transport`),
+  and one-way frames with sender and receiver timed separately (t_out and t_in).
 - *rounds, synced_rounds*: a transport sends a frame to two or four peers on this machine and awaits the replies; the
-  same with every process syncing a log first (`bench.micro_round`); and a log alone.
+  same with every process syncing a log first (`bench.micro.micro_round`); and a log alone.
 - *client, served, synced*: latency and CPU time of one client and a single replica (protocol ``null``), with and
   without fsync, with single operations, with large batches and with batching off.
-- *state machine*: applying batches to LMDB, including state commits (`bench.micro_kv`).
-- *log*: unsynced log commits of few and of many operations (`bench.micro_log`).
+- *state machine*: applying batches to LMDB, including state commits (`bench.micro.micro_kv`).
+- *log*: unsynced log commits of few and of many operations (`bench.micro.micro_log`).
 - *steps*: a protocol step with cold caches, and each further command and operation in it (`protocol_steps`).
 - *loop*: the rest of a single replica's CPU time per iteration, after frames, commit and protocol steps.
 - *busy*: CPU time of a client and a single replica, with enough such pairs running to oversubscribe the cores.
 
-Per-operation, per-command and per-batch costs are separated by least squares over several batch sizes. The runs that
-validate the model contribute nothing: none of them has a single replica.
+Per-operation, per-command and per-batch costs are separated by least squares over several batch sizes. Nothing comes
+from the runs that validate the model, which all have several replicas.
 
 Everything is measured in several *passes*. A constant is the median of its passes, stored with its spread (the range
 divided by the median). Background load, which inflates every constant, is measured too.

@@ -8,7 +8,7 @@ does not count network or disk time twice. A command holds ``batch`` operations 
 With ``cold``, a replica sleeps and evicts the CPU caches before each step, as happens on shared cores when every step
 follows a frame or an fsync. That costs two to three times as much as a step in a busy loop.
 
-It works for any protocol, supplying footprints and registers according to its declared capabilities.
+It works for any protocol: commands get footprints or register operations if its capabilities require them.
 """
 
 from __future__ import annotations

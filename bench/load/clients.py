@@ -1,4 +1,4 @@
-"""Client adapters that give the load generator one interface to Synod, etcd and the bare pipeline.
+"""Client adapters that give the load generator one interface to Synod, etcd and the baseline in `pipeline`.
 
 `Client.issue` sends an operation of `replica.kv.operations` and returns a future of the raw RPC response.
 `Client.result` decodes a response later, and only for recorded operations.

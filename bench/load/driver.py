@@ -1,4 +1,4 @@
-"""Load driver of one generator process: closed loop, open loop, and key preloading.
+"""The load driver, which issues one generator process's operations: closed loop, open loop, and key preloading.
 
 *Closed loop*: a fixed number of operations is outstanding, and the system determines the throughput. A stalled system
 receives no new requests (coordinated omission), so these latencies say little about what independent clients would see.
@@ -8,7 +8,7 @@ for Poisson arrivals, and deterministic for a seed. Latency counts from the inte
 system and of the generator. At ``in_flight_max`` outstanding operations the loop waits, while the intended times keep
 advancing.
 
-Both take their operations in order from an `OperationStream`, and both run uncounted during warm-up and cool-down.
+Both take their operations in order from an `OperationStream`, and neither counts warm-up and cool-down.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ when it is full. `to_history` cuts all recordings at the earliest stop: later in
 still in flight get an unknown outcome. The history stays sound, because it contains everything that a kept response may
 have observed.
 
-A scan is clipped to the key group of its first key. A range that was answered completely over an interval was also
-answered completely over any part of it, and clipping keeps a scan from connecting more keys than a transaction does.
+A scan is clipped to the key group (`bench.workloads.config`) of its first key, so that groups can be checked
+independently. This is sound: a complete result for a range is also complete for any part of it.
 
 Long values are recorded as fingerprints; no two writes have the same value.
 """

@@ -7,9 +7,9 @@ the client's total. Otherwise it adds 1 to a duplicate counter. After any sequen
 - ``acknowledged <= total <= acknowledged + unknown``, where *unknown* counts operations with an unknown outcome;
 - the total equals the number of markers, and the duplicate counter is 0.
 
-``python -m bench.increments --endpoints HOST:PORT,… --client NAME`` runs until standard input closes or the operation
-limit is reached. It prints a JSON line immediately for each acknowledged operation, and a final line with all outcomes.
-This record is kept outside the cluster, so it survives any replica failure.
+``python -m bench.load.increments --endpoints HOST:PORT,… --client NAME`` runs until standard input closes or the
+operation limit is reached. It prints a JSON line immediately for each acknowledged operation, and a final line with all
+outcomes. This record is kept outside the cluster, so it survives any replica failure.
 """
 
 from __future__ import annotations

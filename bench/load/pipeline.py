@@ -1,12 +1,12 @@
-"""A bare replication pipeline, used as the throughput upper bound for the full system.
+"""The *bare pipeline*: a minimal replicated store, used as the throughput upper bound for the full system.
 
 Three processes and a client do only the work that any replicated, durable store of this design needs: gRPC streams
 (`replica.rpc`) with protobuf frames, adaptive batching, one append and one fsync per iteration on each replica, a
 quorum of two, an unsynced LMDB state, and a future per operation in the client. It has no sessions, revisions,
 elections, retries, recovery or validation, and is useful only as a baseline.
 
-``python -m bench.pipeline --in-flight 512 --seconds 5`` prints puts per second and latencies in milliseconds as one
-line of JSON. Frames reuse the ``synod/v1`` messages, so encoding costs the same as in the real system.
+``python -m bench.load.pipeline --in-flight 512 --seconds 5`` prints puts per second and latencies in milliseconds as
+one line of JSON. Frames reuse the ``synod/v1`` messages, so encoding costs the same as in the real system.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 ``python -m bench.load.stub_server session`` (or ``etcd``) prints its port and serves until standard input closes. It
 stores nothing, so its replies do not form a valid history: every put succeeds at revision 1, and no key is ever found.
 The generator's throughput against it is its *ceiling*. A result within `bench.results.CEILING_FACTOR` of the ceiling is
-client-bound.
+*client-bound*: it may measure the generator rather than the system.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Microbenchmark of the linearizability checker, by model and method.
 
-``python -m bench.micro_checker [--operations 100000] [--json]`` generates linearizable histories from a seed, and
+``python -m bench.micro.micro_checker [--operations 100000] [--json]`` generates linearizable histories from a seed, and
 reports the CPU time to write, read and check each. It needs one core and no cluster.
 
 The simulated clients run a closed loop over Zipfian keys. Every operation takes effect at one instant between its

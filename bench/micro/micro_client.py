@@ -1,8 +1,8 @@
 """Microbenchmark of the client library: CPU microseconds per put against an in-process stub.
 
-``python -m bench.micro_client`` runs concurrent tasks that each put values in a loop. The stub replies with precomputed
-results, and its own time is subtracted. What remains is the client's work: the operation, future, frame, wake-up and
-result. The cost of the bare tasks, which no client can avoid, is shown too.
+``python -m bench.micro.micro_client`` runs concurrent tasks that each put values in a loop. The stub replies with
+precomputed results, and its own time is subtracted. What remains is the client's work: the operation, future, frame,
+wake-up and result. The cost of the bare tasks, which no client can avoid, is shown too.
 
 Absolute numbers vary between machines; compare within one run.
 """
@@ -83,7 +83,7 @@ class StubStream:
 
 
 class StubPort:
-    """A port to a single stub replica."""
+    """A client transport (`Port`) that connects to a single stub replica."""
 
     endpoints: Sequence[str] = ("instant",)
 

@@ -1,6 +1,6 @@
 """Benchmark of reading a versioned dataset: a 1 GB table from a local web server.
 
-``python -m bench.micro_data [--megabytes 1000] [--format csv|parquet] [--no-ranges] [--folder DIR]``
+``python -m bench.micro.micro_data [--megabytes 1000] [--format csv|parquet] [--no-ranges] [--folder DIR]``
 
 In each row a new process reads the table into a DataFrame: with plain `requests` and `pandas`, by version with a cold
 cache, with a warm cache, two at once, and after a reader was killed. The server counts the bytes that it sends. The

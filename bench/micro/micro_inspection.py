@@ -1,6 +1,6 @@
 """Benchmark of neural network inspection against a scikit-learn baseline: CPU seconds and score agreement.
 
-``python -m bench.micro_inspection [--ways inspect,plain,…] [--records 30000] [--units 512] [--hypotheses 100]``
+``python -m bench.micro.micro_inspection [--ways inspect,plain,…] [--records 30000] [--units 512] [--hypotheses 100]``
 
 A character-level network learns SQL from a grammar (`replica.datasets.inspection.examples`), and a hundred hypotheses
 are tested against all its units. The baseline, ``plain``, extracts all activations and then fits one logistic

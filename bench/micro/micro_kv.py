@@ -1,6 +1,6 @@
 """Microbenchmark of the key-value state machine: CPU µs per operation, by step, batch size and store.
 
-``python -m bench.micro_kv [--puts 40000] [--rounds 3] [--keys 1000] [--value-bytes 128] [--folder DIR] [--json]``
+``python -m bench.micro.micro_kv [--puts 40000] [--rounds 3] [--keys 1000] [--value-bytes 128] [--folder DIR] [--json]``
 
 The steps follow a put: the client encodes the batch, the leader validates it, every replica applies it (decoding,
 session, history, and a state commit every ``COMMIT_PUTS``), and the serving replica encodes the results. The ``null``

@@ -1,6 +1,6 @@
 """Microbenchmark of log commits: latency, CPU time and throughput by record count, size and durability.
 
-``python -m bench.micro_log [--folder DIR] [--seconds 0.5] [--json]`` times `LogEnvironment.commit` on one thread,
+``python -m bench.micro.micro_log [--folder DIR] [--seconds 0.5] [--json]`` times `LogEnvironment.commit` on one thread,
 appending as a protocol does and discarding old records so that the file stays small. Each combination is measured
 through the write-ahead log (``tail``: one fsync per commit, including checkpoints) and directly in LMDB (``tables``:
 two fsyncs). Disk speed varies over time, so the combinations are interleaved; compare within one run.

@@ -1,12 +1,12 @@
 """Microbenchmark of a replication round with real transports and synced logs, but no protocol.
 
-In ``python -m bench.micro_round``, a leader process sends a frame to two or four peers and syncs it to its own log.
-Each peer syncs it and replies. It reports the time until the first, second, ... reply, the CPU time on both sides, and
-the time of a commit without peers. All processes share this machine's cores and disk, so wake-ups are a large part of
-the cost.
+In ``python -m bench.micro.micro_round``, a leader process sends a frame to two or four peers and syncs it to its own
+log. Each peer syncs it and replies. It reports the time until the first, second, ... reply, the CPU time on both sides,
+and the time of a commit without peers. All processes share this machine's cores and disk, so wake-ups are a large part
+of the cost.
 
-Rounds are `PAUSE_S` apart, about a client's turnaround time. `bench.micro_transport` measures the same round without
-pauses or disks. Times are means in µs.
+Rounds are `PAUSE_S` apart, about a client's turnaround time. `bench.micro.micro_transport` measures the same round
+without pauses or disks. Times are means in µs.
 """
 
 from __future__ import annotations

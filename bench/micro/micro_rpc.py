@@ -1,7 +1,7 @@
 """Microbenchmark of Synod's gRPC implementation against plain sockets and grpc.aio.
 
-``python -m bench.micro_rpc [--message-bytes 128] [--in-flight 1 64] [--seconds 0.5] [--repetitions 5] [--json]`` sends
-messages to an echo process on loopback, interleaving these methods:
+``python -m bench.micro.micro_rpc [--message-bytes 128] [--in-flight 1 64] [--seconds 0.5] [--repetitions 5] [--json]``
+sends messages to an echo process on loopback, interleaving these methods:
 
 - ``socket``: frames with a 4-byte length prefix on asyncio protocols; the lower bound;
 - ``stream``: messages on one open call of `replica.rpc`;

@@ -1,6 +1,6 @@
 """Benchmark of TLS overhead: put throughput and latency with mutual TLS relative to plain text.
 
-``python -m bench.micro_tls [--in-flight 64] [--seconds 4] [--repetitions 3] [--json]`` starts two three-replica
+``python -m bench.micro.micro_tls [--in-flight 64] [--seconds 4] [--repetitions 3] [--json]`` starts two three-replica
 clusters, one with mutual TLS for replicas and clients, and interleaves the load so that noise affects both equally.
 Ratios are of medians. ``--tokens`` adds a third condition: TLS with a prefix-scoped token.
 """

@@ -10,7 +10,7 @@ one line of JSON:
 - ``blocked``: the sender blocks its event loop after sending, as an inline fsync does. Time until the message arrives,
   with and without a ``flush`` first.
 
-``python -m bench.micro_transport`` takes about ten seconds. Times vary between runs; compare within one.
+``python -m bench.micro.micro_transport`` takes about ten seconds. Times vary between runs; compare within one.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Benchmark of the overhead that watches and leases impose on writers.
 
-``python -m bench.micro_watch [--in-flight 64] [--watchers 1000] [--streams 10] [--leases 10000] [--seconds 4]
+``python -m bench.micro.micro_watch [--in-flight 64] [--watchers 1000] [--streams 10] [--leases 10000] [--seconds 4]
 [--repetitions 3] [--json]`` starts three replicas and interleaves three conditions: no background load; watches on the
 written prefix, in a process that discards the events; and leases that another process renews three times per ``--ttl``.
 It also reports the watch events delivered (revisions times watches) and the renewals acknowledged.

@@ -1,8 +1,8 @@
 """A/B benchmark of two source trees: CPU time per put, compared in paired runs.
 
-``python -m bench.pairs ../other --keys 1000000`` starts one preloaded cluster from each tree, and a client writes to
-them alternately. CPU time is less sensitive to background load than elapsed time, and pairing cancels most of the rest,
-so the result is the median ratio within pairs. Each cluster is created and run entirely by its own tree's code.
+``python -m bench.micro.pairs ../other --keys 1000000`` starts one preloaded cluster from each tree, and a client writes
+to them alternately. CPU time is less sensitive to background load than elapsed time, and pairing cancels most of the
+rest, so the result is the median ratio within pairs. Each cluster is created and run entirely by its own tree's code.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Benchmark of operations on a large store: restart, member replacement, backup and disk usage.
 
-``python -m bench.scale --keys 1000000`` loads three replicas from one client, and then measures:
+``python -m bench.micro.scale --keys 1000000`` loads three replicas from one client, and then measures:
 
 - *restart*: from starting a replica after ``kill -9`` until it serves;
 - *replace*: the duration of ``synod member replace``;

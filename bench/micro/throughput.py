@@ -1,7 +1,7 @@
 """Benchmark of put throughput on a three-replica cluster, relative to the bare pipeline (`bench.load.pipeline`).
 
-``python -m bench.throughput --in-flight 1 64 512 --repetitions 3`` interleaves the two, so that noise affects both
-equally, and prints the medians and their ratio. The load is one closed-loop client process with synced writes.
+``python -m bench.micro.throughput --in-flight 1 64 512 --repetitions 3`` interleaves the two, so that noise affects
+both equally, and prints the medians and their ratio. The load is one closed-loop client process with synced writes.
 ``--cpu`` adds each process's user and system CPU µs per put, and its voluntary context switches ("sleeps"). Both are
 less sensitive to background load than elapsed time.
 """

@@ -1,4 +1,4 @@
-"""The commands `synod model …` and `synod advise`."""
+"""The commands `synod model …`, which run the analytic model, and `synod advise`, which recommends a protocol."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Closed-form load, capacity and latency formulas from section 6 of the SIGMOD 2019 study (its "distilled" formulas).
 
 The parameters are N replicas, L leaders, quorum size Q (including the leader), conflict probability c, and locality l
-(the fraction of requests led in the client's region). Sending is thrifty: a leader contacts only Q−1 peers. Load is
+(the fraction of requests led in the client's region). A leader contacts only Q−1 peers ("thrifty" sending). Load is
 messages per request at the busiest replica, and capacity is its inverse.
 """
 
@@ -63,7 +63,7 @@ def latency_ms(strategy: Strategy, *, to_leader_ms: float, quorum_ms: float) -> 
 
 
 def leader_messages(replicas: int) -> int:
-    """Messages that the leader handles in a round without thrift: N + 2."""
+    """Return the messages that the leader handles in a round if it contacts all peers: N + 2."""
     return replicas + 2
 
 

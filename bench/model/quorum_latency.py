@@ -58,7 +58,7 @@ def lan_ms_drawn(
     draws: int = 100_000,
     seed: int = 1,
 ) -> tuple[float, float]:
-    """The same by Monte Carlo, as the study did: the mean and its standard error, in ms."""
+    """Estimate `lan_ms` by Monte Carlo, as the study did. Return the mean and its standard error, in ms."""
     peers, awaited = _awaited(replicas, quorum)
     if awaited == 0:
         return 0.0, 0.0
@@ -78,7 +78,7 @@ def wan_ms(round_trips_ms: Sequence[float], quorum: int) -> float:
 def wan_ms_drawn(
     round_trips_ms: Sequence[float], quorum: int, *, jitter_ms: float, draws: int = 20_000, seed: int = 1
 ) -> float:
-    """The mean of the same where each one-way delay varies normally with standard deviation ``jitter_ms``.
+    """Estimate the mean of `wan_ms` for normal one-way delays with standard deviation ``jitter_ms``.
 
     A round trip is two delays, so its deviation is √2 times theirs; no delay is below 0.
     """

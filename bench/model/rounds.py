@@ -57,7 +57,7 @@ class Round(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def fast_quorum(replicas: int) -> int:
-    """EPaxos: n − e with the largest e that n ≥ max(2e+f−1, 2f+1) allows for the largest f, the leader included."""
+    """Return EPaxos's fast quorum size, with the leader: n − e, maximizing f and then e in n ≥ max(2e+f−1, 2f+1)."""
     f = (replicas - 1) // 2
     e = (replicas + 1 - f) // 2
     return max(replicas - e, replicas // 2 + 1)

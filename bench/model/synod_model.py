@@ -1,6 +1,6 @@
 """Analytic performance model of Synod, with batching, fsync and processes that share one machine's cores.
 
-The study's model omits batching, which dominates Synod's performance. Queued operations share a frame, a protocol step
+The SIGMOD 2019 study's model omits batching, which dominates here. Queued operations share a frame, a protocol step
 and an fsync, so each has its own cost (``per operation``) plus a share of its batch's (``per frame``, ``per command``).
 For a client's batch of b operations:
 

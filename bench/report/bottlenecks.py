@@ -1,4 +1,4 @@
-"""Writes the report's bottleneck analysis from stage latencies, CPU usage and generator ceilings.
+"""Writes the report's bottleneck analysis from stage latencies, CPU usage and the load generator's limits.
 
 Every statement quotes the measurements that support it. If no stage dominates, it says so.
 """

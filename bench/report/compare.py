@@ -2,7 +2,7 @@
 
 Points are matched by experiment and axis value. No ratio is computed if two runs differ in guarantees (durability, read
 consistency, supported operations), in load (workload, loop type) or in environment (replicas, network, simulation);
-`incomparable` names the difference. Nor is one computed for a client-bound point or after a consistency violation.
+`incomparable` names the difference. Nor is one computed if the generator was the bottleneck or consistency failed.
 
 Within one results directory the repetitions are interleaved, so ratios are paired. Across directories they are
 unpaired, and use Welch's interval on the logarithms with Welch–Satterthwaite degrees of freedom.

@@ -1,4 +1,4 @@
-"""Selects the plots that suit an experiment's axis, faults and regions."""
+"""Selects the plots that suit an experiment's swept parameter (its axis), faults and regions."""
 
 from __future__ import annotations
 

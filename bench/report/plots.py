@@ -1,7 +1,7 @@
 """The report's main plots: latency-throughput curves, line and bar charts, and latency CDFs.
 
-Predictions are dashed, in the colour of their target. Simulated points are hollow, client-bound points have a cross,
-and unverified points have a ring.
+Predictions are dashed, in the colour of their target. Simulated points are hollow, client-bound points (limited by the
+load generator) have a cross, and unverified points have a ring.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 The columns are:
 
 - Configuration: ``folder``, ``run``, ``experiment``, ``target`` (the label), ``system``, ``protocol``, ``options``,
-  ``replicas``, ``durability``, ``consistency``, ``topology``, ``driver``, ``simulated``, ``repetition``, ``seed``,
-  ``started``, ``axis``, ``value``, and ``set.NAME`` for each point parameter.
+  ``replicas``, ``durability``, ``consistency``, ``topology``, ``driver`` (the deployment driver), ``simulated``,
+  ``repetition``, ``seed``, ``started``, ``axis``, ``value``, and ``set.NAME`` for each point parameter.
 - Row key: ``region`` (of the clients; empty without a topology) and ``kind`` (``read``, ``write`` …).
 - Metrics: ``operations``, ``throughput`` per second, ``mean_ms``, ``p50_ms`` to ``p9999_ms``, ``max_ms``, and
   ``latency_from`` (``intended`` for open loops, else ``sent``). Operations may be summed over rows; percentiles may

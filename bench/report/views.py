@@ -1,7 +1,7 @@
 """Aggregates benchmark runs into the points and experiments that tables and plots display.
 
-A *point* holds the repetitions of one target at one axis value. Its metrics are means over the repetitions with
-confidence intervals, and its verdict is the worst of its runs'.
+A *point* holds the repetitions of one target at one value of the swept parameter (the *axis*). Its metrics are their
+means with confidence intervals, and its verdict is their worst.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""JSON schemas of benchmark results: the manifest and the per-run records."""
+"""JSON schemas of benchmark results: the results directory's `Manifest`, and a `RunResult` for each run."""
 
 from __future__ import annotations
 

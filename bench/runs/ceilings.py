@@ -1,4 +1,4 @@
-"""Throughput upper bounds for a run: the load generator's ceiling and the unreplicated ``null`` baseline."""
+"""Throughput upper bounds for a run: the load generator's maximum (*ceiling*) and the unreplicated baseline."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
 """Sets up a run's emulated network, and verifies its round-trip times against the topology.
 
-Loopback, scheduling and machine load add to every round trip, and a shaper may be wrong. So before each run the round
-trips are measured over the links that the run will use:
+Loopback, scheduling and machine load add to every round trip, and the emulation may be wrong. So before each run the
+round trips are measured over the links that the run will use:
 
 - *replica to replica*: by the replicas, with probes that share the queues of protocol messages;
 - *client to replica*: from each region on a separate stream, with stale reads of a missing key, which cost one round
-  trip and one main loop iteration. Clients inside the replicas' network run ``python -m bench.networks URL ENDPOINT…``
-  there.
+  trip and one main loop iteration. Clients inside the replicas' network run
+  ``python -m bench.runs.networks URL ENDPOINT…`` there.
 
 A link's round trip is the median of `SAMPLES`. A link that is out of tolerance is measured again alone, and that result
 counts. If it deviates by more than both `TOLERANCE` and `TOLERANCE_MS`, the run is flagged.

@@ -1,6 +1,6 @@
 """Expands a suite into an ordered list of runs, and validates them before anything starts.
 
-A *plan* describes one run: one repetition of one target at one point. Planning resolves the swept parameter, skips
+A *plan* describes one run: one repetition of one target at one *point*, a value of the swept parameter. Planning skips
 (with a recorded reason) the targets that do not support an experiment, and rejects invalid settings with a `SuiteError`
 that names the field. Plans of the same experiment, point and repetition share a seed, so all targets receive the same
 operations.

@@ -1,8 +1,8 @@
 """Runs a benchmark suite: manages deployments, executes the runs in order, and writes their results.
 
 Each run deploys its target (or reuses the previous deployment), sets up the network, applies load and faults, and then
-checks the history and the replicas' digests. An error becomes part of the run's result, with the last lines of the
-replica logs. A run's file is written when it ends, so `run_suite` on the same directory resumes an interrupted suite.
+checks the history and the replicas' state digests. An error becomes part of the run's result, with the last lines of
+the replica logs. A run's file is written when it ends, so `run_suite` on the same directory resumes a suite.
 
 Every process that was started is stopped on completion, on error and on cancellation (which includes Ctrl-C).
 """

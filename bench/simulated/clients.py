@@ -1,8 +1,8 @@
 """Simulated client sessions and load generators for benchmarks in virtual time.
 
 As in the client library, operations that accumulate while the client's CPU is busy leave in one frame: writes as
-batches of consecutive sequence numbers, along with the reads. A definitely rejected operation is retried at the hinted
-replica. An operation with an unknown outcome is counted as such, because a simulated run never resolves it.
+batches of consecutive sequence numbers, along with the reads. A definitely rejected operation is retried at the leader
+that the rejection names. An unknown outcome is counted as such; a simulated run never resolves it.
 """
 
 from __future__ import annotations

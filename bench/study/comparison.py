@@ -1,8 +1,9 @@
 """Compares reproduced results with the study's published values, and attributes differences to ablations.
 
-A *row* is one published (or model) value with our results under each setting. Values agree within `TOLERANCE`, or
-within `SLACK_MS` for WAN latencies, which is the resolution of the published figures. Throughputs come from different
-machines, so they are compared as multiples of a reference series; the reference itself is compared directly.
+A *row* is one published (or model) value with our results under each *setting* (ablation). Values agree within
+`TOLERANCE`, or within `SLACK_MS` for WAN latencies, the published figures' resolution. Throughputs come
+from different machines, so they are compared as multiples of a reference series; the reference itself is compared
+directly.
 
 A difference is attributed to the setting under which most rows agree, or under which they get clearly closer.
 """

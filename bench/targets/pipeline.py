@@ -1,6 +1,6 @@
 """Benchmark target for the bare replication pipeline (`bench.load.pipeline`), the upper bound of the design.
 
-It supports only puts and replies with a batch number, so it cannot be read or checked.
+It supports only puts and replies with a batch number, so its runs cannot be checked for consistency.
 """
 
 from __future__ import annotations

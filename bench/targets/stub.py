@@ -1,4 +1,4 @@
-"""Benchmark target for the stub server, which replies immediately and so measures the load generator's ceiling."""
+"""Benchmark target for the stub server, which replies at once and so measures the generator's maximum throughput."""
 
 from __future__ import annotations
 

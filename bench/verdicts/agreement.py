@@ -1,8 +1,7 @@
 """Checks that all replicas have the same state after a run, and describes any divergence.
 
-Replicas are compared by state digests at the same frontier. That does not work for register protocols, where a replica
-may legitimately hold old values. There the keys are read through each replica with quorum reads, and the results must
-match.
+Replicas are compared by state digests at the same applied position. That does not work for register protocols such as
+ABD, where a replica may legitimately hold old values. There, quorum reads through each replica must match.
 
 Digests only show *that* states differ. The differing keys are found by reading each replica's local state.
 """

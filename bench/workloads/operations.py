@@ -4,9 +4,8 @@ Runs with the same seed issue the same operations, whatever the system and its s
 than with time. numpy draws a block of random numbers at a time (`distributions`), and operations are built from them on
 demand, in any order.
 
-Dependencies on earlier operations are computable. Inserts occur at regular positions in a client's sequence, so their
-count before n is known and ``latest`` can choose among them. The same holds for the runs that a metadata client
-creates.
+Dependencies on earlier operations are computable. Inserts occur at regular positions among a client's operations, so
+their count before n is known and ``latest`` can choose among them. The same holds for a metadata client's created runs.
 
 Every written value starts with 16 bytes that identify the client, n and the value's index in the operation. So all
 writes are distinct, and a read identifies its writer.

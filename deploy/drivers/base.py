@@ -1,4 +1,4 @@
-"""The `Driver` base class for deployment drivers, and allocation of free ports."""
+"""The `Driver` base class for deployment drivers, and allocation of free TCP ports."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ which can be memory-mapped on every system.
 - Replicas use fixed IP addresses. Names would need resolving again after each restart, which gRPC is slow to do.
 - Clients connect through published ports on 127.0.0.1.
 - Replicas are unprivileged. Their networks are configured by short-lived containers that share them.
-- A client host is a sleeping container of the same image, in which clients are started with ``docker exec``.
+- A region's clients run in a *client host*, an idle container of the same image, through ``docker exec``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Constructs the components that read and write one metadata store."""
+"""`Backend`: wires together the components of one metadata store, for the API, live runs, bulk loads and imports."""
 
 from __future__ import annotations
 

@@ -2,8 +2,8 @@
 
 It reads the whole store at one revision and reports every broken invariant: one-sided or dangling edges; missing, stale
 or duplicate names, external ids and index entries; duplicate ids; gaps in version numbers; dangling aliases, drafts and
-run markers; metrics without an owner; undecodable values. It is written from the documented layout, independently of
-the code that writes. It keeps ids and edges in memory, but not objects.
+running-state keys; metrics without an owner; undecodable values. It is written from the documented layout,
+independently of the code that writes. It keeps ids and edges in memory, but not objects.
 """
 
 from __future__ import annotations

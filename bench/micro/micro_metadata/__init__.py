@@ -1,8 +1,8 @@
 """Benchmarks of the ML metadata store: at scale, against SQL databases and MLflow, and for metric ingestion.
 
-    python -m bench.micro_metadata scale --artifacts 100000 --edges 1000000
-    python -m bench.micro_metadata compare --processes 16 --repetitions 5 --seconds 5
-    python -m bench.micro_metadata append --seconds 10
+    python -m bench.micro.micro_metadata scale --artifacts 100000 --edges 1000000
+    python -m bench.micro.micro_metadata compare --processes 16 --repetitions 5 --seconds 5
+    python -m bench.micro.micro_metadata append --seconds 10
 
 ``scale`` loads three replicas through the public client, times queries, and runs the consistency checker. ``compare``
 runs the ``metadata`` workload from many processes, interleaved on Synod, SQLite (WAL, ``synchronous=FULL``) and

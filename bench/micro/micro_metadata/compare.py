@@ -98,7 +98,7 @@ class Side(msgspec.Struct):
 
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
-    """Return the results, their table, and True if nothing was lost."""
+    """Return the results, their table, and True if no acknowledged write was lost."""
     wanted = options.sides.split(",")
     if unknown := set(wanted) - set(SIDES):
         raise SystemExit(f"there is no side {', '.join(sorted(unknown))}; there are {', '.join(SIDES)}")

@@ -1,9 +1,9 @@
 """Discovery of approximate functional dependencies, without labels.
 
 ``key -> column`` holds approximately if two rows with the same key agree in the column far more often than two random
-rows do. The strength is Cohen's kappa over such pairs; missing values take no part. Strength alone does not tell a
-noisy dependency from a mere association (a customer's favourite store), so `discover` also gives each a prior
-confidence, which labels then revise.
+rows do. Its *strength* is Cohen's kappa over such pairs, ignoring missing values. Rows with the same key form a
+*group*, and a value that differs from its group's majority is an *exception*. Strength cannot distinguish a noisy
+dependency from a correlation, so `discover` also assigns a prior confidence, which labels revise.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ GROUP_MIN: Final = 3
 """Minimum group size for a majority."""
 GROUPS_MIN: Final = 3
 COVERAGE_MIN: Final = 0.3
-"""The share of a column's values that must be in such groups."""
+"""Minimum fraction of a column's values in groups of at least `GROUP_MIN` rows."""
 STRENGTH_MIN: Final = 0.25
 EXACT: Final = 0.9
-"""From this strength on, a dependency needs no other support."""
+"""Strength at which a dependency is considered likely without further evidence."""
 NESTED: Final = 0.98
-"""From this strength of the reverse dependency on, the column may be a subdivision of the key."""
+"""Strength of the reverse dependency above which the column may be a subdivision of the key."""
 NOISY: Final = 0.15
-"""Above this share of exceptions a dependency is noisy."""
+"""Fraction of exceptions above which a dependency is noisy."""
 SPECIFIC: Final = 0.1
-"""Random rows agree less often than this in a column whose values are specific to an entity."""
+"""A column is specific to an entity if two random rows agree in it with a lower probability than this."""
 SAME_COVERAGE: Final = 0.95
 STRENGTH_GAIN: Final = 0.03
 """Coverages within this ratio, and strengths within this difference, count as equal."""
 PAIRED_COLUMNS_MAX: Final = 12
-"""Columns that are tried in keys of two; those with the most distinct values go first."""
+"""Maximum number of columns tried in two-column keys; those with the most distinct values are chosen."""
 PAIR_GAIN: Final = 0.25
 """How much stronger a key of two columns must be than any single column."""
 
@@ -50,7 +50,7 @@ DECLARED, LIKELY, UNLIKELY = 0.999, 0.9, 0.03
 
 @dataclass(frozen=True, slots=True)
 class Dependency:
-    """Rows that agree in the columns ``key`` should agree in ``column``; columns are given by position."""
+    """A functional dependency ``key -> column``, with columns given by position."""
 
     key: tuple[int, ...]
     column: int
@@ -58,7 +58,7 @@ class Dependency:
     confidence: float
     """The probability that its exceptions are errors."""
     exceptions: float = 0.0
-    """The share of values that differ from the majority of their group."""
+    """The fraction of values that differ from the majority of their group."""
 
     def text(self, names: Sequence[str]) -> str:
         """Return the dependency as a constraint, given the table's column names."""
@@ -66,7 +66,7 @@ class Dependency:
 
     @property
     def noisy(self) -> bool:
-        """True if exceptions are too frequent to look odd, and a majority may well be wrong."""
+        """True if exceptions are so frequent that a group's majority may be wrong."""
         return self.exceptions > NOISY
 
 
@@ -76,13 +76,13 @@ class _Agreement:
 
     strength: float
     chance: float
-    """How often two random rows agree."""
+    """The probability that two random rows agree."""
     coverage: float
-    """The share of values that the key can predict: all but one of each large enough group."""
+    """The fraction of values that the key can predict: all but one of each large enough group."""
     majority: float
-    """The share of values that are the most frequent of their group."""
+    """The fraction of values that are the most frequent of their group."""
     scattered: float
-    """The share of the other values that occur only once in their group."""
+    """The fraction of the exceptions that occur only once in their group."""
 
 
 def present_codes(column: Column) -> Ints:
@@ -103,7 +103,7 @@ def groups_of(key: Sequence[Ints]) -> Ints:
 def discover(
     table: Table, constraints: Sequence[Constraint] = (), step: Callable[[int, int], None] = lambda *_: None
 ) -> list[Dependency]:
-    """Return the best dependency of each column that has one; a declared one wins. ``step`` receives the progress."""
+    """Return each column's best dependency, preferring declared ones. ``step`` is the progress callback."""
     codes = [present_codes(column) for column in table.columns]
     repeated = [k for k, column in enumerate(table.columns) if 1 < len(column.values) <= 0.9 * table.rows]
     paired = sorted(repeated, key=lambda k: -len(table.columns[k].values))[:PAIRED_COLUMNS_MAX]
@@ -139,7 +139,7 @@ def _sample(groups: Ints) -> Ints:
 
 
 def _agreement(groups: Ints, values: Ints, keyed: float) -> _Agreement | None:
-    """Return the statistics of a sample of rows, ``keyed`` being the share of rows that have a key; None if weak."""
+    """Return the statistics of a sample, or None if too weak. ``keyed`` is the fraction of rows that have a key."""
     groups, values = groups[values >= 0], values[values >= 0]
     _, groups, sizes = np.unique(groups, return_inverse=True, return_counts=True)
     large = sizes[groups] >= GROUP_MIN
@@ -167,7 +167,7 @@ def _choose(found: dict[tuple[tuple[int, ...], int], _Agreement]) -> list[Depend
     rivals: dict[int, list[_Agreement]] = {}
     for (key, target), each in found.items():
         rivals.setdefault(target, []).append(each)
-        # A noisy attribute determines its entity's key as well, but on fewer rows; that earns it nothing.
+        # A noisy attribute also determines its entity's key, but on fewer rows. Do not count that direction.
         reverse = found.get(((target,), key[0]))
         credited = reverse is None or reverse.coverage * SAME_COVERAGE <= each.coverage
         explained[key] = explained.get(key, 0.0) + credited * each.strength * each.coverage**2
@@ -187,11 +187,11 @@ def _choose(found: dict[tuple[tuple[int, ...], int], _Agreement]) -> list[Depend
         margin = SAME_COVERAGE if each.strength >= EXACT else 1.0
         if any(found[owner.key, owner.column].coverage * margin >= each.coverage for owner in owners):
             continue
-        # Errors scatter, or affect several attributes of an entity. A preference among few values does neither.
+        # Real errors are scattered, or affect several attributes of an entity. A mere correlation shows neither.
         entity = each.chance < SPECIFIC and specific[key] > 1
         scattered = each.majority > 2 / 3 and each.scattered > 0.5
-        # Recurring exceptions that another column predicts, or that each belong to one key, are entities of their own:
-        # the key is a coarser level, as a city is to its firms.
+        # Recurring exceptions are not errors if another column predicts them, or if each occurs under only one key.
+        # They are separate entities within a coarser key, such as the firms of a city.
         reverse = found.get(((target,), key[0]))
         predicted = any(
             rival.strength >= min(EXACT, max(0.8, each.strength + 0.2)) and rival.coverage > 0.75 * each.coverage

@@ -1,7 +1,7 @@
 """Label propagation: a label also holds for identical values, and for values that need the same repair.
 
-The model alone cannot do this for a frequent error, which looks normal. Two things limit how far a label reaches. A
-value that a dependency shows to be misplaced may be right in other rows. And a repair is used only where the labels
+The classifier misses frequent errors, which look normal. Propagation has two limits. A value that a functional
+dependency shows to be in the wrong row may be correct in others. A repair (`repairs`) is used only if the labels
 support it and its result is plausible for the column.
 """
 
@@ -21,15 +21,15 @@ from replica.datasets.detection.table import Column, Floats, Table
 from replica.datasets.detection.values import CHARACTERS_MAX, form, is_missing, shape
 
 MODEL_WEIGHT: Final = 0.25
-"""The weight of the model's probability, in labels of similar cells."""
+"""The weight of the classifier's probability, where one label of a similar cell has weight 1."""
 RELIABLE: Final = 0.75
 """Minimum precision of a repair on the labelled cells that it changes."""
 SIMILAR: Final = 0.6
-"""From this similarity on, a wrong value is a corruption of the right one."""
+"""Minimum similarity at which a wrong value counts as a corruption of the correct one."""
 REPAIRS_MAX: Final = 16
-"""Repairs that are applied to one column."""
+"""Maximum number of repairs applied to one column."""
 PAIRS_MAX: Final = 200
-"""Distinct labelled errors of one column that repairs are learnt from."""
+"""Maximum number of distinct labelled errors per column from which repairs are learned."""
 
 Label = tuple[str, bool, str | None]
 """A labelled value, whether it is wrong, and the right value if it is known."""
@@ -57,7 +57,7 @@ def propagate(table: Table, labels: Labels, predictions: Predictions) -> None:
 
 
 class _LabelledColumn:
-    """A column with its labels, and what a right value looks like in it."""
+    """A column with its labels, and the formats of its correct values."""
 
     def __init__(self, column: Column, labels: Sequence[Label]) -> None:
         self.column, self.labels = column, labels
@@ -79,7 +79,7 @@ class _LabelledColumn:
         return repaired
 
     def distinctive(self, value: str, repaired: str) -> bool:
-        """Return True if one example is enough, because no right value looks like this one and some look like that."""
+        """Return True if one example suffices: correct values resemble ``repaired``, and none resembles ``value``."""
         if form(value) != form(repaired):
             return form(value) not in self.right_forms and form(repaired) in self.right_forms
         if value.isdecimal():
@@ -87,7 +87,7 @@ class _LabelledColumn:
         return repaired in self.counts and value not in self.right and not self.well_formed(value, repaired)
 
     def well_formed(self, value: str, right: str | None) -> bool:
-        """Return True if a wrong value could be another row's right one, rather than a corruption or a placeholder."""
+        """Return True if a wrong value could be correct in another row, unlike a corruption or a placeholder."""
         if is_missing(value) or form(value) not in self.right_forms:
             return False
         return right is None or _numbers(value) != _numbers(right) or not _similar(value, right)
@@ -111,7 +111,7 @@ def _numbers(value: str) -> list[tuple[int, int]]:
 
 
 def _reliable_repairs(labelled: _LabelledColumn) -> list[tuple[Repair, int, int, int]]:
-    """Return repairs, the best first, with their distinct examples, and the wrong and right labels that they change."""
+    """Return (repair, distinct examples, labelled errors fixed, correct cells changed) tuples, best first."""
     pairs = list(
         dict.fromkeys((value, right) for value, wrong, right in labelled.labels if wrong and right is not None)
     )
@@ -181,19 +181,19 @@ def _by_value(
         corrupt[code] |= wrong and not labelled.well_formed(value, right)
         anywhere[code] |= corrupt[code] or (wrong and not explained)
     wrong_codes = set(np.flatnonzero(hits))
-    # A value that is right in one row and wrong in another says nothing by itself.
+    # Do not propagate an error label if the same value is correct in another row.
     hits[[predictions.code(place, value) for value in labelled.right if value in labelled.counts]] = 0
     if misplaced or 2 * len(column.values) > len(column.codes):
         hits[(hits == 1) & ~corrupt] = 0
     reach = anywhere[column.codes] | ~predictions.supported[place]
-    # Where a missing value was labelled right and never wrong, the column may have gaps.
+    # If a missing value was only ever labelled correct, the column is probably optional.
     gaps = [code for code in np.flatnonzero(misses) if is_missing(column.values[code]) and code not in wrong_codes]
     exempt = np.isin(column.codes, gaps) & ~predictions.contextual[place]
     _blend(predictions, place, hits[column.codes] * reach, misses[column.codes] * exempt)
     suggested = np.full(len(column.values), -1)
     for code, values in corrections.items():
         value, right = column.values[code], min(values)
-        # A placeholder stands for another value in each row, so one example does not give its right value.
+        # A placeholder hides a different value in each row, so one example does not determine its correction.
         related = not is_missing(value) and (value[:1].lower() == right[:1].lower() or _similar(value, right))
         if len(values) == 1 and hits[code] and (related or hits[code] > 1 or labelled.right == {right}):
             suggested[code] = predictions.code(place, right)

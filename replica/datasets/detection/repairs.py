@@ -1,4 +1,4 @@
-"""Repairs: transformations from a wrong value to the right one, learnt from one labelled pair."""
+"""Repairs: string transformations that correct a wrong value, learned from one labelled (wrong, correct) pair."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Affixes:
 
 @dataclass(frozen=True, slots=True)
 class Substitution:
-    """Replaces every occurrence of some texts."""
+    """Replaces every occurrence of some substrings."""
 
     pairs: tuple[tuple[str, str], ...]
 
@@ -87,11 +87,11 @@ class Padding:
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """Rearranges the fields (runs of digits or letters) of values that have one form."""
+    """Rearranges the fields (runs of digits or letters) of values that have the format ``form``."""
 
     form: str
     parts: tuple[str | tuple[int, int], ...]
-    """Literal text, or a field's number and the width of its digits (0: as it stands)."""
+    """Literal text, or a field's number and the width of its digits (0: unchanged)."""
 
     def __call__(self, value: str) -> str:
         if len(value) > CHARACTERS_MAX or form(value) != self.form:
@@ -145,9 +145,9 @@ def _abbreviates(one: str, other: str) -> bool:
 
 
 def examples_needed(repair: Repair) -> float:
-    """Return how many distinct examples show that the text a repair looks for is wrong wherever it occurs.
+    """Return the number of distinct examples needed to apply a repair to a whole column.
 
-    One letter or a digit never does: any typo yields such a repair.
+    It is infinite for a repair of single letters or digits, because any typo yields one.
     """
     if isinstance(repair, Word):
         return 1
@@ -162,7 +162,7 @@ def examples_needed(repair: Repair) -> float:
 
 
 def _templates(wrong: str, right: str) -> list[Repair]:
-    """Return the ways to build ``right`` from the fields of ``wrong``; equal fields make several."""
+    """Return the ways to build ``right`` from the fields of ``wrong``; repeated fields give several."""
     fields = fields_of(wrong)
     if not 0 < len(fields) <= FIELDS_MAX:
         return []
@@ -176,7 +176,7 @@ def _templates(wrong: str, right: str) -> list[Repair]:
                 widths = {len(piece)} if piece.startswith("0") else {1, len(piece)}
                 options += [(number, width) for width in sorted(widths) if width <= 2 or field != piece]
         if piece.isdecimal() and not options:
-            return []  # a number that the wrong value does not hold cannot be computed
+            return []  # a template cannot produce a number that ``wrong`` lacks
         extended = [
             (*candidate, option)
             for candidate in candidates

@@ -1,10 +1,11 @@
 """Weighted majority voting within the groups of a functional dependency, to find errors and corrections.
 
-Each value that occurs in a group is a candidate. Without labels its odds grow with its count. A label gives the right
-value of its whole group, and so shows which rows to believe: a conditional logit model learns a weight for each value
-of the table's other categorical columns, such as the source that a row came from.
+A group is the rows with the same key, and each value in it is a *candidate*, whose odds grow with its count. A label
+gives the correct value of its whole group. From those, a conditional logit model learns which rows are reliable, with a
+weight for each value of the other categorical columns, such as a row's source.
 
-Labels also revise the confidence in the dependency itself, separately for exceptions and for missing values.
+Labels also revise the confidence in the dependency itself, separately for minority values (exceptions) and for missing
+values.
 """
 
 from __future__ import annotations
@@ -24,15 +25,15 @@ from replica.datasets.detection.table import Floats, Ints, Table
 from replica.datasets.detection.values import form, is_missing
 
 SHARPNESS: Final = 3.0
-"""Before any label, a candidate's odds are this power of its count."""
+"""Without labels, a candidate's odds are its count raised to this power."""
 PRECISION: Final = 2.0
-"""One over the prior variance of each weight."""
+"""The inverse of each weight's prior variance."""
 CATEGORIES_MAX: Final = 1000
 """A column with more distinct values gets no weights."""
 CONFIRMS, REFUTES = np.log(0.75 / 0.1), np.log(0.25 / 0.9)
 """Log likelihood ratios of a labelled exception: if the dependency holds, three in four are errors that it repairs."""
 MISSING: Final = 0.8
-"""A missing value is an error less surely than an exception is, by this factor."""
+"""The prior that a missing value is an error, relative to that for an exception."""
 
 
 class GroupVote:
@@ -57,7 +58,7 @@ class GroupVote:
         self._votes = np.bincount(self.groups[self._voters], minlength=self.groups.max() + 2)
 
     def apply(self, labels: Labels, predictions: Predictions) -> Dependency:
-        """Revise the predictions of the column, and return the dependency with the confidence that the labels leave."""
+        """Revise the column's predictions, and return the dependency with its posterior confidence."""
         place, dependency = self.dependency.column, self.dependency
         if not len(self._voters):
             return dependency
@@ -83,7 +84,7 @@ class GroupVote:
 
             before = predictions.probabilities[place]
             revised = weight * wrong + (1 - weight) * before
-            # Only labels can show that a majority is right even where it looks odd.
+            # Error probabilities may decrease only for a noisy dependency with labelled groups.
             predictions.probabilities[place] = revised if known and dependency.noisy else np.maximum(revised, before)
             predictions.suggest(place, proposed)
             predictions.supported[place] = (wrong < 0.5) & (others > 1)
@@ -98,26 +99,26 @@ class GroupVote:
         return winner[self.groups]
 
     def _blame(self, labels: Labels, label_indices: Ints, leading: Ints, predictions: Predictions) -> Floats:
-        """Return for each row how far an exception in it is the fault of the cell."""
-        # If the value wins in another group, the key may be what is wrong.
+        """Return for each row the probability that an exception is an error in this cell."""
+        # If the value is the best candidate of another group, the error may be in the key.
         elsewhere = np.isin(self._column.codes, self._value[leading[leading >= 0]]) & (self._choice != leading)
         blame = 1 - elsewhere * predictions.prior[list(self.dependency.key)].max(axis=0)
         if self.dependency.noisy:
             return np.asarray(blame)
-        # Where exceptions are rare, those that recur, or that a label calls right, are left to the model.
+        # If exceptions are rare, leave recurring ones to the classifier, and all of them once one is labelled correct.
         right = labels.rows[label_indices[labels.wrong[label_indices] == 0]]
         refuted = ((self._choice[right] >= 0) & (self._choice[right] != leading[right])).any()
         return np.asarray(blame * (self._counts[self._choice] == 1) * (not refuted))
 
     def _known(self, labels: Labels, label_indices: Ints) -> dict[int, str]:
-        """Return the right value of each group whose labels agree on one."""
+        """Return the correct value of each group whose labels agree on one."""
         corrections: dict[int, set[str]] = {}
         for i in label_indices:
             right, group = self._right(labels, i), int(self.groups[labels.rows[i]])
             if right is not None and group >= 0 and not is_missing(right):
                 own = self._choice[labels.rows[i]]
                 in_majority = own >= 0 and 2 * self._counts[own] > self._votes[group]
-                # Where exceptions are rare, a label tells about its group only if it corrects the majority.
+                # If exceptions are rare, a label applies to its group only if it corrects the majority.
                 if self.dependency.noisy or (in_majority and labels.wrong[i]):
                     corrections.setdefault(group, set()).add(right)
         return {group: values.pop() for group, values in corrections.items() if len(values) == 1}
@@ -155,7 +156,7 @@ class GroupVote:
         return max(exceptions, DECLARED * (self.dependency.confidence == DECLARED)), missing
 
     def _candidate_probabilities(self, known: dict[int, str], prior: Floats) -> Floats:
-        """Return the probability of each candidate; ``prior`` is the model's for each cell of the column."""
+        """Return the probability of each candidate; ``prior`` is the classifier's error probability per cell."""
         scores = SHARPNESS * np.log(self._counts)
         scores += np.log(1.01 - np.bincount(self._choice[self._voters], prior[self._voters]) / self._counts)
         right = np.array([self._candidate(group, value) for group, value in known.items()], dtype=np.int64)

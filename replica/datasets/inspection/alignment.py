@@ -1,4 +1,4 @@
-"""Alignment of activations with labels, for models whose positions are not known to be characters."""
+"""Aligns a model's output positions with labels: by token with a tokenizer, else by checking that they are symbols."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from replica.datasets.inspection.records import (
 from replica.datasets.inspection.tokens import Overlap, Pool, Tokenizer, Tokens
 
 TRIALS: Final = 32
-"""Records in which one symbol is replaced, to see which position of the output responds."""
+"""Number of records in which one symbol is replaced, to find which output position changes."""
 
 TRIALS_MIN: Final = 3
 AGREEMENT: Final = 0.75
@@ -127,8 +127,8 @@ def _token_labels(
 def require_symbol_positions(extract: Callable[[Any], Any], block: Block, layers: Mapping[Any, Any], name: str) -> None:
     """Reject padded output unless there is evidence that its positions are the symbols of the records.
 
-    The shape cannot tell 32 characters from 32 padded tokens, so the model is called on a few modified records: its
-    width must follow their length, or replacing a symbol must change the output at that symbol's position.
+    The shape cannot distinguish 32 characters from 32 padded tokens, so the model is called on a few modified records:
+    its width must follow their length, or replacing a symbol must change the output at that symbol's position.
     """
     padded = [layer for layer, values in layers.items() if getattr(values, "ndim", 0) == 3]
     if block.lengths is None or not padded:
@@ -159,7 +159,7 @@ def require_symbol_positions(extract: Callable[[Any], Any], block: Block, layers
 def _attempt(extract: Callable[[Any], Any], records: list[Any]) -> Mapping[Any, Any]:
     try:
         output = extract(records)
-    except Exception:  # noqa: BLE001 - a model may reject records that are not the user's; that is no evidence
+    except Exception:  # noqa: BLE001 - a model may reject modified records, which proves nothing
         return {}
     return output if isinstance(output, Mapping) else {"": output}
 
@@ -180,7 +180,7 @@ def _replaced(records: list[Any], positions: list[int], donors: Sequence[Any]) -
 
 
 def _responds_in_place(outputs: list[Any], positions: list[int]) -> bool | None:
-    """Return whether the output changed most at the replaced symbols, or None if the trials cannot tell."""
+    """Return whether the output changed most at the replaced symbols, or None if the trials are inconclusive."""
     if any(each is None for each in outputs):
         return None
     before, again, after = (np.asarray(each, float) for each in outputs)

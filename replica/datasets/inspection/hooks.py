@@ -49,7 +49,7 @@ class HookedModule:
 
         def visit(layer: str, call: int, output: Any) -> Any:
             tensor = _tensor(output)
-            # Frozen weights leave no graph. The clone takes any in-place operation that follows.
+            # Frozen weights record no autograd graph. The clone protects the tensor from later in-place operations.
             tensor = tensor if tensor.requires_grad else tensor.detach().clone().requires_grad_()
             seen[layer, call] = output, tensor
             return _replace(output, tensor.clone())
@@ -115,7 +115,7 @@ class HookedModule:
         if hasattr(first, "batch_sizes"):
             return _numpy(self._torch.nn.utils.rnn.pad_packed_sequence(_replace(first, tensor), batch_first=True)[0])
         values, module = _numpy(tensor), self._hooked[layer]
-        # A transformer layer leaves it to its attention whether records or positions come first.
+        # In a transformer layer, the attention module's ``batch_first`` determines the dimension order.
         if values.ndim == 3 and not getattr(getattr(module, "self_attn", module), "batch_first", True):
             return values.swapaxes(0, 1)
         return np.moveaxis(values, 1, -1) if _channels_first(module, values.ndim) else values
@@ -127,14 +127,14 @@ def _channels_first(module: Any, dimensions: int) -> bool:
 
 
 def _numpy(tensor: Any) -> Array:
-    """A copy, since a later in-place operation would overwrite a view."""
+    """Copy a tensor to NumPy. A view could be overwritten by a later in-place operation."""
     held = tensor.detach().cpu()
     found: Array = (held if held.element_size() == 8 else held.float()).numpy().copy()
     return found
 
 
 def _tensor(output: Any) -> Any:
-    """The first tensor of an output: recurrent layers and transformer blocks return more than their hidden states."""
+    """Return an output's first tensor; recurrent and transformer layers return more than their hidden states."""
     if hasattr(output, "detach"):
         return output
     if isinstance(output, Mapping | tuple | list) and len(output):
@@ -143,7 +143,7 @@ def _tensor(output: Any) -> Any:
 
 
 def _replace(output: Any, tensor: Any) -> Any:
-    """The output with another first tensor."""
+    """Return the output with its first tensor replaced."""
     if hasattr(output, "detach"):
         return tensor
     if isinstance(output, Mapping):

@@ -20,7 +20,7 @@ Pool: TypeAlias = Literal["mean", "max", "first", "last"]
 Overlap: TypeAlias = Literal["any", "all", "first", "exact"]
 
 CHARACTERS: Final = "characters"
-"""As a tokenizer: the model has one position per character, or per element of a list."""
+"""The ``tokenizer`` value for a model with one position per character, or per element of a list."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +28,7 @@ class Tokens:
     """The tokens of one record."""
 
     count: int
-    """Positions that the model sees, with special tokens and without padding."""
+    """The number of input positions, including special tokens but not padding."""
     positions: Array
     """The positions that cover characters."""
     starts: Array
@@ -78,7 +78,7 @@ class Tokenizer:
         side = "right"
         if hasattr(source, "backend_tokenizer"):
             self._backend = _copy(source.backend_tokenizer)
-            # The backend keeps the truncation of the last call, which is not a setting of the user's.
+            # The backend retains the truncation of its last call, which is not a user setting.
             self._backend.no_truncation()
             self._pad_id, side = source.pad_token_id or 0, source.padding_side
             self._limit = limit or source.model_max_length
@@ -100,7 +100,7 @@ class Tokenizer:
                 self._backend.enable_truncation(max_tokens)
         vocabulary = "" if self._backend is None else hashlib.sha256(self._backend.to_str().encode()).hexdigest()
         self.key = f"{vocabulary} {pool} {max_tokens} {self.padding_side}"
-        """What cached activations depend on."""
+        """The settings that are part of the activation cache's key."""
 
     @classmethod
     def of(cls, source: Any, pool: Pool | None = None) -> Tokenizer | None:
@@ -136,7 +136,7 @@ class Tokenizer:
         return {"input_ids": ids, "attention_mask": mask.astype(np.int64)}
 
     def check(self, records: Sequence[Any], encoded: Any) -> None:
-        """Reject token ids, made by the caller's ``encode``, that are not this tokenizer's."""
+        """Reject token ids from the caller's ``encode`` that differ from this tokenizer's."""
         ids = encoded.get("input_ids") if hasattr(encoded, "get") else None
         if ids is None or self._backend is None:
             return

@@ -1,4 +1,4 @@
-"""Top examples: the records on which each unit is highest and lowest, collected while the blocks are read."""
+"""Top examples: the records with each unit's highest and lowest activations, collected in one streaming pass."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ EXCERPT_CHARACTERS_MAX: Final = 200
 
 @dataclass(frozen=True, slots=True)
 class Example:
-    """A record on which a unit peaks."""
+    """A record with one of a unit's most extreme activations."""
 
     record: int
     """Its index in the data."""
@@ -44,7 +44,7 @@ class TopRecords:
         self._mean: Array | None = None
 
     def add(self, activations: Array, lengths: Array, places: Array) -> None:
-        """Consider the records of another block."""
+        """Update the top records with another block."""
         if self._mean is None:
             self._mean = activations.mean(axis=0, dtype=float)
         begins = np.cumsum(lengths) - lengths
@@ -72,7 +72,7 @@ class TopRecords:
         sign, peaks, mean = 1 - 2 * side, self._peaks[side, :, unit], self._mean[unit]
         reach = peaks.max() - sign * mean
         found = []
-        # A record that does not pass the unit's mean is no example of it.
+        # Skip records whose peak is not beyond the unit's mean.
         for slot in (each for each in np.argsort(-peaks) if peaks[each] > sign * mean):
             weights = np.clip(sign * (self._windows[side, slot, unit] - mean) / reach, 0, 1)
             place, row = int(self._places[side, slot, unit]), int(self._rows[side, slot, unit])

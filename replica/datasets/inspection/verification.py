@@ -25,12 +25,12 @@ from replica.datasets.inspection.score_matrix import Finding
 Replacement: TypeAlias = Literal["mean", "zero"]
 
 LEVEL: Final = 0.05
-"""The share of random sets that may reach the effect of verified units."""
+"""The significance level: fewer than this fraction of random sets may match the effect of verified units."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verification:
-    """The effect of ablating some units, beside the effects of random sets of as many other units."""
+    """The effect of ablating some units, compared with that of equally large random sets of other units."""
 
     layer: str
     units: tuple[int, ...]
@@ -39,12 +39,12 @@ class Verification:
 
     @property
     def p_value(self) -> float:
-        """The rank of the effect among all sets tried, as a share; at best one over their number."""
+        """The permutation p-value: the fraction of all sets, this one included, with at least this effect."""
         return (1 + self._reached) / (1 + len(self.random_effects))
 
     @property
     def verified(self) -> bool:
-        """True if there is an effect, and fewer than 5 % of the random sets reach it."""
+        """True if there is an effect, and fewer than 5 % of the random sets match or exceed it."""
         return self.effect > 0 and self._reached < LEVEL * len(self.random_effects)
 
     @property
@@ -71,12 +71,12 @@ def verify(
         model: a model that supports ablation.
         data: the records to sample from.
         units: findings of one layer, such as `Findings.top_units` returns, or unit numbers.
-        hypotheses: those that were inspected. The effect is then how much of the hypothesis is removed from the
+        hypotheses: the inspected hypotheses. The effect is then how much of the hypothesis is removed from the
             output: the drop in the distance between the mean outputs where it holds and where it does not (for a
             numeric hypothesis, in the length of the output's slope).
         layer: needed with unit numbers, if the model has several layers.
-        metric: from the model's output and the indices of its records in the data, to a score per record, where higher
-            is better. The effect is then the drop of the mean score. With neither of the two, it is the mean distance
+        metric: maps the model's output and its records' indices in the data to a score per record, where higher
+            is better. The effect is then the drop of the mean score. With neither argument, it is the mean distance
             between the outputs with and without ablation.
         replacement: the constant that an ablated unit is held at: its mean over the sample, or zero.
         draws: the number of random sets, all different. A small layer may have fewer.

@@ -1,4 +1,4 @@
-"""The files of versions: written with a draft and opened by name, both through `replica.datasets.content`."""
+"""The files of asset versions: stores them when a draft is created, and opens them, via `replica.datasets.content`."""
 
 from __future__ import annotations
 

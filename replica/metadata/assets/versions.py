@@ -5,8 +5,8 @@ take part in lineage. A version starts as a mutable draft. Publishing gives it t
 ``schema.revision.patch`` or for models 1, 2, 3, and makes it immutable. ``latest`` skips archived versions. A purged
 version loses its content but keeps its id, name, digest and edges, which preserves lineage.
 
-Publishing compares the asset's record, so concurrent publishers get numbers without gaps. Every reference to a version
-writes an edge at that version, and purging compares those edges, so no reference can appear during a purge.
+Publishing is a compare-and-swap on the asset's record, so concurrent publishers get numbers without gaps. Every
+reference to a version writes an edge at that version, and a purge commits only if those edges are unchanged.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Metric summaries: the last, smallest and greatest value of each metric, with their steps.
 
-Each writer updates a summary of its own points in the transaction that appends them, under its own key. Writers
+Each writing client updates a summary of its own points in the transaction that appends them, under its own key. Writers
 therefore never conflict, and a read merges their summaries. Each writer also indexes its statistics by value. That
-index may have extra entries (one writer's maximum need not be the overall maximum) but never lacks one, so queries
+index may have extra entries (one writer's maximum need not be the overall maximum) but misses none, so queries
 recheck the summaries.
 
 The minimum and maximum ignore NaN. Of points with the same step, the last to commit is the last value.

@@ -1,7 +1,7 @@
 """Removal of a run's metric points from a given step on, for a run that is resumed at that step.
 
-This may take many transactions. The step is first recorded in the run's fence key, so if the process dies, the next
-resume finishes the removal.
+This may take many transactions. The step is first recorded in the run's fence key (`tracking.resume`), so if the
+process dies, the next resume finishes the removal.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Permanent deletion of objects, with their points, tags and names.
+"""Permanent deletion of objects, with their metric points, tags and names.
 
 An object that others refer to cannot be deleted. One transaction removes the object, its names and its edges, and
-writes a deletion marker. Its points may take more transactions; if the process dies, `reap` finds the marker and
-finishes.
+writes a deletion marker. Its points may take more transactions; if the process dies, `AsyncMetadata.reap` finds the
+marker and finishes.
 """
 
 from __future__ import annotations

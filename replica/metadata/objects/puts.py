@@ -1,4 +1,4 @@
-"""The ``put_*`` methods that create objects and edges, shared by `AsyncMetadata` and `Load`."""
+"""The ``put_*`` methods that create objects and edges, shared by `AsyncMetadata` and bulk loads (`Load`)."""
 
 from __future__ import annotations
 

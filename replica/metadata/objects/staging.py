@@ -1,11 +1,11 @@
-"""Atomic publication of more outputs than one transaction holds.
+"""Atomic publication of a run's outputs when they do not fit in one transaction.
 
 An output is its object plus secondary keys: its name, edges and index entries. Readers reach an output only through its
 object and ignore secondary keys that lead to none. So the secondary keys are *staged* first, in as many transactions as
 needed, and one last transaction writes all the objects.
 
-The run's staging key lists what is staged. Every step compares that key, and a rollback rewrites it first, so a
-publication either commits or is rolled back, never both. `AsyncMetadata.reap` rolls back for runs that died.
+The run's staging key lists what is staged. Every step is conditional on that key, and a rollback rewrites it first, so
+a publication either commits or is rolled back, never both. `AsyncMetadata.reap` rolls back for runs that died.
 """
 
 from __future__ import annotations

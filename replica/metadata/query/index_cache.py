@@ -4,8 +4,8 @@ An index is in value order, while a table of runs shows the newest first. Withou
 every index match or many objects that do not match. So an index is loaded once in the background, while queries run
 without it, and is then updated incrementally. It gives the candidate ids for any sort order.
 
-A cached index may have extra entries (deleted ones, and see `summaries`) but never lacks one, so queries recheck the
-objects.
+A cached index may have extra entries (deleted keys, per-writer metric statistics) but misses none, so queries recheck
+the objects.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Detection of a sort field that no object has, with suggestions of similar names."""
+"""Rejects a query whose sort field no object has, and suggests similar names."""
 
 from __future__ import annotations
 

@@ -2,8 +2,8 @@
 
 The first attempt is blind: its assumptions (an object exists, a name is free, a type is unchanged) become conditions
 instead of reads, so a create takes one round trip. If a condition fails, nothing has changed, and the next attempt is
-*reading*: it reads its dependencies at one revision, and either raises the specific error or, after a mere race, goes
-on.
+made with ``reading``: it reads its dependencies at one revision, and raises the specific error, or proceeds if it only
+lost a race.
 
 Every transaction also writes an audit record, under a key that is chosen before the first attempt and must be absent.
 This makes retries idempotent: at most one attempt commits, even if responses are lost, and the record says which.

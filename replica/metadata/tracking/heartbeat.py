@@ -1,4 +1,4 @@
-"""The heartbeat of a run: renews its lease, and reclaims the run if the lease expires while the process lives.
+"""The heartbeat of a run: renews its lease, and *reclaims* the run with a new lease if the old one expires.
 
 If the process kept trying to renew and the store did not answer, that is an *outage*, and the run is always reclaimed.
 If the process itself was paused (SIGSTOP, a C call that holds the GIL), other clients may rightly have presumed it
@@ -47,12 +47,12 @@ class Heartbeat:
 
     @property
     def may_reclaim(self) -> bool:
-        """True if the run is still this process's even though its lease may have ended, or it never had one."""
+        """True if this process may reclaim the run: with ``reclaim``, after an outage, or if it never had a lease."""
         return self._reclaim or self.outage or not self._ever_attached
 
     @property
     def fenced(self) -> bool:
-        """True if the process was paused beyond the lease and may not take the run back."""
+        """True if the process was paused beyond the lease and may not reclaim the run."""
         return not self.may_reclaim and not self.held
 
     async def grant(self) -> int:

@@ -1,4 +1,4 @@
-"""The transactions that create a run, reclaim it after its lease expired, and end it without outputs."""
+"""The transactions that create a run, give it a new lease after the old one expired, and end it without outputs."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ async def require_owned_run(backend: Backend, txn: TransactionBuilder, header: H
 
 
 def is_unfinished(run: Execution) -> bool:
-    """Return True unless the run has a result. The expiry of its lease is not one."""
+    """Return True unless the run has a result; an expired lease does not count as one."""
     return run.state == RUNNING or (run.state, run.error) == (FAILED, LEASE_ENDED)
 
 

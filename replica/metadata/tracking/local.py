@@ -1,7 +1,7 @@
 """The client side of the local store, ``local:`` or ``local:DIRECTORY``: one replica on loopback, started on demand.
 
 The replica (`replica.node.process.local`) holds a lock on its directory while it lives, and writes its address and a
-random token to a file that only this user can read. It stops when no client has been attached for a while. A client
+random token to a file that only this user can read. It stops when no client has been connected for a while. A client
 that finds the lock free starts it again, so it may stop or be killed at any time.
 """
 
@@ -30,7 +30,7 @@ LOG_FILE: Final = "replica.log"
 
 
 class LocalPort:
-    """Reaches the local replica, and starts it if none is running."""
+    """The client transport for the local replica. It starts the replica if none is running."""
 
     def __init__(self, url: str, _options: PortOptions) -> None:
         self._directory = local_store(url)
@@ -51,7 +51,7 @@ class LocalPort:
         return await port.status(port.endpoints[0])
 
     async def close(self) -> None:
-        """Nothing is held beyond the streams; the replica stops by itself."""
+        """Do nothing: the replica stops by itself when it has no clients."""
 
     async def _running(self) -> GrpcPort:
         started = False

@@ -1,4 +1,4 @@
-"""The run methods of `AsyncMetadata`: start, resume, cancel and reap runs, and read their parameters and files.
+"""The run methods of `AsyncMetadata`: start, resume and cancel runs, fail dead ones, and read parameters and files.
 
 A run is an execution in state ``RUNNING`` plus a liveness key under a lease. When the process dies, the key expires,
 and readers see the execution as failed from that revision on. `RunManager.reap` makes that permanent.

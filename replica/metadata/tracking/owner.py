@@ -47,7 +47,7 @@ def is_embedded(url: str) -> bool:
 
 
 class Owner:
-    """Created on the store's event loop; the methods that are not coroutines may be called from any thread."""
+    """The owner of a run. Created on the store's event loop; its non-async methods may be called from any thread."""
 
     def __init__(
         self,

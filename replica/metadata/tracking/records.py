@@ -53,7 +53,7 @@ class Points(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class Params(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Parameters; no more than one transaction holds."""
+    """A batch of parameters that fits in one transaction."""
 
     values: dict[str, Any]
 

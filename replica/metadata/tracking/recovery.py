@@ -1,4 +1,4 @@
-"""Recovery of runs left in the spool: offline runs, results that an outage held back, and killed processes."""
+"""Uploads the runs left in the local spool by offline mode, a store outage or a killed process."""
 
 from __future__ import annotations
 

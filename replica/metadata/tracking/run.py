@@ -469,7 +469,7 @@ class Run:
         return end.state
 
     async def upload_end(self, *, failing: bool = False) -> None:
-        """Upload the recorded result. With ``failing``, errors are logged: the application's own matters more."""
+        """Upload the recorded result. With ``failing``, log errors so as not to mask the application's."""
         owner = self._owned()
         if self._machine is not None:
             await self._machine.stop()

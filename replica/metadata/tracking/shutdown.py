@@ -29,5 +29,5 @@ class _InlineAtExit(ThreadPoolExecutor):
 
 
 async def survive_exit(_store: AsyncStore) -> None:
-    """For ``store.call``: name resolution and file uploads use the loop's executor, so it has to work at exit."""
+    """Make the loop's executor work at exit, for name resolution and file uploads. Pass it to ``store.call``."""
     asyncio.get_running_loop().set_default_executor(_InlineAtExit(thread_name_prefix="synod-run"))

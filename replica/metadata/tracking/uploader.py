@@ -1,8 +1,8 @@
 """The uploader, which applies the spool logs of one run to the store, each record exactly once.
 
-Every transaction compares the log's cursor and advances it. A transaction that is repeated after a lost response, or
-that races with another uploader, therefore fails its comparison; the uploader then reads the cursor and continues from
-there. Any call may be cancelled or fail at any point, and be repeated.
+Every transaction advances the log's cursor (committed position) by compare-and-swap. A transaction that is repeated
+after a lost response, or that races with another uploader, therefore fails, and the uploader continues from the stored
+cursor. Any call may be cancelled or fail at any point, and be repeated.
 """
 
 from __future__ import annotations
