@@ -1,1 +1,1 @@
-"""Data set tools: versioned content, error detection and model inspection. Each subpackage has its own extra."""
+"""Data set tools: versioned content, error detection and model inspection. Each has its own optional dependencies."""

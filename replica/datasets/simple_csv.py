@@ -1,4 +1,4 @@
-"""In-memory CSV parser for label files and for versions with manifest layout 1.
+"""In-memory CSV parser for label files and for data set versions in the first manifest format (layout 1).
 
 The delimiter (comma, semicolon, tab or bar) is detected, and cells stay strings. Empty rows and titles above the header
 are skipped. Other tables go through `content.delimited`.

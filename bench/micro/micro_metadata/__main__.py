@@ -1,4 +1,4 @@
-"""Command line of the metadata benchmarks: ``python -m bench.micro.micro_metadata scale|compare|append|found|pages``."""
+"""CLI of the metadata benchmarks: ``python -m bench.micro.micro_metadata scale|compare|append|found|pages``."""
 
 from __future__ import annotations
 

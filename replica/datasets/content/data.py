@@ -1,4 +1,4 @@
-"""`Data`, the handle that ``md.open`` returns: a version's files, table, splits and samples."""
+"""`Data`, the handle that ``Metadata.open`` returns: a data set version's files, table, splits and samples."""
 
 from __future__ import annotations
 

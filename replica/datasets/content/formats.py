@@ -1,4 +1,4 @@
-"""File format detection and transparent decompression for table files. Needs no extra."""
+"""File format detection and transparent decompression for table files. Needs no optional dependency."""
 
 from __future__ import annotations
 

@@ -3,8 +3,8 @@
 The manifest is stored in the version's property `MANIFEST`, and is immutable like the version. It lets a reader verify
 each block and reuse blocks cached from other versions.
 
-Layout 1 is always inline. In layout 2 a manifest above `MANIFEST_BYTES_MAX` is a gzipped JSON file next to the data,
-and the property is a stub with that file's digest.
+In layout (format version) 1 it is always inline. In layout 2 one above `MANIFEST_BYTES_MAX` is a gzipped JSON file next
+to the data, and the property is a stub with that file's digest.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
     stored = upload("checkpoint.pt", "s3://bucket/artifacts")
     path = download(stored.uri, stored.digest, stored.properties)
 
-Neither needs an extra for local locations, and neither imports NumPy, pandas or Arrow. Other locations need fsspec.
+Neither imports NumPy, pandas or Arrow. Only remote locations need an optional dependency, fsspec.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Mutable error probabilities and suggested corrections, which dependencies and labels revise during detection."""
+"""Mutable error probabilities and suggested corrections, which `voting` and label `propagation` revise."""
 
 from __future__ import annotations
 

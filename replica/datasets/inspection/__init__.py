@@ -1,4 +1,4 @@
-"""Neural network probing: scores how well units, and groups of units, match hypotheses about the input.
+"""Neural network probing: scores how well units (neurons), alone or in groups, match hypotheses about the input.
 
     from replica.datasets.inspection import inspect, torch_model, words
 

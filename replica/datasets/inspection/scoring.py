@@ -1,4 +1,4 @@
-"""The running scores of one layer: every measure, and which hypotheses still need more records."""
+"""Accumulates one layer's scores for every measure, and tracks which hypotheses still need more records."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 Every source is read as a stream of the same `records`: types, objects, edges, assets, aliases and metric points. One
 `importer` writes them to a store, with these guarantees:
 
-- *Idempotent.* Each imported object is stored with its id in the source, so a repeated import skips it.
+- *Idempotent.* Each imported object commits together with its source id, so a repeated import skips it.
 - *Resumable.* Repeating an interrupted import continues it.
 - *Merging.* An object that both stores have is imported once. A conflict is reported and stops nothing (`conflicts`).
 - *Reported.* The result counts what was added, already present and left out, with the reasons.
