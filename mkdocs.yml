@@ -98,6 +98,7 @@ nav:
       - internals/storage.md
       - internals/transport.md
       - internals/rpc.md
+      - internals/etcd-gateway.md
       - internals/client.md
       - internals/metadata.md
       - internals/simulator.md

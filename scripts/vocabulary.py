@@ -73,7 +73,7 @@ def without_fixed_names(path: str, text: str, names: list[str]) -> str:
     if not names:
         return text
     name = re.compile(rf"(?<!\w)(?:{'|'.join(map(re.escape, sorted(names, key=len, reverse=True)))})(?!\w)")
-    quoted = re.compile(r"```.*?```|`[^`]+`|\{[^{}\n]*\}|(['\"])[^\s'\"]+\1", re.DOTALL)
+    quoted = re.compile(r"```.*?```|``[^`]+``|`[^`]+`|\{[^{}\n]*\}|(['\"])[^\s'\"]+\1", re.DOTALL)
 
     def in_prose(prose: str) -> str:
         prose = quoted.sub(lambda span: name.sub("", span[0]), prose)

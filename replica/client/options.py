@@ -126,7 +126,7 @@ def _check_text(value: str, name: str) -> str:
     raise InvalidArgument(f"options: {name} contains an invalid character: {value!a}")
 
 
-def wire_consistency(name: str) -> int:
+def wire_consistency(name: Any) -> int:
     """Return the wire value of a consistency level. Raises `InvalidArgument`."""
     try:
         return CONSISTENCIES[name]
