@@ -71,7 +71,7 @@ check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code, 
 
 .PHONY: docs
 docs: $(VENV)/.stamp-docs ## build the manual into build/site; warnings are errors
-	$(BIN)/mkdocs build
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 	@echo "Open build/site/index.html, or serve it with search: $(BIN)/mkdocs serve"
 
 .PHONY: screenshots

@@ -76,8 +76,8 @@ def detect(
     Args:
         table: A pandas or Polars data frame, an Arrow table, or a mapping of column names to values.
         examples: Corrected rows by zero-based position, as a mapping or a pandas data frame with that index. A random
-        sample of 10 to 100 rows is enough. Without examples, detection relies on discovered dependencies and synthetic
-        errors.
+            sample of 10 to 100 rows is enough. Without examples, detection relies on discovered dependencies and
+            synthetic errors.
         constraints: Functional dependencies such as ``ZipCode -> City``, or denial constraints, one per string.
         progress: Called with the name of the current stage, its completed steps and its total steps.
 

@@ -35,7 +35,7 @@ class Labels:
         Args:
             table: The table that the examples refer to.
             examples: `Labels`, or corrected rows: a mapping of zero-based positions to mappings of column names to
-            values, or a pandas data frame indexed by position.
+                values, or a pandas data frame indexed by position.
 
         Raises:
             TableError: A row or column is not in the table.

@@ -49,7 +49,7 @@ class Profile:
     Attributes:
         cells: The features of all cells, column by column.
         tokens: The vocabulary. Except for `LETTER` tokens, one that only a single cell has cannot generalize and is
-        dropped.
+            dropped.
     """
 
     def __init__(self, table: Table, constraints: Sequence[rules.Constraint] = (), progress: Progress = silent) -> None:

@@ -53,7 +53,7 @@ class Table:
 
         Args:
             source: A `Table`, a mapping of names to columns, a pandas, Polars or Arrow table, or the data of a dataset
-            version (``md.open("name@1.0.0")``).
+                version (``md.open("name@1.0.0")``).
 
         Raises:
             TableError: The table is empty, or its columns have duplicate names or different lengths.

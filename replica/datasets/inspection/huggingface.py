@@ -42,7 +42,7 @@ def huggingface_model(
     Args:
         name: The repository or directory.
         layers: Transformer blocks by number (from 0; -1 is the last), reported as ``layer 0`` and so on; or names of
-        PyTorch modules or ONNX values. For an encoder-decoder model, the encoder is inspected.
+            PyTorch modules or ONNX values. For an encoder-decoder model, the encoder is inspected.
         backend: Defaults to PyTorch if it is installed and the repository has weights for it, otherwise ONNX.
         revision: The repository's branch, tag or commit.
         pool: See `Tokenizer`.

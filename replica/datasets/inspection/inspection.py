@@ -76,10 +76,10 @@ def inspect(
         data: Texts, sequences, an array, or `Records`.
         hypotheses: `Hypotheses` objects, or functions from records to labels, optionally in a mapping by name.
         measures: ``correlation``, ``difference of means``, ``mutual information``, ``jaccard``, ``logistic l1``,
-        ``logistic l2``, ``linear``, or instances of their classes, which take options. The default is ``correlation``,
-        plus ``logistic l2`` for binary and categorical labels and ``linear`` for numeric ones.
+            ``logistic l2``, ``linear``, or instances of their classes, which take options. The default is
+            ``correlation``, plus ``logistic l2`` for binary and categorical labels and ``linear`` for numeric ones.
         confidence: The confidence level of each interval. The false discovery rate of ``believed`` findings is at most
-        ``1 - confidence``.
+            ``1 - confidence``.
         merged: Train the probes of all hypotheses together.
         early: Stop reading once all confidence intervals are narrow enough.
         streaming: Extract activations block by block instead of holding them all in memory.
@@ -87,7 +87,7 @@ def inspect(
         block_records: The number of records per model call.
         seed: Seeds the order in which records are read.
         metadata: A metadata store in which to record the inspection as an execution, with the artifacts of the data and
-        models as inputs and the findings as output.
+            models as inputs and the findings as output.
         output: The file to write the findings to. Required with ``metadata``.
         context: The experiment that the execution belongs to.
 

@@ -168,15 +168,15 @@ def torch_model(
     Args:
         module: The module.
         layers: Names from ``module.named_modules()``, or a mapping of display names to them. A layer that runs several
-        times is reported per call: ``relu#1``.
+            times is reported per call: ``relu#1``.
         encode: Builds the module's input from a block's records. A tuple is passed as positional arguments, a mapping
-        as keyword arguments. By default the tokenizer builds the input, or an array is converted to a tensor.
+            as keyword arguments. By default the tokenizer builds the input, or an array is converted to a tensor.
         tokenizer: See `Tokenizer`.
         pool: See `Tokenizer`.
         behaviour: The quantity to score: the ``activation``, the ``gradient`` of the target with respect to it, the
-        gradient's magnitude (``saliency``), or ``gradient x activation``.
+            gradient's magnitude (``saliency``), or ``gradient x activation``.
         target: What to differentiate: a class index, or a function from the module's output to one number per record.
-        Defaults to the score of the predicted class.
+            Defaults to the score of the predicted class.
         version: The cache key for the weights, ``encode`` and ``target`` together. Computed unless one is a function.
         name: The name used in findings. Defaults to the module's class name.
         artifact: See `Model`.

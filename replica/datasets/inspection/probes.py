@@ -76,7 +76,7 @@ class LogisticProbe:
         C: The inverse regularization strength, as in scikit-learn.
         tolerance: The convergence tolerance, like scikit-learn's ``tol``.
         precision: The half-width of the confidence interval at which scoring stops.
-        judgement: The metric: ``accuracy``, ``balanced accuracy`` or ``f1``.
+        `judgement`: The metric: ``accuracy``, ``balanced accuracy`` or ``f1``.
         groups: Named groups of units to probe together. Defaults to the whole layer.
     """
 
