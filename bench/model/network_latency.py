@@ -1,4 +1,4 @@
-"""Network latency of an operation by client region, computed from a topology: D_L and D_Q.
+"""Network latency of an operation by client region, computed from a topology: the delays to the leader and to a quorum.
 
 Replicas are assigned to regions round-robin, as in `deploy`. A client sends to
 

@@ -6,8 +6,8 @@ Two sources are read before and after the measurement interval, so the run itsel
 - the operating system, for local processes: CPU, memory and disk. Other replicas report their own usage.
 
 The *decide* stage, from the protocol step to the delivery of a command, covers concurrent work: the leader's fsync and,
-for each follower, a round trip, an iteration and an fsync. The command waits for the follower that completes the
-quorum. So *decide* is split into:
+for each follower, a round trip, a main-loop iteration and an fsync. The command waits for the follower that completes
+the quorum. So *decide* is split into:
 
 - *network*: the probed round trip to that follower;
 - *sync*: the leader's fsync, which overlaps the followers', as far as it fits in the remaining time;

@@ -1,4 +1,6 @@
-"""Switches that break the simulated storage, snapshots or sessions, to show that the simulator's checks detect it."""
+"""Negative controls: switches that break the simulated storage, snapshots or sessions, to show that checks detect
+it.
+"""
 
 from __future__ import annotations
 

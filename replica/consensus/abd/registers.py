@@ -1,4 +1,4 @@
-"""Durable register storage of ABD and Dynamo: one stamped record per key, with query and store handling.
+"""Durable register storage of ABD and Dynamo: one versioned record per key, with query and store handling.
 
 Replies report only durable state: each, even the replica's own, waits until the write that it reports is on disk.
 """

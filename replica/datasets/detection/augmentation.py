@@ -1,4 +1,4 @@
-"""Data augmentation: generates synthetic errors, both generic ones and ones learned from labelled errors.
+"""Training data for table error detection: synthetic errors, both generic and learned from labelled ones.
 
 A pair of a correct and an erroneous value yields transformations (a replaced letter, an added suffix, a missing value)
 that can be applied to other values. The policy samples each as often as it was observed, and tends to keep it in its

@@ -1,4 +1,4 @@
-"""Mutable error probabilities and suggested corrections, which `voting` and label `propagation` revise."""
+"""The error probability and suggested correction of each table cell, which later stages of detection revise."""
 
 from __future__ import annotations
 

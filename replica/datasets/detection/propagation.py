@@ -1,4 +1,4 @@
-"""Label propagation: a label also holds for identical values, and for values that need the same repair.
+"""Label propagation: a table cell's label also holds for identical values, and for those that need the same repair.
 
 The classifier misses frequent errors, which look normal. Propagation has two limits. A value that a functional
 dependency shows to be in the wrong row may be correct in others. A repair (`repairs`) is used only if the labels

@@ -1,4 +1,4 @@
-"""Per-value anomaly features: frequency, character trigrams, format, magnitude and similarity to frequent values.
+"""Anomaly features of a table cell's value: frequency, trigrams, format, magnitude and similarity to frequent values.
 
 The rarity features are a value's surprisal (its negative log frequency among the *other* cells) minus the column's
 mean. A unique value is therefore unremarkable in a column of unique values, and features are comparable between

@@ -1,4 +1,4 @@
-"""Weighted majority voting within the groups of a functional dependency, to find errors and corrections.
+"""Finds wrong table cells by weighted majority voting within the groups of a functional dependency.
 
 A group is the rows with the same key, and each value in it is a *candidate*, whose odds grow with its count. A label
 gives the correct value of its whole group. From those, a conditional logit model learns which rows are reliable, with a

@@ -1,7 +1,7 @@
 """FIFO wait queues for locks and elections: leased keys under one name, ordered by create revision.
 
-The keys have the format that etcd's client library uses (the name, a slash, and the lease id in hexadecimal), so both
-kinds of waiter can share a queue.
+The keys have the format that etcd's client library uses (the name, a slash, and the lease id in hexadecimal), so the
+gateway's waiters and that library's can share a queue.
 """
 
 from __future__ import annotations

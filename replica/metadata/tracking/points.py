@@ -1,4 +1,4 @@
-"""Conversion of spooled metric points to transactions, each with its chunks, summaries and index entries."""
+"""Conversion of a run's buffered metric points to transactions, each with its chunks, summaries and index entries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The per-process recorder of a run: validates what is logged and appends it to the spool, without using the store."""
+"""The per-process recorder of a run: validates what is logged and appends it to the spool, a buffer on local disk."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The record format of the spool, version 1: MessagePack structs that may only gain fields with defaults."""
+"""The records of the spool (a run's on-disk buffer), version 1: MessagePack structs that only gain optional fields."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The uploader, which applies the spool logs of one run to the store, each record exactly once.
+"""The uploader, which applies the records of a run's spool (its on-disk buffer) to the store, each exactly once.
 
 Every transaction advances the log's cursor (committed position) by compare-and-swap. A transaction that is repeated
 after a lost response, or that races with another uploader, therefore fails, and the uploader continues from the stored

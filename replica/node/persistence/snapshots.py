@@ -1,4 +1,6 @@
-"""Takes snapshots of the local state and truncates the log, when a threshold is reached or on request."""
+"""Takes snapshots and truncates the log, at a threshold or on request; also collects garbage and defragments the
+disk.
+"""
 
 from __future__ import annotations
 
