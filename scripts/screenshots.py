@@ -43,7 +43,7 @@ def capture_console(browser: webdriver.Chrome, scratch: Path) -> None:
     command = [*SYNOD, "demo", "metadata", "--port", str(port)]
     with subprocess.Popen(command, cwd=scratch, stdout=subprocess.PIPE, text=True) as demo:
         try:
-            if not any(line.startswith("Ctrl-C") for line in demo.stdout):
+            if not any(line.startswith("Press Ctrl-C") for line in demo.stdout):
                 sys.exit("the demo ended before its models were trained")
             browser.get(f"http://127.0.0.1:{port}/runs")
             links = (link.get_attribute("href") for link in browser.find_elements(By.CSS_SELECTOR, "a[href^='/runs/']"))

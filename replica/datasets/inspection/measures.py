@@ -135,7 +135,7 @@ class Measure(Protocol):
     def from_none(self) -> bool:
         """True if the score is at its minimum exactly when unit and label are independent."""
 
-    def score(self, totals: Totals) -> Array:
+    def score(self, of: Totals) -> Array:
         """Compute scores (…, units, hypotheses) from the sums."""
 
     def straight(self, score: Array) -> Array:
@@ -177,12 +177,12 @@ class Correlation:
     from_none: bool = False
     kinds: ClassVar[tuple[str, ...]] = ("binary", "numeric")
 
-    def score(self, totals: Totals) -> Array:
+    def score(self, of: Totals) -> Array:
         """See `Measure`."""
-        shared = totals.both - totals.unit * totals.label / totals.rows
-        spread = (totals.square - totals.unit**2 / totals.rows) * (totals.label_square - totals.label**2 / totals.rows)
+        shared = of.both - of.unit * of.label / of.rows
+        spread = (of.square - of.unit**2 / of.rows) * (of.label_square - of.label**2 / of.rows)
         with np.errstate(divide="ignore", invalid="ignore"):
-            found: Array = np.where(_both_vary(totals), shared / np.sqrt(spread), np.nan)
+            found: Array = np.where(_both_vary(of), shared / np.sqrt(spread), np.nan)
         return found[..., 0, :]
 
     def straight(self, score: Array) -> Array:
@@ -204,13 +204,13 @@ class MeanDifference(_IdentityScale):
     view: View = Activation()
     range: tuple[float, float] = (-np.inf, np.inf)
 
-    def score(self, totals: Totals) -> Array:
+    def score(self, of: Totals) -> Array:
         """See `Measure`."""
         with np.errstate(divide="ignore", invalid="ignore"):
-            found: Array = totals.both / totals.label - (totals.unit - totals.both) / (totals.rows - totals.label)
+            found: Array = of.both / of.label - (of.unit - of.both) / (of.rows - of.label)
             found = np.where(
-                _both_vary(totals),
-                found / np.sqrt(totals.square / totals.rows - (totals.unit / totals.rows) ** 2),
+                _both_vary(of),
+                found / np.sqrt(of.square / of.rows - (of.unit / of.rows) ** 2),
                 np.nan,
             )
         return found[..., 0, :]
@@ -233,10 +233,10 @@ class Jaccard(_IdentityScale):
         """See `Measure`."""
         return QuantileThreshold(self.quantile)
 
-    def score(self, totals: Totals) -> Array:
+    def score(self, of: Totals) -> Array:
         """See `Measure`."""
         with np.errstate(divide="ignore", invalid="ignore"):
-            found: Array = totals.both / (totals.unit + totals.label - totals.both)
+            found: Array = of.both / (of.unit + of.label - of.both)
         return found[..., 0, :]
 
 
@@ -255,13 +255,13 @@ class MutualInformation:
         """See `Measure`."""
         return QuantileBins(self.parts)
 
-    def score(self, totals: Totals) -> Array:
+    def score(self, of: Totals) -> Array:
         """See `Measure`."""
         found: Array = np.zeros(())
         # With the label, and without it.
-        for cell, column in ((totals.both, totals.label), (totals.unit - totals.both, totals.rows - totals.label)):
+        for cell, column in ((of.both, of.label), (of.unit - of.both, of.rows - of.label)):
             with np.errstate(divide="ignore", invalid="ignore"):
-                term = cell / totals.rows * np.log2(cell * totals.rows / (totals.unit * column))
+                term = cell / of.rows * np.log2(cell * of.rows / (of.unit * column))
             found = found + np.where(cell > 0, term, 0.0).sum(axis=-2)
         return np.maximum(found, 0.0)
 
