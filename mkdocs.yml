@@ -41,7 +41,6 @@ plugins:
 
 markdown_extensions:
   - attr_list
-  - mkdocs-click
   - pymdownx.highlight
   - pymdownx.superfences
   - tables

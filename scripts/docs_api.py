@@ -25,7 +25,7 @@ class DerivedMethods(griffe.Extension):
             if member is None or not member.is_function:
                 cls.set_member(name, _function(name, value, cls, member.lineno if member else None))
             elif member.docstring is None and value.__doc__:
-                member.docstring = griffe.Docstring(inspect.getdoc(value), parent=member)
+                member.docstring = _docstring(value, member)
 
 
 def _function(name: str, value: Any, cls: griffe.Class, line: int | None) -> griffe.Function:
@@ -47,10 +47,16 @@ def _function(name: str, value: Any, cls: griffe.Class, line: int | None) -> gri
         parent=cls,
     )
     if value.__doc__:
-        function.docstring = griffe.Docstring(inspect.getdoc(value), parent=function)
+        function.docstring = _docstring(value, function)
+    if function.returns and not cls.name.startswith("Async"):  # a blocking wrapper keeps the annotation that it wraps
+        function.returns = function.returns.replace("AsyncIterator", "Iterator")
     if inspect.iscoroutinefunction(value):
         function.labels.add("async")
     return function
+
+
+def _docstring(value: Any, parent: griffe.Function) -> griffe.Docstring:
+    return griffe.Docstring(inspect.getdoc(value), parent=parent, parser="google", parser_options={"warnings": False})
 
 
 def _annotation(annotation: Any) -> str | None:

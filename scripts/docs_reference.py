@@ -15,14 +15,17 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any, Literal, get_args, get_origin
 
+import click
 import msgspec
 from pymdownx.slugs import slugify
 
+from replica.cli import main
 from replica.consensus.registry import available, find_protocol
 from replica.gateways.etcd.metrics import EtcdMetrics
 from replica.node.telemetry.catalog import metric_catalog
 
 DIRECTIVE = re.compile(r"^<!-- generate: (\w+) ?(.*?) -->$", re.MULTILINE)
+NAMED_FENCE = re.compile(r"^(```\w+) (\S.*)$", re.MULTILINE)
 
 
 def on_config(config: Any) -> None:
@@ -31,7 +34,8 @@ def on_config(config: Any) -> None:
 
 
 def on_page_markdown(markdown: str, **_: Any) -> str:
-    """Expand the directives of one page."""
+    """Expand the directives of one page, and show the file name after a code block's language as its title."""
+    markdown = NAMED_FENCE.sub(r'\1 title="\2"', markdown)
     return DIRECTIVE.sub(lambda found: "\n".join(GENERATORS[found[1]](*found[2].split())), markdown)
 
 
@@ -45,6 +49,16 @@ def api(package: str, *skipped: str) -> Iterator[str]:
         if not name.startswith("_") and not (callable(value) and any(value is other for other in seen)):
             seen.append(value)
             yield f"::: {package}.{name}\n"
+
+
+def commands(command: click.Command = main, parent: click.Context | None = None, name: str = "synod") -> Iterator[str]:
+    """Insert the help of a command and of all its subcommands."""
+    context = click.Context(command, parent, name, terminal_width=84, help_option_names=["-h", "--help"])
+    yield f"{'#' * max(2, len(context.command_path.split()))} {context.command_path}\n"
+    yield f"```text\n{command.get_help(context)}\n```\n"
+    for child in command.list_commands(context) if isinstance(command, click.Group) else ():
+        if not (subcommand := command.get_command(context, child)).hidden:
+            yield from commands(subcommand, context, child)
 
 
 def doc(target: str) -> Iterator[str]:
@@ -86,7 +100,7 @@ def metrics() -> Iterator[str]:
         yield f"| `{metric.name}` | {metric.type} | {labels} | {_cell(metric.help)} |"
 
 
-GENERATORS = {function.__name__: function for function in (api, doc, fields, protocols, metrics)}
+GENERATORS = {function.__name__: function for function in (api, commands, doc, fields, protocols, metrics)}
 PROTOCOL_PACKAGES = {"fpaxos": "multipaxos", "craq": "chain"}
 FIELDS_HEADER = "| Field | Type | Default | Meaning |\n| --- | --- | --- | --- |"
 
