@@ -43,7 +43,7 @@ def queries() -> list[str]:
 def test_the_dashboard_has_the_key_panels_and_none_overlap() -> None:
     panels = dashboard()["panels"]
     titles = " ".join(panel["title"] for panel in panels).lower()
-    for subject in ("throughput", "time goes", "elections", "queues", "lag", "disk"):
+    for subject in ("throughput", "latency by stage", "elections", "queues", "lag", "disk"):
         assert subject in titles
     assert len({panel["id"] for panel in panels}) == len(panels)
     taken: set[tuple[int, int]] = set()
