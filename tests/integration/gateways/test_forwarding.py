@@ -14,7 +14,7 @@ from replica.transport.links import PeerLink
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.integration.node.test_membership import change
-from tests.integration.node.test_security import shown_by, start
+from tests.integration.node.test_security import client_tls, start
 from tests.support.etcd import call
 from tests.support.nodes import nodes
 
@@ -40,7 +40,7 @@ async def test_writes_reach_the_leader_over_tls_and_only_peers_may_attach(tmp_pa
             _, writer = await asyncio.open_connection(host, int(port), ssl=context)
             assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
             writer.close()
-            async with connect_async(peer, **shown_by(mine)) as store:
+            async with connect_async(peer, **client_tls(mine)) as store:
                 with pytest.raises(PermissionDenied, match="only members"):
                     await store.put("k", "w")
 
