@@ -15,10 +15,10 @@ BIN := $(VENV)/bin
 PYTEST_ARGS ?=
 # More than there are cores, up to four: many tests wait for replicas.
 WORKERS ?= $(shell "$(PYTHON)" -c 'import os; print(min(4, (os.cpu_count() or 1) + 1))')
-# Protocols, driver, state machine, node, client, formats and public names, without their long randomized tests.
-QUICK_TESTS := $(addprefix tests/unit/,consensus driver kv node client gateways transport storage/test_log.py \
+# Protocols, driver, state machine, node, formats and public names, without their long randomized tests.
+QUICK_TESTS := $(addprefix tests/unit/,consensus driver kv node gateways transport storage/test_log.py \
 	test_golden.py test_promises.py test_documentation.py) \
-	$(foreach slow,chaos placement bundles model long_keys determinism watch_events ranges,--ignore-glob='*_$(slow).py')
+	$(foreach slow,chaos placement bundles quorums model long_keys determinism watch_events ranges,--ignore-glob='*_$(slow).py')
 PROTOCOL ?= multipaxos
 SEEDS ?= 0:1000
 JOBS ?= 2
