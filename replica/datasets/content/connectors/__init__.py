@@ -4,7 +4,18 @@ Filters, partitions, joins and row access are format-independent. A new format n
 `registry.CONNECTORS` and its suffixes in `formats`. The names exported here are the API of an earlier release.
 """
 
-from replica.datasets.content.connectors._compat import Connector, Opener, Reader, connector, format_of
+from replica.datasets.content.connectors._compat import ENDINGS, Connector, Opener, Reader, connector, format_of
+from replica.datasets.content.connectors.registry import CONNECTORS
 from replica.datasets.content.errors import MissingLibrary, NotATable
 
-__all__ = ["Connector", "MissingLibrary", "NotATable", "Opener", "Reader", "connector", "format_of"]
+__all__ = [
+    "CONNECTORS",
+    "ENDINGS",
+    "Connector",
+    "MissingLibrary",
+    "NotATable",
+    "Opener",
+    "Reader",
+    "connector",
+    "format_of",
+]

@@ -11,6 +11,7 @@ from replica.datasets.content.file_reader import FileReader
 from replica.datasets.content.formats import SUFFIXES, TableFile, suffix_of
 from replica.datasets.content.options import ReadOptions
 
+ENDINGS = SUFFIXES
 Reader = FileReader
 Opener = Callable[[], FileReader]
 
