@@ -1,27 +1,45 @@
-# Image of a Synod replica. Build from the root of a checkout:
+# Image of Synod: a replica, the console, the command line and the load generator. `synod cluster image` builds it, or,
+# from the root of a checkout:
 #
 #     docker build -f deploy/Dockerfile -t synod:local .
 #
-# To build without a package index, put wheels of all dependencies and of the build backend into deploy/wheels
-# first, with the Python of the image: `pip wheel --wheel-dir deploy/wheels ".[etcd,load]" hatchling && rm
-# deploy/wheels/synod-*`. If that directory is in the build context, no index is used. BASE is any image with Python
-# 3.11 or later and pip.
+# If deploy/wheels exists, dependencies and the build backend come from there and no package index is used. BASE is any
+# image with Python 3.11 or later and pip. Dependencies have layers of their own, which a change to the source keeps.
 ARG BASE=python:3.11-slim-bookworm
 
-FROM ${BASE} AS build
-WORKDIR /source
+# Only the requirements of pyproject.toml, so that other edits to it do not install them again.
+FROM ${BASE} AS requirements
+ARG EXTRAS=console,etcd,load
+COPY pyproject.toml /
+RUN mkdir /requirements && python3 -c "import sys, tomllib; \
+toml = tomllib.load(open('/pyproject.toml', 'rb')); \
+extras = [toml['project']['optional-dependencies'][name] for name in sys.argv[1].split(',') if name]; \
+print(*sorted(set(toml['project']['dependencies']).union(*extras)), sep='\n', file=open('/requirements/run', 'w')); \
+print(*toml['build-system']['requires'], sep='\n', file=open('/requirements/build', 'w'))" "$EXTRAS"
+
+FROM ${BASE} AS dependencies
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
+COPY --from=requirements /requirements /requirements
+# The pattern may match nothing; COPY needs one source that exists.
+COPY LICENSE deploy/wheel[s] /wheels/
+RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels; fi \
+    && python3 -m venv --without-pip /opt/synod \
+    && python3 -m pip --python /opt/synod/bin/python install --requirement /requirements/run \
+    && python3 -m pip --python /opt/synod/bin/python install --requirement /requirements/build --target /backend \
+    && mv /opt/synod /dependencies
+
+FROM dependencies AS package
+WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./
 COPY protos protos
 COPY synod synod
 COPY replica replica
 COPY deploy deploy
 COPY bench bench
-RUN python3 -m venv --without-pip /opt/synod \
-    && if [ -d deploy/wheels ]; then \
-           mv deploy/wheels /wheels && export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels; \
-       fi \
-    && python3 -m pip --python /opt/synod/bin/python install ".[etcd,load]"
+RUN rm -rf deploy/wheels \
+    && python3 -m venv --without-pip /opt/synod \
+    && PYTHONPATH=/backend python3 -m pip --python /opt/synod/bin/python install --no-build-isolation --no-deps . \
+    && cp deploy/health.py /opt/synod/
 
 FROM ${BASE}
 # `tc` and `ip` shape and partition the network. The Docker driver runs them; the replica does not.
@@ -29,9 +47,8 @@ RUN command -v tc >/dev/null \
     || (apt-get update && apt-get install -y --no-install-recommends iproute2 && rm -rf /var/lib/apt/lists/*)
 RUN groupadd --system --gid 10001 synod \
     && useradd --system --uid 10001 --gid synod --home-dir /data --shell /usr/sbin/nologin synod \
-    && install -d -o synod -g synod -m 0750 /data
-COPY --from=build /opt/synod /opt/synod
-COPY deploy/health.py /opt/synod/health.py
+    && install -d -o synod -g synod -m 0750 /data /artifacts
+COPY --from=dependencies /dependencies /opt/synod
 ENV PATH=/opt/synod/bin:$PATH PYTHONUNBUFFERED=1
 USER synod
 WORKDIR /data
@@ -43,3 +60,4 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
     CMD ["python3", "/opt/synod/health.py", "127.0.0.1:7001"]
 ENTRYPOINT ["synod"]
 CMD ["serve", "--config", "/etc/synod/config.toml"]
+COPY --from=package /opt/synod /opt/synod

@@ -16,7 +16,8 @@ import msgspec
 from deploy.cli_options import cli_errors, directory_option, json_option, open_cluster, parse_option, resolve_replica
 from deploy.cluster import BASE_PORT, READY_TIMEOUT_S, Cluster, ClusterError, ReplicaStatus, default_directory
 from deploy.drivers import DRIVERS
-from deploy.drivers.docker import DEFAULT_IMAGE, build_image
+from deploy.drivers.docker import DEFAULT_IMAGE
+from deploy.image import build_image, find_checkout
 from deploy.member_cli import member
 from deploy.shaping import SHAPINGS
 from deploy.topology import available
@@ -259,13 +260,19 @@ def network(folder: Path | None, as_json: bool) -> None:
 @click.option(
     "--checkout",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
-    default=Path(__file__).parents[1],
-    help="A checkout of Synod.  [default: the one that this program runs from]",
+    help="A checkout of Synod.  [default: the one around the working directory, else the installed Synod]",
+)
+@click.option(
+    "--wheels",
+    type=click.Path(path_type=Path, file_okay=False, exists=True),
+    help="A directory with wheels of all dependencies and of hatchling, to build without a package index.",
 )
 @cli_errors()
-def image(tag: str, base: str, checkout: Path) -> None:
+def image(tag: str, base: str, checkout: Path | None, wheels: Path | None) -> None:
     """Build the image for --driver docker."""
-    for line in build_image(tag, base, checkout):
+    checkout = checkout or find_checkout(Path.cwd())
+    click.echo(printable(f"building {tag} from {checkout or 'the installed Synod'}"))
+    for line in build_image(tag, base, checkout, wheels):
         click.echo(printable(line))
     click.echo(f"built image {tag}")
 

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import shlex
 import shutil
 import socket
@@ -49,9 +48,6 @@ LAST_HOST: Final = 254
 BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 """Identifies the running kernel."""
 
-COLOUR: Final = re.compile(r"\x1b\[[0-9;]*m")
-"""Docker colours the standard error of build steps, even in a pipe."""
-
 ENGINE_TIMEOUT_S: Final = 120.0
 """Timeout of one Docker command."""
 
@@ -74,8 +70,7 @@ class DockerDriver(Driver):
         _compose_program()
         if _run(["docker", "image", "inspect", "--format", "{{.Id}}", layout.image]).returncode:
             raise DriverError(
-                f"image {layout.image} is missing: `synod cluster image` builds it from a checkout, "
-                f"--image names another"
+                f"image {layout.image} is missing: `synod cluster image` builds it, --image names another"
             )
 
     def plan(self, layout: ClusterLayout, taken: Collection[str]) -> None:
@@ -297,28 +292,6 @@ def _candidates(cluster: str) -> Iterator[str]:
     for step in range(32 * 256):
         number = (first + step) % (32 * 256)
         yield f"10.{201 + number // 256}.{number % 256}"
-
-
-def build_image(image: str, base: str, checkout: Path) -> Iterator[str]:
-    """Build the image from a checkout, yielding Docker's output. Raises `DriverError`."""
-    dockerfile = checkout / "deploy" / "Dockerfile"
-    if not dockerfile.exists() or not (checkout / "pyproject.toml").exists():
-        raise DriverError(f"{checkout} is not a checkout of Synod: run this in one, or name it with --checkout")
-    docker("version", "--format", "{{.Server.Version}}")
-    command = ["docker", "build", "--force-rm", "--file", str(dockerfile), "--tag", image]
-    if base:
-        command += ["--build-arg", f"BASE={base}"]
-    output: list[str] = []
-    with subprocess.Popen(
-        [*command, str(checkout)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=_environment()
-    ) as process:
-        assert process.stdout is not None
-        for line in process.stdout:
-            output.append(COLOUR.sub("", line).rstrip())
-            yield output[-1]
-    if process.returncode:
-        last = next((line for line in reversed(output) if line), "no output")
-        raise DriverError(f"the image was not built: {last}")
 
 
 # ------------------------------------------------------------------------------------------------------ Docker commands

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from deploy.drivers.docker import build_image
+from deploy.image import EXTRAS, build_image
 
 __all__ = [
     "BASE",
@@ -55,21 +55,22 @@ def namespaces_skip_reason() -> str:
     return "" if shutil.which("ip") else "no network namespaces: iproute2 is not installed"
 
 
-def build(context: Path) -> str:
-    """Build the image from the files that git does not ignore and from local wheels, as for an offline build."""
-    names = subprocess.run(
-        ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
-        cwd=PROJECT, capture_output=True, text=True, check=True,
-    ).stdout.split("\0")  # fmt: skip
-    for name in filter(None, names):
-        if (PROJECT / name).is_file():
-            (context / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(PROJECT / name, context / name)
-    wheels = context / "deploy" / "wheels"
-    collect = [sys.executable, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check"]
-    subprocess.run([*collect, "--wheel-dir", str(wheels), ".[etcd,load]", "hatchling"], cwd=context, check=True)
-    for own in wheels.glob("synod-*.whl"):
-        own.unlink()
-    *_, last = build_image(IMAGE, BASE, context)
+def build(scratch: Path) -> str:
+    """Build the image of this checkout from local wheels, as for an offline build.
+
+    ``SYNOD_TEST_IMAGE`` names an image to use instead.
+    """
+    if given := os.environ.get("SYNOD_TEST_IMAGE"):
+        return given
+    *_, last = build_image(IMAGE, BASE, PROJECT, collect_wheels(scratch))
     assert "Success" in last or IMAGE in last
     return IMAGE
+
+
+def collect_wheels(wheels: Path) -> Path:
+    """Fill a directory with wheels of everything that the image installs, except Synod."""
+    collect = [sys.executable, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check"]
+    subprocess.run([*collect, "--wheel-dir", str(wheels), f".[{EXTRAS}]", "hatchling"], cwd=PROJECT, check=True)
+    for own in wheels.glob("synod-*.whl"):
+        own.unlink()
+    return wheels

@@ -1,0 +1,144 @@
+"""Builds Synod's container image, from a checkout or from the installed distribution.
+
+``deploy/Dockerfile`` expects a source tree. An installation from a wheel has none, so one is reassembled in a temporary
+directory from the installed packages and their metadata.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import tempfile
+import tomllib
+from collections.abc import Iterator
+from importlib import metadata
+from pathlib import Path
+from typing import Any, Final
+
+import tomli_w
+
+from deploy.drivers.base import DriverError
+from deploy.drivers.docker import docker
+
+__all__ = ["EXTRAS", "build_image", "find_checkout"]
+
+EXTRAS: Final = "console,etcd,load"
+"""The extras in the image: the default of the Dockerfile's argument of this name."""
+
+PACKAGES: Final = ("synod", "replica", "bench", "deploy")
+SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "protos", *PACKAGES)
+"""What the Dockerfile copies."""
+
+INSTALLED: Final = Path(__file__).parents[1]
+"""The directory with the running packages: a checkout, or site-packages."""
+
+COLOUR: Final = re.compile(r"\x1b\[[0-9;]*m")
+"""Docker colours the standard error of build steps, even in a pipe."""
+
+_EXTRA_MARKER: Final = re.compile(r"(?:;| and) extra == ['\"]([\w.-]+)['\"]$")
+
+
+def find_checkout(start: Path) -> Path | None:
+    """Return the checkout that contains ``start``, else the one that this program runs from, else None."""
+    return next(filter(_is_checkout, (start, *start.parents, INSTALLED)), None)
+
+
+def _is_checkout(directory: Path) -> bool:
+    try:
+        name = tomllib.loads((directory / "pyproject.toml").read_text(encoding="utf-8"))["project"]["name"]
+    except (OSError, ValueError, KeyError, TypeError):
+        return False
+    return name == "synod" and (directory / "deploy" / "Dockerfile").is_file()
+
+
+def build_image(image: str, base: str, checkout: Path | None, wheels: Path | None = None) -> Iterator[str]:
+    """Build the image, yielding Docker's output. Raises `DriverError`.
+
+    Without a ``checkout`` the installed distribution is built. With ``wheels``, dependencies come from that directory
+    and no package index is used.
+    """
+    if checkout and not all((checkout / name).is_file() for name in ("pyproject.toml", "deploy/Dockerfile")):
+        raise DriverError(f"{checkout} is not a checkout of Synod: it lacks pyproject.toml or deploy/Dockerfile")
+    if wheels and not any(wheels.glob("*.whl")):
+        raise DriverError(f"{wheels} holds no wheels: collect them with `pip wheel --wheel-dir`")
+    docker("version", "--format", "{{.Server.Version}}")
+    if checkout and not wheels:
+        yield from _run_build(image, base, checkout)
+        return
+    with tempfile.TemporaryDirectory(prefix="synod-image-") as temporary:
+        context = Path(temporary)
+        try:
+            if checkout:
+                _copy(checkout, context, SOURCES)
+            else:
+                reassemble_source(context)
+            if wheels:
+                shutil.copytree(wheels, context / "deploy" / "wheels")
+        except OSError as error:
+            raise DriverError(f"the image was not built: its sources cannot be copied: {error}") from None
+        yield from _run_build(image, base, context)
+
+
+def reassemble_source(target: Path) -> None:
+    """Write a source tree that builds the installed distribution again."""
+    distribution = metadata.distribution("synod")
+    _copy(INSTALLED, target, PACKAGES)
+    (target / "protos").mkdir()
+    for file in distribution.files or ():
+        if (name := file.as_posix().partition("share/synod/")[2]) and Path(file.locate()).is_file():
+            (target / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(file.locate(), target / name)
+    (target / "README.md").write_text(distribution.metadata["Description"] or "", encoding="utf-8")
+    (target / "LICENSE").write_text(distribution.read_text("licenses/LICENSE") or "", encoding="utf-8")
+    (target / "pyproject.toml").write_text(tomli_w.dumps(_pyproject(distribution)), encoding="utf-8")
+
+
+def _pyproject(distribution: metadata.Distribution) -> dict[str, Any]:
+    """Return the contents of a pyproject.toml with the distribution's version, requirements and entry points."""
+    requirements: dict[str, list[str]] = {"": []}
+    for requirement in distribution.requires or ():
+        extra = _EXTRA_MARKER.search(requirement)
+        requirements.setdefault(extra[1] if extra else "", []).append(_EXTRA_MARKER.sub("", requirement))
+    groups: dict[str, dict[str, str]] = {}
+    for entry in distribution.entry_points:
+        groups.setdefault(entry.group, {})[entry.name] = entry.value
+    wheel = {"packages": PACKAGES, "shared-data": {"protos": "share/synod/protos"}}
+    return {
+        "build-system": {"requires": ["hatchling>=1.27"], "build-backend": "hatchling.build"},
+        "project": {
+            "name": "synod",
+            "version": distribution.version,
+            "readme": "README.md",
+            "dependencies": requirements.pop(""),
+            "optional-dependencies": requirements,
+            "scripts": groups.pop("console_scripts"),
+            "entry-points": groups,
+        },
+        "tool": {"hatch": {"build": {"targets": {"wheel": wheel}}}},
+    }
+
+
+def _copy(source: Path, target: Path, names: tuple[str, ...]) -> None:
+    for name in names:
+        if (source / name).is_dir():
+            shutil.copytree(source / name, target / name, ignore=shutil.ignore_patterns("__pycache__", "wheels"))
+        else:
+            shutil.copy(source / name, target / name)
+
+
+def _run_build(image: str, base: str, context: Path) -> Iterator[str]:
+    command = ["docker", "build", "--force-rm", "--file", str(context / "deploy" / "Dockerfile"), "--tag", image]
+    if base:
+        command += ["--build-arg", f"BASE={base}"]
+    last = "no output"
+    with subprocess.Popen(
+        [*command, str(context.resolve())], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
+    ) as process:
+        assert process.stdout is not None
+        for coloured in process.stdout:
+            line = COLOUR.sub("", coloured).rstrip()
+            last = line or last
+            yield line
+    if process.returncode:
+        raise DriverError(f"the image was not built: {last}")
