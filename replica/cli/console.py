@@ -39,6 +39,7 @@ PORT: Final = 8400
     metavar="NAME",
     help="Another host name that browsers may use; repeatable.",
 )
+@click.option("--base-path", default="", metavar="PATH", help="Serve under this URL path, such as /synod.")
 @click.option("--certificate", default="", metavar="FILE", help="Serve HTTPS with this certificate chain (PEM).")
 @click.option("--key", default="", metavar="FILE", help="The key of that certificate (PEM).")
 @click.option("--plain", is_flag=True, help="Allow plain HTTP on a public address, behind an HTTPS proxy.")
@@ -60,6 +61,7 @@ def console(
     host: str,
     port: int,
     allowed_hosts: tuple[str, ...],
+    base_path: str,
     certificate: str,
     key: str,
     plain: bool,
@@ -93,6 +95,7 @@ def console(
         tls_authority=tls_authority,
         tls_certificate=tls_certificate,
         tls_key=tls_key,
+        base_path=base_path,
     )
 
     def ready(address: str) -> None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from typing import Final
-from urllib.parse import urlsplit
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import Response
 
-from replica.console.forms import local_path, read_form
+from replica.console.forms import read_form, referring_path
+from replica.console.rendering import redirect
 from replica.metadata import AsyncMetadata
 from replica.metadata.objects.tags import NOTE
 
@@ -24,13 +24,7 @@ async def apply_action(request: Request) -> Response:
     if action is None:
         raise HTTPException(404, "Nothing was changed: unknown action")
     await action(request.state.visitor.metadata, request.path_params["id"], fields)
-    return RedirectResponse(referring_path(request), status_code=303)
-
-
-def referring_path(request: Request) -> str:
-    """Return the local path of the page that a form came from."""
-    parts = urlsplit(request.headers.get("referer", ""))
-    return local_path(parts.path + (f"?{parts.query}" if parts.query else "")) if parts.path else "/runs"
+    return redirect(request, referring_path(request))
 
 
 async def _alias(metadata: AsyncMetadata, identity: int, fields: dict[str, str]) -> None:

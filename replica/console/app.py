@@ -10,7 +10,7 @@ from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.requests import Request
-from starlette.responses import JSONResponse, RedirectResponse, Response
+from starlette.responses import JSONResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
@@ -18,6 +18,7 @@ from replica.client import connect_async
 from replica.client.errors import (
     Compacted,
     Indefinite,
+    InvalidArgument,
     NotCommitted,
     PermissionDenied,
     SynodError,
@@ -26,10 +27,11 @@ from replica.client.errors import (
 )
 from replica.console import actions, authentication, live_updates
 from replica.console.curves import CurveCache
-from replica.console.middleware import SecurityMiddleware
+from replica.console.forms import local_path, referring_path
+from replica.console.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
 from replica.console.pages import audit, cluster, compare, curve_data, lineage, objects, tables, versions
 from replica.console.plotly_bundle import plotly_script
-from replica.console.rendering import HERE, render_page
+from replica.console.rendering import HERE, redirect, render_page, requested_path
 from replica.console.settings import Settings
 from replica.console.visitors import Connect, Visitors
 from replica.metadata import NotFound, WrongLayout
@@ -51,6 +53,7 @@ ROUTES: Final[tuple[tuple[str, Handler], ...]] = (
     ("/audit", audit.trail),
     ("/cluster", cluster.replicas),
     ("/live", live_updates.changes),
+    ("/live.json", live_updates.poll),
 )
 """The read-only pages."""
 
@@ -61,13 +64,17 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
 
     Raises `InvalidArgument` if the settings are invalid.
     """
+    base = settings.base
     visitors = Visitors(settings, connect)
 
     @asynccontextmanager
     async def lifespan(app: Starlette) -> AsyncIterator[None]:
         app.state.visitors = visitors
         app.state.curves = CurveCache()
+        app.state.settings = settings
+        app.state.subscriptions = live_updates.Subscriptions()
         yield
+        app.state.subscriptions.close()
         await visitors.close()
 
     routes = [
@@ -80,12 +87,22 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
         Mount("/static", StaticFiles(directory=HERE / "static")),
     ]
     handlers: dict[Any, Any] = {SynodError: _store_error_page, HTTPException: _http_error_page}
-    guards = Middleware(SecurityMiddleware, hosts=settings.hosts)
-    return Starlette(routes=routes, middleware=[guards], exception_handlers=handlers, lifespan=lifespan)
+    middleware = [Middleware(BasePathMiddleware, base_path=base), Middleware(SecurityMiddleware, hosts=settings.hosts)]
+    app = Starlette(routes=routes, middleware=middleware, exception_handlers=handlers, lifespan=lifespan)
+    app.router.redirect_slashes = False  # its redirects name the upstream host and omit the base path
+    _check_base_path(base, app)
+    return app
 
 
-async def _home(_request: Request) -> Response:
-    return RedirectResponse("/runs")
+def _check_base_path(base: str, app: Starlette) -> None:
+    """Reject a base path that begins like a route: no request would show whether a proxy has removed it."""
+    first = base.split("/")[:2]
+    if base and any(getattr(route, "path", "").split("/")[:2] == first for route in app.routes):
+        raise InvalidArgument(f"the base path cannot begin with /{first[1]}, which the console uses itself")
+
+
+async def _home(request: Request) -> Response:
+    return redirect(request, "/runs", status=307)
 
 
 def _with_visitor(handler: Handler) -> Handler:
@@ -120,6 +137,9 @@ async def _store_error_page(request: Request, error: SynodError) -> Response:
 
 
 async def _http_error_page(request: Request, error: HTTPException) -> Response:
+    path, mark, query = requested_path(request).partition("?")
+    if error.status_code == 404 and path.endswith("/") and request.method in SAFE_METHODS:
+        return redirect(request, local_path(path.rstrip("/") + mark + query), status=307)
     request.state.visitor = request.app.state.visitors.of(request)
     return render_page(
         request, "problem.html", status=error.status_code, title=error.detail, text="", back=back_link(request)
@@ -128,4 +148,4 @@ async def _http_error_page(request: Request, error: HTTPException) -> Response:
 
 def back_link(request: Request) -> str:
     """Return the target of an error page's "Go back" link."""
-    return "/runs" if request.method in {"GET", "HEAD"} else actions.referring_path(request)
+    return "/runs" if request.method in SAFE_METHODS else referring_path(request)

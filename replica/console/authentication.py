@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from starlette.requests import Request
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import Response
 
 from replica.client.errors import InvalidArgument, PermissionDenied, Unauthenticated
-from replica.console.forms import local_path, read_form
-from replica.console.rendering import render_page
+from replica.console.forms import local_path, read_form, referring_path
+from replica.console.middleware import SAFE_METHODS
+from replica.console.rendering import redirect, render_page, requested_path
 from replica.console.visitors import Visitors
 
 
 def form(request: Request, *, status: int = 200, problem: str = "") -> Response:
     """Render the sign-in form, which afterwards returns to the requested page."""
-    next_path = request.url.path + (f"?{request.url.query}" if request.url.query else "")
+    next_path = requested_path(request) if request.method in SAFE_METHODS else referring_path(request)
     if request.url.path == "/sign-in":
         next_path = local_path(request.query_params.get("next", ""))
     return render_page(request, "sign_in.html", status=status, problem=problem, next=next_path)
@@ -21,7 +22,7 @@ def form(request: Request, *, status: int = 200, problem: str = "") -> Response:
 
 async def sign_in(request: Request) -> Response:
     """Show the form (GET), or check the token and start a session (POST)."""
-    if request.method == "GET":
+    if request.method in SAFE_METHODS:
         return form(request)
     visitors: Visitors = request.app.state.visitors
     given = await read_form(request)
@@ -30,8 +31,8 @@ async def sign_in(request: Request) -> Response:
         session_id = await visitors.sign_in(given.get("token", "").strip())
     except (Unauthenticated, PermissionDenied, InvalidArgument) as error:
         return render_page(request, "sign_in.html", status=401, problem=error.reason, next=next_path)
-    response = RedirectResponse(next_path, status_code=303)
-    visitors.set_cookie(response, session_id, secure=request.url.scheme == "https")
+    response = redirect(request, next_path)
+    visitors.set_cookie(request, response, session_id)
     return response
 
 
@@ -40,4 +41,4 @@ async def sign_out(request: Request) -> Response:
     await read_form(request)
     visitors: Visitors = request.app.state.visitors
     await visitors.sign_out(request.state.visitor.session_id)
-    return RedirectResponse("/runs", status_code=303)
+    return redirect(request, "/runs")

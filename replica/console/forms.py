@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import hmac
 from typing import Final
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlsplit
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
+
+from replica.console.middleware import unverified_origin
 
 FORM_BYTES_MAX: Final = 64 << 10
 
 
 async def read_form(request: Request) -> dict[str, str]:
     """Return a form's fields. Raises `HTTPException` if it is too large or lacks the visitor's CSRF token."""
+    _check_origin(request)
     content = bytearray()
     async for part in request.stream():
         content += part
@@ -27,6 +30,33 @@ async def read_form(request: Request) -> dict[str, str]:
         raise HTTPException(403, "Nothing was changed: the form has expired or came from another site. Reload the page")
     # Browsers send every line break as CRLF.
     return {name: text.replace("\r\n", "\n") for name, text in fields.items()}
+
+
+def _check_origin(request: Request) -> None:
+    """Reject an anonymous write from a host name that is not allowed.
+
+    Behind a proxy that replaces `Host`, a DNS rebinding attack can obtain an anonymous CSRF token. It has no store
+    token, so sign-in and signed-in visitors need no such check.
+    """
+    host = unverified_origin(request.headers)
+    if host is None or host in request.app.state.settings.hosts:
+        return
+    if not host or not (request.state.visitor.signed_in or request.url.path == "/sign-in"):
+        raise HTTPException(
+            403,
+            "Nothing was changed: the request comes from another site. If that is this console behind a proxy, "
+            f"start the console with --allow-host {host or 'NAME'}",
+        )
+
+
+def referring_path(request: Request) -> str:
+    """Return the path and query of the page that a form came from, without the base path."""
+    try:
+        parts = urlsplit(request.headers.get("referer", ""))
+    except ValueError:
+        return "/runs"
+    path = parts.path.removeprefix(request.app.state.settings.base)
+    return local_path(path + (f"?{parts.query}" if parts.query else ""))
 
 
 def local_path(text: str) -> str:

@@ -1,6 +1,6 @@
-"""ASGI middleware that checks the `Host` and `Origin` headers and adds security headers to each response.
+"""ASGI middleware: the `Host` and `Origin` checks, security headers, and the base path.
 
-It is plain ASGI so that server-sent events stream through it.
+It is plain ASGI so that responses stream through it.
 """
 
 from __future__ import annotations
@@ -27,6 +27,25 @@ HEADERS: Final = {
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD"})
 
+FORM_PATHS: Final = ("/sign-in", "/sign-out", "/change/")
+"""Routes that require a CSRF token. `read_form` decides whether they accept an origin that cannot be verified."""
+
+
+class BasePathMiddleware:
+    """Removes the base path from requests, unless a proxy already has."""
+
+    def __init__(self, app: ASGIApp, base_path: str) -> None:
+        self._app = app
+        self._base_path = base_path
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        base = self._base_path
+        if base and scope["type"] == "http" and (scope["path"] + "/").startswith(base + "/"):
+            scope = {**scope, "path": scope["path"].removeprefix(base) or "/"}
+            if scope.get("raw_path"):
+                scope["raw_path"] = scope["raw_path"].removeprefix(base.encode()) or b"/"
+        await self._app(scope, receive, send)
+
 
 class SecurityMiddleware:
     """Rejects requests for unknown hosts, and cross-site writes."""
@@ -40,7 +59,7 @@ class SecurityMiddleware:
             await self._app(scope, receive, send)
             return
         headers = Headers(scope=scope)
-        rejection = self._rejection(scope["method"], headers)
+        rejection = self._rejection(scope["method"], scope["path"], headers)
         if rejection is not None:
             await PlainTextResponse(rejection, status_code=403, headers=HEADERS)(scope, receive, send)
             return
@@ -55,7 +74,7 @@ class SecurityMiddleware:
 
         await self._app(scope, receive, guarded)
 
-    def _rejection(self, method: str, headers: Headers) -> str | None:
+    def _rejection(self, method: str, path: str, headers: Headers) -> str | None:
         host = headers.get("host", "")
         if host_of(host) not in self._hosts:
             return (
@@ -64,13 +83,23 @@ class SecurityMiddleware:
             )
         if method in SAFE_METHODS:
             return None
-        # Browsers always send an origin with a form. A request without one carries no visitor's cookie.
-        origin = headers.get("origin")
-        if origin is not None and urlsplit(origin).netloc.lower() != host.lower():
-            return "Nothing was changed: the request comes from another site.\n"
-        if headers.get("sec-fetch-site", "same-origin") not in {"same-origin", "none"}:
+        cross_site = headers.get("sec-fetch-site", "same-origin") not in {"same-origin", "none"}
+        if cross_site or (unverified_origin(headers) is not None and not path.startswith(FORM_PATHS)):
             return "Nothing was changed: the request comes from another site.\n"
         return None
+
+
+def unverified_origin(headers: Headers) -> str | None:
+    """Return the host of a request's origin if nothing shows that it is the console's own, else None.
+
+    Browsers send `Sec-Fetch-Site` only over HTTPS and to loopback, and a proxy may have replaced `Host`. A request
+    without an origin does not come from a web page.
+    """
+    origin = headers.get("origin")
+    if origin is None or headers.get("sec-fetch-site") == "same-origin":
+        return None
+    authority = origin.partition("://")[2].lower()
+    return None if authority == headers.get("host", "").lower() else host_of(authority)
 
 
 def host_of(authority: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import math
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
@@ -12,7 +13,7 @@ from urllib.parse import quote, urlencode
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 from starlette.requests import Request
-from starlette.responses import HTMLResponse
+from starlette.responses import HTMLResponse, RedirectResponse
 
 from replica.console.columns import Column
 from replica.console.visitors import Visitor, Visitors
@@ -88,8 +89,8 @@ def object_url(of: AnyObject) -> str:
 
 
 def versions_url(name: str) -> str:
-    """Return the URL of an asset's versions. Names with dot segments or line breaks would not survive in a path."""
-    if "\n" in name or {".", ".."} & set(name.split("/")):
+    """Return the URL of an asset's versions. Browsers and proxies normalize some paths; those names go in the query."""
+    if not name.isprintable() or {"", ".", ".."} & set(name.split("/")):
         return build_url("/versions", {"name": name})
     return f"/versions/{quote(name)}"
 
@@ -101,7 +102,9 @@ def build_url(path: str, parameters: Mapping[str, Any] | Iterable[tuple[str, Any
     return f"{path}?{query}" if query else path
 
 
-def _environment() -> Environment:
+@functools.cache
+def _environment(base: str) -> Environment:
+    """Return the templates of a console at ``base``. Their URL helpers add it; those of this module do not."""
     environment = Environment(
         loader=FileSystemLoader(HERE / "templates"),
         autoescape=True,
@@ -115,30 +118,43 @@ def _environment() -> Environment:
         "cells": cells,
         "format_time": format_time,
         "name_of": name_of,
-        "object_url": object_url,
-        "versions_url": versions_url,
+        "object_url": lambda of: base + object_url(of),
+        "versions_url": lambda name: base + versions_url(name),
         "printable": printable,
         "printable_lines": printable_lines,
     }
-    environment.globals["build_url"] = build_url
+    environment.globals["base"] = base
+    environment.globals["build_url"] = lambda path, parameters=(): base + build_url(path, parameters)
     return environment
 
 
-TEMPLATES: Final = _environment()
+def redirect(request: Request, path: str, *, status: int = 303) -> RedirectResponse:
+    """Redirect to a path within the console. The URL names no host, so it holds behind any proxy."""
+    return RedirectResponse(request.app.state.settings.base + path, status_code=status)
+
+
+def requested_path(request: Request) -> str:
+    """Return the request's path and query, without the base path."""
+    query = request.scope["query_string"].decode("latin-1")
+    return quote(request.scope["path"]) + (f"?{query}" if query else "")
 
 
 def render_page(request: Request, template: str, *, status: int = 200, **values: Any) -> HTMLResponse:
     """Render a template for the request's visitor, and set the session cookie."""
     visitors: Visitors = request.app.state.visitors
     visitor: Visitor = request.state.visitor
-    text = TEMPLATES.get_template(template).render(
-        path=request.url.path,
-        here=str(request.url.path) + (f"?{request.url.query}" if request.url.query else ""),
-        form_key=visitor.form_key,
-        signed_in=visitor.signed_in,
-        now_ms=int(datetime.now(UTC).timestamp() * 1000),
-        **values,
+    text = (
+        _environment(request.app.state.settings.base)
+        .get_template(template)
+        .render(
+            path=request.url.path,
+            here=requested_path(request),
+            form_key=visitor.form_key,
+            signed_in=visitor.signed_in,
+            now_ms=int(datetime.now(UTC).timestamp() * 1000),
+            **values,
+        )
     )
     response = HTMLResponse(text, status_code=status)
-    visitors.set_cookie(response, visitor.session_id, secure=request.url.scheme == "https")
+    visitors.set_cookie(request, response, visitor.session_id)
     return response

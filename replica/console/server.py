@@ -47,7 +47,7 @@ def serve(
             raise StartupError(f"{certificate}, {key or 'no --key'}: {error.strerror or error}") from None
         port = listener.getsockname()[1]
         host = f"[{settings.host}]" if ":" in settings.host else settings.host
-        ready(f"{'https' if certificate else 'http'}://{host}:{port}/")
+        ready(f"{'https' if certificate else 'http'}://{host}:{port}{settings.base}/")
         uvicorn.Server(config).run(sockets=[listener])
 
 

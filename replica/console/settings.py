@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from typing import Final
 
 import msgspec
 
+from replica.client.errors import InvalidArgument
 from replica.console.middleware import host_of
 
 LOOPBACK: Final = frozenset({"127.0.0.1", "::1", "localhost"})
@@ -29,6 +31,16 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     tls_certificate: str = ""
     tls_key: str = ""
     """TLS towards the replicas, as for `synod.connect`."""
+    base_path: str = ""
+    """The URL path under which browsers reach the console, such as ``/synod``."""
+
+    @property
+    def base(self) -> str:
+        """The base path with a leading and no trailing slash; empty at the root. Raises `InvalidArgument`."""
+        segments = self.base_path.strip("/").split("/") if self.base_path.strip("/") else []
+        if not all(re.fullmatch(r"[\w~-][\w.~-]*", each, re.ASCII) for each in segments):
+            raise InvalidArgument(f"the base path must be a URL path such as /tools/synod, not {self.base_path!r}")
+        return "".join(f"/{each}" for each in segments)
 
     @property
     def hosts(self) -> frozenset[str]:

@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import hmac
 import secrets
+import zlib
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, TypeAlias
@@ -52,7 +53,7 @@ class Visitors:
 
     def of(self, request: Request) -> Visitor:
         """Identify the request's visitor, assigning a session id if there is none."""
-        session_id = request.cookies.get(COOKIE, "") or secrets.token_urlsafe(32)
+        session_id = request.cookies.get(self._cookie_name(request), "") or secrets.token_urlsafe(32)
         metadata = self._sessions.get(session_id)
         if metadata is not None:
             self._sessions.move_to_end(session_id)
@@ -82,10 +83,20 @@ class Visitors:
         if metadata is not None:
             await metadata.store.close()
 
-    @staticmethod
-    def set_cookie(response: Response, session_id: str, *, secure: bool) -> None:
-        """Store the session id in the browser."""
-        response.set_cookie(COOKIE, session_id, httponly=True, samesite="strict", secure=secure, path="/")
+    def set_cookie(self, request: Request, response: Response, session_id: str) -> None:
+        """Store the session id in the browser, unless it is there: a slow page must not undo a later sign-in."""
+        name = self._cookie_name(request)
+        if request.cookies.get(name) == session_id:
+            return
+        secure = request.url.scheme == "https" or request.headers.get("origin", "").startswith("https://")
+        # Lax, so that a link from another site arrives with the session. No GET changes anything.
+        path = self._settings.base or "/"
+        response.set_cookie(name, session_id, httponly=True, samesite="lax", secure=secure, path=path)
+
+    def _cookie_name(self, request: Request) -> str:
+        """Name the cookie after the port and base path: browsers share cookies among all consoles of a host."""
+        _, port = request.scope.get("server") or ("", 0)
+        return f"{COOKIE}-{zlib.crc32(f'{port}{self._settings.base}'.encode()):08x}"
 
     def _open_store(self, token: str) -> AsyncMetadata:
         settings = self._settings

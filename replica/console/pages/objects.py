@@ -8,10 +8,10 @@ from typing import Final
 
 import msgspec
 from starlette.requests import Request
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import Response
 
 from replica.console.columns import MANIFEST
-from replica.console.rendering import build_url, object_url, render_page
+from replica.console.rendering import build_url, object_url, redirect, render_page
 from replica.metadata import AsyncMetadata, Edge
 from replica.metadata.model import AnyObject
 from replica.metadata.objects.tags import NOTE
@@ -52,7 +52,7 @@ async def show(request: Request) -> Response:
     revision = await metadata.at(int(at) if at.isdecimal() and at != "0" else None)
     found = await metadata.get(identity, at=revision)
     if request.url.path != object_url(found):
-        return RedirectResponse(build_url(object_url(found), {"at": at}))
+        return redirect(request, build_url(object_url(found), {"at": at}), status=307)
     edges, metrics, aliases, tags, params = await asyncio.gather(
         metadata.edges(identity, at=revision),
         metadata.metric_names(identity, at=revision),

@@ -29,7 +29,7 @@ function showOffline(offline) {
 async function refresh() {
   let response;
   try {
-    response = await fetch(location.href, { headers: { "x-look-again": "1" } });
+    response = await fetch(location.href);
   } catch {
     showOffline(true);
     return false;
@@ -37,6 +37,7 @@ async function refresh() {
   showOffline(response.status === 503);
   if (!response.ok) return false;
   const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
+  if (fresh.body.dataset.live) document.body.dataset.live = fresh.body.dataset.live;
   const chosen = new Set([...document.querySelectorAll("#rows input[name=runs]:checked")].map((each) => each.value));
   for (const part of document.querySelectorAll("main [id], #foot")) {
     if (part.closest(".search, .controls, .plots, .plot") || part.parentElement.closest("main [id]:not(#content)")) continue;
@@ -54,13 +55,29 @@ async function refresh() {
   return true;
 }
 
-function follow(address) {
-  const source = new EventSource(address);
-  source.addEventListener("change", refresh);
-  source.addEventListener("away", () => showOffline(true));
-  source.addEventListener("back", refresh);
-  source.addEventListener("error", () => showOffline(true));
-  source.addEventListener("open", () => showOffline(false));
+// Pages poll, and only while they are visible: a stream would hold one of the browser's six connections to the host.
+async function poll() {
+  const { live } = document.body.dataset;
+  if (!live) return refresh();
+  try {
+    const response = await fetch(live);
+    if (response.status === 401) return location.reload();
+    showOffline(!response.ok);
+    if (response.ok && (await response.json()).changed) await refresh();
+  } catch {
+    showOffline(true);
+  }
+}
+
+async function follow(intervalMs) {
+  let tookMs = 0;
+  for (;;) {
+    await new Promise((resolve) => setTimeout(resolve, Math.max(intervalMs, Math.min(2 * tookMs, 10000))));
+    if (document.hidden) await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
+    const began = performance.now();
+    await poll();
+    tookMs = performance.now() - began;
+  }
 }
 
 document.addEventListener("DOMContentLoaded", () => {
@@ -77,6 +94,5 @@ document.addEventListener("DOMContentLoaded", () => {
     }
   });
   const { live, every } = document.body.dataset;
-  if (live) follow(live);
-  if (every) setInterval(() => document.hidden || refresh(), every * 1000);
+  if (live || every) follow((every || 1) * 1000);
 });

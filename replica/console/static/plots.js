@@ -55,7 +55,7 @@ async function drawCurves() {
   const query = new URLSearchParams([["runs", place.dataset.runs], ["smoothing", settings.smoothing], ...metrics.map((each) => ["metric", each])]);
   let response;
   try {
-    response = await fetch(`/curves.json?${query}`);
+    response = await fetch(`${document.documentElement.dataset.base}/curves.json?${query}`);
   } catch {
     return;
   }

@@ -11,10 +11,11 @@ from replica.metadata import AsyncMetadata
 
 
 @pytest.fixture
-async def console():
+async def console(request):
     """``get`` and ``post`` as a browser would, and ``md``, the store that the pages show."""
     store = connect_async("memory:")
-    app = create_app(Settings(endpoints="memory:"), connect=lambda *_args, **_options: store)
+    settings = Settings(endpoints="memory:", **getattr(request, "param", {}))
+    app = create_app(settings, connect=lambda *_args, **_options: store)
     transport = httpx.ASGITransport(app=app, raise_app_exceptions=True)
     async with (
         app.router.lifespan_context(app),

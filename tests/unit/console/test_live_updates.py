@@ -27,3 +27,22 @@ async def test_a_new_object_and_a_new_point_each_send_an_event(console):
     assert await next_event(table) == "change"
     await own.aclose()
     await table.aclose()
+
+
+async def test_a_poll_reports_only_changes_that_the_page_shows(console):
+    md = console.md
+    await md.define_type("Train", kind="execution")
+    run, other = await md.put_execution("Train"), await md.put_execution("Train")
+
+    async def changed(identity, after):
+        return (await console.get(f"/live.json?object={identity}&after={after}")).json()["changed"]
+
+    for write in (lambda: md.log_metrics(run, {"loss": [(0, 1.0)]}), lambda: md.tag(run, {"stage": "best"})):
+        revision = await md.revision()
+        before = [await changed(each, revision) for each in (0, run.id, other.id)]
+        assert before == [False] * 3
+        await write()
+        async with asyncio.timeout(20):
+            while not (await changed(0, revision) and await changed(run.id, revision)):  # noqa: ASYNC110 - a poll
+                await asyncio.sleep(0.01)
+        assert not await changed(other.id, revision)

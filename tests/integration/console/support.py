@@ -1,0 +1,79 @@
+"""A console on a port, a browser that visits it, and runs to look at."""
+
+import asyncio
+import contextlib
+from types import SimpleNamespace
+
+import pytest
+import uvicorn
+
+from replica.client import connect_async
+from replica.console import Settings, create_app
+from replica.metadata import AsyncMetadata
+from tests.support.nodes import eventually
+
+BROWSER_MARKS = [
+    pytest.mark.timeout(300),
+    # Selenium 4 opens sockets that it leaves to the garbage collector.
+    pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"),
+]
+
+TIMEOUT_S = 60.0
+
+
+@contextlib.asynccontextmanager
+async def served(endpoints, **settings):
+    """A console that listens; yields its address."""
+    app = create_app(Settings(endpoints=endpoints, timeout_s=30.0, **settings))
+    server = uvicorn.Server(uvicorn.Config(app, port=0, log_level="warning", timeout_graceful_shutdown=5))
+    task = asyncio.create_task(server.serve())
+    await eventually(lambda: server.started or task.done(), "the console listens")
+    yield f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}"
+    server.should_exit = True
+    await task
+
+
+class Browser:
+    """Chromium, driven from another thread so that the console can answer it."""
+
+    def __init__(self, driver, home):
+        self.driver, self.home = driver, home
+
+    async def open(self, path):
+        await asyncio.to_thread(self.driver.get, self.home + path)
+
+    async def evaluate(self, script):
+        """The value of a script."""
+        return await asyncio.to_thread(self.driver.execute_script, f"return {script}")
+
+    async def wait(self, script, what):
+        """Until a script's value is true."""
+        async with asyncio.timeout(TIMEOUT_S):
+            while not (found := await self.evaluate(script)):  # noqa: ASYNC110 - the browser can only be polled
+                await asyncio.sleep(0.05)
+        assert found, what
+        return found
+
+    async def click(self, selector):
+        await self.wait(f"!!document.querySelector({selector!r})", selector)
+        element = await asyncio.to_thread(self.driver.find_element, "css selector", selector)
+        await asyncio.to_thread(element.click)
+
+    async def type(self, selector, text):
+        element = await asyncio.to_thread(self.driver.find_element, "css selector", selector)
+        await asyncio.to_thread(element.send_keys, text)
+
+
+async def populate(endpoints, token):
+    """Three runs of an experiment with their models."""
+    md = AsyncMetadata(connect_async(endpoints, token=token, timeout_s=30.0))
+    await md.define_type("Model")
+    await md.define_type("Train", kind="execution", properties={"rate": float})
+    models = []
+    for number in range(3):
+        async with md.execution("Train", name=f"run-{number}", properties={"rate": 0.1 * number}) as run:
+            for step in range(3):
+                await run.log(step, {"loss": 1.0 / (1 + step + number)})
+            output = run.output("Model", name=f"model-{number}")
+        models.append(output.artifact)
+    return SimpleNamespace(md=md, models=models, last=run.execution)
