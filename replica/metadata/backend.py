@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from replica.client import AsyncStore
+from replica.metadata.assets.renaming import AssetRenamer
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.summaries import SummaryStore
@@ -27,6 +28,7 @@ class Backend:
         self.writer = ObjectWriter(db, self.types)
         self.tags = TagStore(db)
         self.assets = AssetStore(db, self.types, self.reader, self.writer)
+        self.renamer = AssetRenamer(db, self.types, self.writer, self.assets)
         self.summaries = SummaryStore(db)
         self.points = PointStore(db, self.summaries)
         self.truncator = PointTruncator(db, self.points, self.summaries)

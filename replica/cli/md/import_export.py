@@ -17,7 +17,7 @@ from replica.output import json_text, printable
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
 
-    from replica.metadata.transfer.records import Record
+    from replica.metadata.transfer.records import Record, SourceRecord
 
 PARQUET: Final = ".parquet"
 
@@ -124,7 +124,7 @@ def import_command(*, source: str, place: str, prefix: str, as_json: bool, **con
         click.echo(f"conflict: {printable(each)}")
 
 
-def _records(source: str, place: str) -> Iterator[Record]:
+def _records(source: str, place: str) -> Iterator[SourceRecord]:
     if source == "mlflow":
         from replica.metadata.transfer.from_mlflow import read_mlflow
 

@@ -31,9 +31,9 @@ from replica.datasets.content.file_store import (
 from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import LAYOUT, MANIFEST, MANIFEST_BYTES_MAX, File, Manifest, combined_digest
-from replica.datasets.content.sources import Source, absolute_uri, is_web
+from replica.datasets.content.sources import Source, absolute_uri, file_name, is_web
 
-__all__ = ["Upload", "upload", "download"]
+__all__ = ["Upload", "upload", "describe", "download"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +104,29 @@ def upload(
             manifest = replace(manifest, external_uri=absolute_uri(target.uri, directory=True))
     uri = absolute_uri((target if directory else target.child(name)).uri, directory=directory)
     return Upload(uri, digest, {MANIFEST: manifest.as_property()}, size, len(files))
+
+
+def describe(uri: str, *, storage_options: Mapping[str, Any] | None = None) -> Upload:
+    """Read a file or directory that was stored without digests, and return what `download` needs. Raises `NoData`."""
+    source = Source(uri.rstrip("/"), storage_options)
+    if source.path is not None:
+        directory = not os.path.isfile(source.path)
+        if directory and not os.path.isdir(source.path):
+            raise NoData(f"there is no file or directory {source.path}")
+    else:
+        system, path = source.filesystem()
+        directory = not source.retry(lambda: system.isfile(path))
+    names = list_files(source, hidden=True).names if directory else [file_name(source.uri)]
+    files = tuple(
+        digest_file(source.child(each) if directory else source, each, content_defined=False) for each in names
+    )
+    return Upload(
+        source.uri + "/" * directory,
+        combined_digest(files) if directory else files[0].digest,
+        {MANIFEST: Manifest(layout=LAYOUT, files=files).as_property()},
+        sum(each.size for each in files),
+        len(files),
+    )
 
 
 def download(

@@ -48,7 +48,7 @@ from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.objects.writer import ObjectWriter, new_object
 from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import ALIAS, trailing_id, validate_text
+from replica.metadata.storage.keys import ALIAS, PLAIN_BYTES_MAX, trailing_id, validate_text
 from replica.metadata.storage.transaction import TransactionBuilder
 
 LATEST: Final = "latest"
@@ -161,7 +161,7 @@ class AssetStore:
             before = await self._read_artifact(txn, identity)
             if before.state not in {ARCHIVED, DRAFT}:
                 raise WrongState(f"{before.label} is {before.state}; archive it first")
-            by = await self._references(txn, identity)
+            by = await self.references(txn, identity)
             if by:
                 raise referenced(before.label, by)
             txn.put(self._keys.tombstone(identity))
@@ -238,6 +238,8 @@ class AssetStore:
             name, _, suffix = text.rpartition("@")
             name, suffix = (name, suffix) if name else (text, LATEST)
             identity = await self._version_id(name, suffix, revision)
+        if identity is None and "@" in text:  # MLflow's clients may put @ in the name of a model
+            identity = await self._version_id(text, LATEST, revision)
         (found,) = await self._reader.objects_at([identity], revision) if identity else (None,)
         found = found or await find_reference(self._reader, await self._types.types_at(revision), text, revision)
         if found is None:
@@ -269,6 +271,21 @@ class AssetStore:
         for target in sorted(targets):
             found |= await self.aliases(target, at=revision)
         return found
+
+    async def aliases_of(self, asset: int, name: str, revision: int) -> dict[str, int]:
+        """Return the aliases ``name@WORD`` that point at versions of an asset, by their word."""
+        prefixes = [self._keys.aliases + b"=" + f"{name}@".encode()[:PLAIN_BYTES_MAX], self._keys.aliases + b"#"]
+        targets = {int(item.value) for items in await self._db.fetch_prefixes(prefixes, revision) for item in items}
+        stored = await self._reader.read_stored(sorted(targets), revision)
+        ours = [each.id for each in stored if isinstance(each, Artifact) and each.asset == asset]
+        pointing = await self._db.fetch_prefixes([self._keys.edges_of(each, ALIAS) for each in ours], revision)
+        found = {}
+        for target, items in zip(ours, pointing, strict=True):
+            for item in items:
+                owner, _, word = item.value.decode().rpartition("@")
+                if owner == name:
+                    found[word] = target
+        return dict(sorted(found.items()))
 
     async def assets(self, *, kind: AssetKind | None = None, at: int | None = None) -> list[Asset]:
         """Return all assets, sorted by name."""
@@ -413,7 +430,7 @@ class AssetStore:
         self._writer.write(txn, typedef, before, after)
         return after
 
-    async def _references(self, txn: TransactionBuilder, identity: int) -> list[str]:
+    async def references(self, txn: TransactionBuilder, identity: int) -> list[str]:
         """Describe the references to an artifact. One that is added concurrently makes the transaction conflict."""
         aliases = await txn.get_prefix(self._keys.edges_of(identity, ALIAS))
         by = [f"alias {item.value.decode()!r}" for item in aliases]

@@ -108,6 +108,7 @@ class Keys:
         self.assets = content + b"v/"
         self.asset_names = content + b"w/"
         self.versions = content + b"p/"
+        self.renamings = content + b"l/"
         self.drafts = content + b"d/"
         self.aliases = content + b"s/"
         self.tombstones = content + b"z/"
@@ -175,6 +176,10 @@ class Keys:
 
     def asset_name(self, name: str) -> bytes:
         return self.asset_names + encode_text(name)
+
+    def renaming(self, asset: int) -> bytes:
+        """Marks an asset whose versions and aliases may still have its previous name."""
+        return self.renamings + hexadecimal(asset)
 
     def version(self, asset: int, version: Version) -> bytes:
         return self.version_list(asset) + b"%09d.%09d.%09d" % (version.schema, version.revision, version.patch)
@@ -257,6 +262,10 @@ class Keys:
         """An entry of such an index. Each writer has its own entries, so it never removes another's."""
         begin = self.value_index(type_number(owner), field)
         return begin + encode_value(value) + hexadecimal(owner) + hexadecimal(writer)
+
+    def origin(self, source: str, identity: str) -> bytes:
+        """Maps an object's id in the source of an import to its id here."""
+        return self.prefix + b"h/" + encode_text(f"{source}:{identity}")
 
     def audit_record(self, hint: int, identity: int) -> bytes:
         """An audit record; ``hint`` is a revision before its commit."""

@@ -84,9 +84,18 @@ def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str,
 
 
 def fetch_files(artifact: Artifact, target: str | os.PathLike[str] | None, options: Mapping[str, Any] | None) -> Path:
-    """Download an artifact's file or directory, verified by its digest. Raises `ContentError`."""
-    from replica.datasets.content import download
+    """Download an artifact's file or directory, verified by its digest. Raises `ContentError`.
 
+    MLflow's clients send no digest, so what they stored is taken as it is now.
+    """
+    from replica.datasets.content import NoData, download
+    from replica.datasets.content.transfer import describe
+
+    if not artifact.digest and "mlflow" in artifact.custom:
+        if not artifact.uri:
+            raise NoData(f"{artifact.label} was registered with a source that only MLflow's client can resolve")
+        found = describe(artifact.uri, storage_options=options)
+        artifact = msgspec.structs.replace(artifact, uri=found.uri, digest=found.digest, custom=found.properties)
     label = artifact.name or artifact.label
     with progress_bar(f"downloading {label}") as progress:
         return download(

@@ -209,9 +209,10 @@ class RunManager:
     async def reap(self) -> list[Execution]:
         """Mark the executions whose lease has expired as ``FAILED``, and return them. Any client may call it.
 
-        It also finishes the deletions, and rolls back the publications, that dead processes left incomplete.
+        It also finishes the deletions and renames, and rolls back publications, that dead processes left incomplete.
         """
         await self._deleter.finish_deletions()
+        await self._backend.renamer.finish()
         await roll_back_dead(self._db)
         revision = await self._db.revision()
         found: list[Execution] = []

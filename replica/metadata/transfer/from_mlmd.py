@@ -10,18 +10,37 @@ from __future__ import annotations
 import base64
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
-from replica.metadata.model import ARCHIVED, CANCELED, COMPLETE, FAILED, LIVE, RUNNING, Kind, ValueType
+from google.protobuf.any_pb2 import Any as AnyMessage
+from google.protobuf.message import DecodeError
+from google.protobuf.struct_pb2 import Struct, Value
+
+from replica.metadata.model import (
+    ARCHIVED,
+    CANCELED,
+    COMPLETE,
+    FAILED,
+    LIVE,
+    OBJECT_BYTES_MAX,
+    RUNNING,
+    Kind,
+    ValueType,
+)
+from replica.metadata.properties import PROPERTIES_MAX, PROPERTY_NAME_BYTES_MAX
+from replica.metadata.storage.codec import encode
+from replica.metadata.transfer.databases import count_rows, open_database
 from replica.metadata.transfer.files import TransferFileError
 from replica.metadata.transfer.records import (
     EdgeRecord,
+    FormerOrigins,
     Header,
     LeftOut,
     ObjectRecord,
-    Record,
+    SourceRecord,
     TypeRecord,
     escape_floats,
 )
@@ -41,14 +60,24 @@ OUTPUTS: Final = frozenset({1, 4, 6, 7})
 
 STRUCT: Final = "mlmd-struct::"
 
+TABLES: Final = frozenset(
+    {"Type", "Artifact", "Execution", "Context", "Event", "EventPath", "Attribution", "Association", "ParentContext"}
+    | {"TypeProperty", "ArtifactProperty", "ExecutionProperty", "ContextProperty", "MLMDEnv"}
+)
+"""The tables that are imported. The rows of any other are counted as left out."""
 
-def read_mlmd(path: Path) -> Iterator[Record]:
+OVERFLOW: Final = "mlmd.more"
+"""The custom property that holds those which are too many, or whose names are too long."""
+
+PROPERTIES_BYTES_MAX: Final = OBJECT_BYTES_MAX - (16 << 10)
+
+
+def read_mlmd(path: Path) -> Iterator[SourceRecord]:
     """Yield the records of a database. Raises `TransferFileError`."""
     if not path.is_file():
         raise TransferFileError(f"{path}: there is no such file")
     try:
-        with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)) as db:
-            db.row_factory = sqlite3.Row
+        with closing(open_database(path)) as db:
             tables = {row[0] for row in db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
             missing = {"Type", "TypeProperty", "Artifact", "Execution", "Context", "Event"} - tables
             if missing:
@@ -58,16 +87,15 @@ def read_mlmd(path: Path) -> Iterator[Record]:
         raise TransferFileError(f"{path}: it cannot be read as ML Metadata's database: {error}") from None
 
 
-def _rows(db: sqlite3.Connection) -> Iterator[Record]:
-    first = db.execute("SELECT min(create_time_since_epoch) FROM (SELECT * FROM Artifact LIMIT 1)").fetchone()[0]
+def _rows(db: sqlite3.Connection) -> Iterator[SourceRecord]:
     names = _type_names(db)
-    yield Header(origin=f"mlmd:{first}:{'/'.join(names.values())[:200]}")
+    yield from _origins(db, list(names.values()))
     declared: dict[int, dict[str, ValueType]] = {}
     for row in db.execute("SELECT type_id, name, data_type FROM TypeProperty ORDER BY type_id, name"):
-        declared.setdefault(row["type_id"], {})[row["name"]] = VALUES.get(row["data_type"], "json")
-    kinds = {}
+        of_type = declared.setdefault(row["type_id"], {})
+        if _is_storable(row["name"]) and len(of_type) < PROPERTIES_MAX:  # the values of the others become custom
+            of_type[row["name"]] = VALUES.get(row["data_type"], "json")
     for row in db.execute("SELECT * FROM Type ORDER BY id"):
-        kinds[row["id"]] = KINDS[row["type_kind"]]
         yield TypeRecord(
             kind=KINDS[row["type_kind"]],
             name=names[row["id"]],
@@ -77,6 +105,20 @@ def _rows(db: sqlite3.Connection) -> Iterator[Record]:
     for kind in ("context", "artifact", "execution"):
         yield from _objects(db, kind, names, declared)
     yield from _edges(db)
+    for (table,) in db.execute("SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY name").fetchall():
+        if table not in TABLES and not table.startswith("sqlite_") and (count := count_rows(db, table)):
+            yield LeftOut(what=f"rows of the table {table}", count=count)
+
+
+def _origins(db: sqlite3.Connection, types: list[str]) -> Iterator[SourceRecord]:
+    """Identify the database by its oldest object, which stays the same while objects and types are added."""
+    tables = ("Artifact", "Execution", "Context")
+    query = "SELECT create_time_since_epoch FROM {} ORDER BY id LIMIT 1"
+    times = [next((row[0] for row in db.execute(query.format(table))), None) for table in tables]
+    yield Header(origin=f"mlmd:{min((each for each in times if each is not None), default=0)}")
+    # Earlier releases used the first artifact and the types that the database had at the time.
+    lists = dict.fromkeys("/".join(types[:count])[:200] for count in range(min(len(types), 100), 0, -1))
+    yield FormerOrigins(origins=tuple(f"mlmd:{first}:{each}" for first in {times[0], None} for each in lists))
 
 
 def _type_names(db: sqlite3.Connection) -> dict[int, str]:
@@ -87,21 +129,22 @@ def _type_names(db: sqlite3.Connection) -> dict[int, str]:
 
 def _objects(
     db: sqlite3.Connection, kind: Kind, names: dict[int, str], declared: dict[int, dict[str, ValueType]]
-) -> Iterator[Record]:
+) -> Iterator[SourceRecord]:
     table = kind.capitalize()
     # The table names are constants.
     values = f"SELECT * FROM {table}Property WHERE {kind}_id = ?"  # noqa: S608
     state = {"artifact": "state", "execution": "last_known_state"}.get(kind)
-    for row in db.execute(f"SELECT * FROM {table} ORDER BY id").fetchall():  # noqa: S608
+    for row in db.execute(f"SELECT * FROM {table} ORDER BY id"):  # noqa: S608
         properties: dict[str, Any] = {}
         custom: dict[str, Any] = {}
         types = declared.get(row["type_id"], {})
         for each in db.execute(values, (row["id"],)):
             is_declared = not each["is_custom_property"] and each["name"] in types
             value = _value(each)
-            if is_declared and types[each["name"]] == "float":
+            if is_declared and types[each["name"]] == "float" and isinstance(value, int):
                 value = float(value)
             (properties if is_declared else custom)[each["name"]] = escape_floats(value)
+        yield from _fit(properties, custom)
         mapped = STATES[kind].get(row[state] or 0) if state else None
         yield ObjectRecord(
             id=f"{kind} {row['id']}",
@@ -133,16 +176,58 @@ def _value(row: sqlite3.Row) -> Any:
             return row[column]
     text = row["string_value"]
     if isinstance(text, str) and text.startswith(STRUCT):
-        from google.protobuf.json_format import MessageToDict
-        from google.protobuf.struct_pb2 import Struct
-
-        return MessageToDict(Struct.FromString(base64.b64decode(text.removeprefix(STRUCT))))
+        with suppress(ValueError, DecodeError):  # then it is a string that only looks like a struct
+            return _from_struct(Value(struct_value=Struct.FromString(base64.b64decode(text.removeprefix(STRUCT)))))
     if text is None and "proto_value" in names and row["proto_value"] is not None:
-        return base64.b64encode(row["proto_value"]).decode()
-    return text if text is not None else ""
+        return _from_any(row["proto_value"])
+    if text is None and "byte_value" in names:
+        text = row["byte_value"]
+    return base64.b64encode(text).decode() if isinstance(text, bytes) else text or ""
 
 
-def _edges(db: sqlite3.Connection) -> Iterator[Record]:
+def _from_struct(value: Value) -> Any:
+    """Convert a struct's value to JSON. Unlike protobuf's own conversion, this accepts infinity and NaN."""
+    match value.WhichOneof("kind"):
+        case "struct_value":
+            return {name: _from_struct(each) for name, each in sorted(value.struct_value.fields.items())}
+        case "list_value":
+            return [_from_struct(each) for each in value.list_value.values]
+        case None | "null_value":
+            return None
+        case kind:
+            return getattr(value, kind)
+
+
+def _from_any(stored: str | bytes) -> dict[str, str]:
+    """Convert a serialized ``google.protobuf.Any``, which MLMD stores in Base64, to its type and Base64 content."""
+    try:
+        message = AnyMessage.FromString(base64.b64decode(stored) if isinstance(stored, str) else stored)
+    except (ValueError, DecodeError):
+        return {"@type": "", "value": stored if isinstance(stored, str) else base64.b64encode(stored).decode()}
+    return {"@type": message.type_url, "value": base64.b64encode(message.value).decode()}
+
+
+def _fit(properties: dict[str, Any], custom: dict[str, Any]) -> Iterator[SourceRecord]:
+    """Make the properties fit an object, and count those that are too large for that."""
+    sizes = [(len(encode((name, value))), name, part) for part in (properties, custom) for name, value in part.items()]
+    total = sum(size for size, _, _ in sizes)
+    for size, name, part in sorted(sizes, key=itemgetter(0), reverse=True):
+        if total <= PROPERTIES_BYTES_MAX:
+            break
+        total -= size
+        del part[name]
+        yield LeftOut(what=f"property {name!r}, because an object holds at most {PROPERTIES_BYTES_MAX >> 10} KiB")
+    storable = [name for name in custom if _is_storable(name)]
+    if len(storable) < len(custom) or len(custom) > PROPERTIES_MAX:
+        kept = set(storable[: PROPERTIES_MAX - 1]) - {OVERFLOW}
+        custom[OVERFLOW] = {name: custom.pop(name) for name in list(custom) if name not in kept}
+
+
+def _is_storable(name: str) -> bool:
+    return 0 < len(name.encode()) <= PROPERTY_NAME_BYTES_MAX and "\x00" not in name
+
+
+def _edges(db: sqlite3.Connection) -> Iterator[SourceRecord]:
     paths: dict[int, list[str]] = {}
     for row in db.execute("SELECT * FROM EventPath ORDER BY rowid"):
         step = row["step_index"] if row["is_index_step"] else row["step_key"]

@@ -35,7 +35,6 @@ from replica.metadata.model import (
 from replica.metadata.objects.tags import TAGS_MAX
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.codec import encode
-from replica.metadata.storage.keys import encode_text
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.tracking.lifecycle import define_built_in
@@ -46,17 +45,21 @@ from replica.metadata.transfer.records import (
     AssetRecord,
     EdgeRecord,
     End,
+    FormerOrigins,
     Header,
     LeftOut,
     ObjectRecord,
     PointsRecord,
-    Record,
+    SourceRecord,
     TypeRecord,
     unescape_floats,
 )
 
 _BATCH_SIZES: Final[dict[object, int]] = {ObjectRecord: 24, EdgeRecord: 40}
 """Records in one transaction; other kinds are imported one at a time."""
+
+_TAGS_WITH_OBJECT: Final = TAGS_MAX // 2
+"""Tags that are written in the transaction that creates their object; the others follow."""
 
 _CLASSES: Final[dict[str, Any]] = {"artifact": Artifact, "execution": Execution, "context": Context}
 
@@ -76,7 +79,7 @@ class ImportReport(msgspec.Struct, kw_only=True):
 
 
 async def import_records(
-    metadata: AsyncMetadata, records: Iterable[Record], *, progress: Callable[[int], object] = lambda _: None
+    metadata: AsyncMetadata, records: Iterable[SourceRecord], *, progress: Callable[[int], object] = lambda _: None
 ) -> ImportReport:
     """Import records. ``progress`` is called with the number read so far. Conflicts are reported in the result.
 
@@ -100,6 +103,7 @@ class _Importer:
         self._metadata = metadata
         self.report = ImportReport()
         self._origin = ""
+        self._former_origins: tuple[str, ...] = ()
         self._same_store = False
         """True if the records were exported from this store, so that their ids are valid here."""
         self._ids: dict[str, int] = {}
@@ -119,12 +123,14 @@ class _Importer:
         else:
             await self._import_one(batch[0])
 
-    async def _import_one(self, record: Record) -> None:
+    async def _import_one(self, record: SourceRecord) -> None:
         metadata, report = self._metadata, self.report
         match record:
             case Header(origin=origin):
                 self._origin = origin
                 self._same_store = origin == await origin_of(metadata, await metadata.revision())
+            case FormerOrigins(origins=origins):
+                self._former_origins = origins
             case TypeRecord(name=name) if not name.startswith(RESERVED):
                 await self._type(record)
             case AssetRecord():
@@ -176,8 +182,7 @@ class _Importer:
     # --------------------------------------------------------------------------------------------------------- objects
 
     def _origin_key(self, source: str) -> bytes:
-        keys = self._metadata.keys
-        return keys.prefix + b"h/" + encode_text(f"{self._origin}:{source}")
+        return self._metadata.keys.origin(self._origin, source)
 
     async def _existing_ids(self, sources: Sequence[str]) -> dict[str, int]:
         """Return the local ids of those source objects that already exist."""
@@ -193,8 +198,25 @@ class _Importer:
             if origin_key is not None
         }
 
+    async def _imported_formerly(self, batch: Sequence[ObjectRecord]) -> dict[str, int]:
+        """Return the local ids of the objects that have a former origin, and were created at the same time."""
+        metadata = self._metadata
+        pairs = [(each, metadata.keys.origin(origin, each.id)) for each in batch for origin in self._former_origins]
+        if not pairs:
+            return {}
+        revision = await metadata.revision()
+        items = await metadata.fetch_all([key for _, key in pairs], revision)
+        found = [(each, int(item.value)) for (each, _), item in zip(pairs, items, strict=True) if item is not None]
+        objects = await metadata.objects_at([identity for _, identity in found], revision)
+        return {
+            record.id: identity
+            for (record, identity), here in zip(found, objects, strict=True)
+            if here is not None and record.create_time_ms in {0, here.create_time_ms}
+        }
+
     async def _objects(self, batch: Sequence[ObjectRecord]) -> None:
         known = await self._existing_ids([each.id for each in batch])
+        known |= await self._imported_formerly([each for each in batch if each.id not in known])
         self._ids |= known
         for record in batch:
             if record.id in known:
@@ -215,6 +237,8 @@ class _Importer:
         for record in batch:
             if record.params and record.id in self._ids:
                 await self._params(self._ids[record.id], record.params)
+            if len(record.tags) > _TAGS_WITH_OBJECT and record.id in self._ids:
+                await self._tags(self._ids[record.id], record.tags)
 
     def _in_own_asset(self, record: ObjectRecord) -> ObjectRecord:
         asset = self._asset_names.get(record.asset)
@@ -229,9 +253,7 @@ class _Importer:
         if decision.same_as is not None:
             identity = self._ids[record.id] = decision.same_as.id
             report.there[f"{record.kind}s"] += 1
-            ours = await metadata.tags(identity)
-            for group in _batched([each for each in record.tags.items() if each[0] not in ours], TAGS_MAX // 2):
-                await metadata.tag(identity, dict(group))
+            await self._tags(identity, record.tags)
         else:
             if decision.renumber:
                 self._renumbered.add(record.id)
@@ -240,6 +262,12 @@ class _Importer:
                 decision.renamed.append(f"{record.name} is {(await metadata.get(self._ids[record.id])).name} here")
         report.conflicts += decision.conflicts
         report.renamed += decision.renamed
+
+    async def _tags(self, identity: int, tags: dict[str, str]) -> None:
+        """Add the missing tags."""
+        ours = await self._metadata.tags(identity)
+        for group in _batched([each for each in tags.items() if each[0] not in ours], _TAGS_WITH_OBJECT):
+            await self._metadata.tag(identity, dict(group))
 
     async def _params(self, identity: int, params: dict[str, Any]) -> None:
         """Add the missing parameters; an earlier import may have been interrupted."""
@@ -314,7 +342,7 @@ class _Importer:
             if record.asset:
                 created = await self._version(txn, created, record, serials[1], assets)
         await metadata.backend.writer.create(txn, typedef, created)
-        for tag, value in record.tags.items():
+        for tag, value in itertools.islice(record.tags.items(), _TAGS_WITH_OBJECT):
             metadata.backend.tags.write_tag(txn, created.id, tag, None, value)
         if isinstance(created, Artifact) and created.state == PURGED:
             txn.put(metadata.keys.tombstone(created.id))
@@ -418,7 +446,7 @@ class _Importer:
         if target is None:
             self.report.left_out["aliases of what was not brought along"] += 1
             return
-        name, at, suffix = record.alias.partition("@")
+        name, at, suffix = record.alias.rpartition("@")
         try:
             await self._metadata.alias(self._asset_names.get(name, name) + at + suffix, target, if_current=None)
             self.report.added["aliases"] += 1

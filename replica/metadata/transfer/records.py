@@ -31,6 +31,12 @@ class Header(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag=
     version: int = VERSION
 
 
+class FormerOrigins(msgspec.Struct, frozen=True, kw_only=True):
+    """Origins under which earlier releases may have imported the source. Other sources may share them. Not in files."""
+
+    origins: tuple[str, ...]
+
+
 class TypeRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="type"):
     """An object type."""
 
@@ -112,6 +118,8 @@ class End(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag="en
 Record: TypeAlias = (
     Header | TypeRecord | AssetRecord | ObjectRecord | EdgeRecord | PointsRecord | AliasRecord | LeftOut | End
 )
+
+SourceRecord: TypeAlias = Record | FormerOrigins
 
 
 def escape_floats(value: Any) -> Any:

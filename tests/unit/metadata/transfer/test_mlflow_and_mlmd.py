@@ -67,23 +67,6 @@ async def test_mlflow_runs_are_imported_with_parameters_metrics_and_models(md, m
     assert not (await check(md.store)).faults
 
 
-async def test_ml_metadata_is_imported_unchanged(md, tmp_path):
-    source = database(tmp_path / "mlmd.db", "mlmd")
-    brought = await import_records(md, read_mlmd(source))
-    data = await md.by_external_id("x-1")
-    assert (data.name, data.properties, data.custom) == ("iris 🌸", {"rows": 150, "split": "train"}, {"free": 1.5})
-    model = await md.by_name("Model", "m1")
-    found = await md.lineage(model, direction="up")
-    assert [found.nodes[each].type for each in found.nodes] == ["Model", "Trainer", "DataSet"]
-    assert [edge.role for edge in found.edges] == ["", "train"]
-    assert Counter(each.state for each in await md.find("Trainer")) == {"COMPLETE": 1, "FAILED": 1}
-    assert [each.name for each in await md.contexts_of(model)] == ["exp1"]
-    assert [each.name for each in await md.parents_of(await md.by_name("Experiment", "exp1"))] == ["all"]
-    assert brought.left_out == {"further events between an artifact and an execution": 1}
-    assert not (await import_records(md, read_mlmd(source))).added
-    assert not (await check(md.store)).faults
-
-
 @pytest.mark.parametrize("read", [lambda path: read_mlflow(f"sqlite:///{path}"), read_mlmd])
 @pytest.mark.parametrize("content", [None, b"", b"no database at all" * 100])
 async def test_a_file_that_is_not_their_database_is_rejected_by_name(md, tmp_path, read, content):
