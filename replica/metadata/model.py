@@ -40,7 +40,13 @@ RUN_TYPE: Final = RESERVED + "run"
 FILE_TYPE: Final = RESERVED + "file"
 """The type of the files and directories that a run logs."""
 
-REPEATED_NAMES: Final = frozenset({RUN_TYPE, FILE_TYPE})
+DATASET_REFERENCE_TYPE: Final = RESERVED + "dataset_reference"
+"""The type of the data sets that a run logs as inputs through MLflow's API."""
+
+LOGGED_MODEL_TYPE: Final = RESERVED + "logged_model"
+"""The type of MLflow's logged models, which need not be registered."""
+
+REPEATED_NAMES: Final = frozenset({RUN_TYPE, FILE_TYPE, DATASET_REFERENCE_TYPE, LOGGED_MODEL_TYPE})
 """Types whose objects may share a name."""
 
 Bump: TypeAlias = Literal["schema", "revision", "patch"]
