@@ -103,6 +103,7 @@ def _common_options(command: Any) -> Any:
         ),
         click.option("--leader", metavar="REGION", help="Region in which to place the leader."),
         click.option("--image", help=f"Container image for --driver docker.  [default: {DEFAULT_IMAGE}]"),
+        click.option("--etcd-image", help="Container image of etcd.  [default: built from the etcd on the PATH]"),
         click.option(
             "--for",
             "seconds_max",
@@ -154,7 +155,7 @@ def _apply_overrides(suite: Suite, options: dict[str, Any]) -> Suite:
             msgspec.structs.replace(each, load=msgspec.structs.replace(each.load, seconds=seconds))
             for each in experiments
         ]
-    names = ("driver", "shaping", "leader", "image")
+    names = ("driver", "shaping", "leader", "image", "etcd_image")
     where = {field: options[field] for field in names if options.get(field) is not None}
     if where:
         experiments = [

@@ -10,9 +10,9 @@ import shutil
 import uuid
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Literal, Self
 
-from deploy import admin
+from deploy import admin, etcd
 from deploy.directory import (
     BASE_PORT,
     REPLICAS_MAX,
@@ -24,7 +24,8 @@ from deploy.directory import (
     place_replicas,
 )
 from deploy.drivers import find_driver
-from deploy.layout import FILE_NAME, ClusterLayout, load
+from deploy.etcd_reconfiguration import EtcdReconfigurer
+from deploy.layout import FILE_NAME, ClusterLayout, PlaceLayout, ReplicaLayout, load
 from deploy.network import ClusterNetwork
 from deploy.reconfiguration import Reconfigurer
 from deploy.shaping import LinkRoundTrip, parse_shaping
@@ -47,7 +48,8 @@ class Cluster:
         self._directory = ClusterDirectory(folder, layout)
         self._supervisor = Supervisor(self._directory, self._driver)
         self._network = ClusterNetwork(self._directory, self._driver, self._supervisor, self.notes)
-        self._reconfigurer = Reconfigurer(self._directory, self._driver, self._supervisor, self._network)
+        reconfigurer = EtcdReconfigurer if layout.system == "etcd" else Reconfigurer
+        self._reconfigurer = reconfigurer(self._directory, self._driver, self._supervisor, self._network)
 
     @classmethod
     def open(cls, folder: str | Path) -> Self:
@@ -76,12 +78,17 @@ class Cluster:
         tls: bool = False,
         image: str = "",
         shaping: str = "auto",
+        system: Literal["synod", "etcd"] = "synod",
+        etcd_image: str = "",
     ) -> Self:
         """Create a cluster's directory and validate the configuration of every replica, without starting any.
 
         ``base_port`` is the first client port (peer ports are 100 higher, metrics ports 200); 0 picks free ports.
         ``node`` holds further configuration fields for every replica. ``tls`` enables mutual TLS with a CA in the
         directory. ``image`` is the container image, and ``shaping`` one of `deploy.shaping.SHAPINGS`.
+
+        With ``system="etcd"`` the replicas are etcd members, from ``etcd_image`` or else the ``PATH``, and ``options``
+        are their flags. That is for benchmarks: there is no TLS, and only netem can shape the links.
         """
         folder = Path(folder)
         if cls.exists(folder):
@@ -93,6 +100,8 @@ class Cluster:
                 "tls: not with --driver docker, whose replicas cannot read the cluster's certificates: create some "
                 "with `synod certs`, mount them, and name them in the configuration (security.peer, security.client)"
             )
+        if tls and system == "etcd":
+            raise ClusterError("tls: not supported for etcd")
         with cluster_errors():
             layout = ClusterLayout(
                 cluster=uuid.uuid4().hex,
@@ -105,11 +114,14 @@ class Cluster:
                 last_replica=replicas,
                 image=image,
                 shaping=parse_shaping(shaping),
+                system=system,
+                etcd_image=etcd_image,
             )
             place_replicas(layout, base_port=base_port, metrics=metrics)
         cluster = cls(folder, layout)
         cluster._directory.issue_certificates()
-        cluster.configurations()
+        if system == "synod":
+            cluster.configurations()
         cluster._directory.save()
         return cluster
 
@@ -197,6 +209,15 @@ class Cluster:
         leading = [s for s in self.status() if s.ready and s.leader == s.replica]
         return max(leading, key=lambda s: (s.epoch, s.decided)).replica if leading else None
 
+    def transfer_leadership(self, leader: int, successor: int) -> None:
+        """Make ``leader`` hand over to ``successor``."""
+        address = self._directory.replica(leader).client
+        with cluster_errors():
+            if self.layout.system == "etcd":
+                etcd.transfer_leadership(address, self.layout.replica(successor).client)
+            else:
+                admin.transfer_leadership(address, successor, access=self.access)
+
     def wait_ready(
         self, replicas: Sequence[int] | None = None, *, timeout_s: float = READY_TIMEOUT_S
     ) -> list[ReplicaStatus]:
@@ -206,11 +227,13 @@ class Cluster:
     # ----------------------------------------------------------------------------------------------------- one replica
 
     def start(self, replica: int, *, wait: bool = True, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Start a replica, and apply the topology and any partition as soon as it responds."""
+        """Start a replica, and apply the topology and any partition as soon as possible."""
         entry = self._directory.replica(replica)
         self._supervisor.start(entry)
         if self.layout.topology or self._directory.saved_partition():
-            self._supervisor.wait_responding(entry, timeout_s)
+            by_transport = self.layout.topology and self.layout.shaped_by not in {"netem", "none"}
+            if by_transport or not self._driver.device:
+                self._supervisor.wait_responding(entry, timeout_s)  # the kernel's settings need no response
             self.apply_topology([replica])
             self._network.apply_partition([replica])
         if wait:
@@ -269,6 +292,10 @@ class Cluster:
     def round_trips(self) -> list[LinkRoundTrip]:
         """Return the declared and the measured round trip of every pair of replicas."""
         return self._network.round_trips()
+
+    def connect_times(self, unit: ReplicaLayout | PlaceLayout, addresses: Sequence[str]) -> dict[str, list[float]]:
+        """Return the times in ms of TCP handshakes from the network of a replica or client host, by address."""
+        return self._network.connect_times(unit, addresses)
 
     def partition(self, groups: Sequence[Sequence[int]]) -> None:
         """Block traffic between ``groups`` of replicas until `heal`, even across restarts.

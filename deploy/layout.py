@@ -59,6 +59,10 @@ class ReplicaLayout(msgspec.Struct, kw_only=True):
         """The host of the peer address."""
         return self.peer.rpartition(":")[0]
 
+    def client_from(self, place: PlaceLayout | None) -> str:
+        """Return the client address as seen from a client host, or from this machine."""
+        return self.internal if place is not None and self.internal else self.client
+
 
 class PlaceLayout(msgspec.Struct, kw_only=True):
     """A client host: the container or network namespace in which a region's clients run."""
@@ -99,6 +103,15 @@ class ClusterLayout(msgspec.Struct, kw_only=True):
     """The method in use: ``netem``, ``transport`` or ``none``; empty before the first start."""
     groups: list[list[int]] = []
     """The groups of the current partition; empty if there is none."""
+    system: Literal["synod", "etcd"] = "synod"
+    """The program that the replicas run. For etcd, ``options`` holds command-line flags."""
+    etcd_image: str = ""
+    """The image of etcd's containers. Client hosts and network scripts still use ``image``."""
+
+    @property
+    def replica_image(self) -> str:
+        """The image of the replicas' containers."""
+        return self.etcd_image if self.system == "etcd" else self.image
 
     def cut_off(self, replica: int) -> list[int]:
         """Return the replicas that the partition separates from ``replica``. One in no group is isolated."""
@@ -106,6 +119,11 @@ class ClusterLayout(msgspec.Struct, kw_only=True):
             return []
         side = next((group for group in self.groups if replica in group), [replica])
         return [entry.replica for entry in self.replicas if entry.replica not in side]
+
+    def place(self, region: str, client: int = 0) -> PlaceLayout | None:
+        """Return the client host of a region, or None. Clients are spread round-robin if it has several."""
+        places = [place for place in self.places if place.region == region]
+        return places[client % len(places)] if places else None
 
     def replica(self, replica: int) -> ReplicaLayout:
         """Return a replica by id. Raises `LayoutError`."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 
-from deploy import shaping
+from deploy import connect_times, shaping
 from deploy.directory import ClusterDirectory, ClusterError, cluster_errors
 from deploy.drivers import Driver
 from deploy.drivers.docker import place_address
@@ -71,22 +72,24 @@ class ClusterNetwork:
             topology = load_topology(self._directory.layout.topology) if self._directory.layout.topology else None
             return shaping.measure(self._directory.layout, topology, access=self._directory.access)
 
+    def connect_times(self, unit: ReplicaLayout | PlaceLayout, addresses: Sequence[str]) -> dict[str, list[float]]:
+        script = connect_times.script(self._driver.python, addresses, shaping.SAMPLES)
+        with cluster_errors():
+            output = self._driver.in_network(self._directory.path, self._directory.layout, unit, script)
+        return connect_times.parse(output)
+
     def partition(self, groups: Sequence[Sequence[int]]) -> None:
         named = [replica for group in groups for replica in group]
         if len(set(named)) != len(named):
             raise ClusterError("a partition's groups must have no replica in common")
+        if self._directory.layout.system == "etcd" and not self._driver.device:
+            raise ClusterError("etcd can be partitioned only in containers or network namespaces")
         for replica in named:
             self._directory.replica(replica)
         self._directory.layout.groups = [sorted(group) for group in groups]
         self._directory.save(groups=True)  # first, so that a replica that starts meanwhile applies it
-        failures = []
-        for entry in self._supervisor.running():
-            try:
-                self._supervisor.wait_responding(entry, RESPONSE_TIMEOUT_S)
-                self._block([entry])
-            except ClusterError as error:
-                if self._supervisor.alive(entry):
-                    failures.append(f"replica {entry.replica}: {error}")
+        with ThreadPoolExecutor(len(self._directory.layout.replicas)) as pool:  # all links change at about one time
+            failures = list(filter(None, pool.map(self._try_block, self._directory.layout.replicas)))
         if failures:
             raise ClusterError(
                 f"applied except for {'; '.join(failures)}: repeat the command, or restart the replica, to finish"
@@ -98,6 +101,18 @@ class ClusterNetwork:
         while (groups := self._directory.saved_partition()) != applied:
             self._directory.layout.groups = applied = groups
             self._block(self._select(replicas))
+
+    def _try_block(self, entry: ReplicaLayout) -> str:
+        """Apply the partition to a replica if it is running. Return the failure, or an empty string."""
+        try:
+            if not self._driver.device and self._supervisor.alive(entry):
+                self._supervisor.wait_responding(entry, RESPONSE_TIMEOUT_S)
+            if self._supervisor.alive(entry):
+                self._block([entry])
+        except ClusterError as error:
+            if self._supervisor.alive(entry):
+                return f"replica {entry.replica}: {error}"
+        return ""
 
     def _block(self, replicas: Sequence[ReplicaLayout]) -> None:
         directory = self._directory

@@ -62,9 +62,13 @@ def parse_shaping(name: str) -> Shaping:
 
 def choose(driver: Driver, folder: Path, layout: ClusterLayout) -> tuple[str, str]:
     """Return the shaping method and a warning, if any, after probing a running replica. Raises `ShapingError`."""
+    if layout.system == "etcd" and layout.shaping != "none":
+        if missing := why_no_netem(driver, layout):
+            raise ShapingError(f"only netem can shape etcd's links, and {missing}")
+        return "netem", ""
     if layout.shaping in {"none", "transport"}:
         return layout.shaping, ""
-    missing = _why_no_netem(driver, folder, layout)
+    missing = _probe_replica(driver, folder, layout)
     if not missing:
         return "netem", ""
     if layout.shaping == "netem":
@@ -74,7 +78,20 @@ def choose(driver: Driver, folder: Path, layout: ClusterLayout) -> tuple[str, st
     return "transport", note
 
 
-def _why_no_netem(driver: Driver, folder: Path, layout: ClusterLayout) -> str:
+def why_no_netem(driver: Driver, layout: ClusterLayout) -> str:
+    """Return why netem could not shape a cluster that is not running yet, or "". Raises `ShapingError`."""
+    if not driver.device:
+        return f"replicas under driver {layout.driver!r} share the network of this machine"
+    try:
+        driver.in_scratch_network(layout, netem.probe_script())
+    except DriverError as error:
+        if netem.is_missing(str(error)):
+            return netem.NO_NETEM
+        raise ShapingError(f"the kernel cannot be probed for netem: {error}") from None
+    return ""
+
+
+def _probe_replica(driver: Driver, folder: Path, layout: ClusterLayout) -> str:
     if not driver.device:
         return f"replicas under driver {layout.driver!r} share the network of this machine"
     running = next((replica for replica in layout.replicas if driver.alive(folder, replica)), None)

@@ -7,13 +7,14 @@ from collections.abc import Sequence
 
 import msgspec
 
-from deploy import admin
+from deploy import admin, etcd
 from deploy.directory import ClusterDirectory, ClusterError, cluster_errors
 from deploy.drivers import Driver
 from deploy.layout import ReplicaLayout
 
 READY_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0
+STATUS_TIMEOUT_S = 2.0
 POLL_S = 0.05
 
 
@@ -135,18 +136,33 @@ class Supervisor:
             found.problem = "not running"
             return found
         try:
-            reply = admin.status(replica.client, timeout_s=2.0, access=self._directory.access)
+            if self._directory.layout.system == "etcd":
+                _query_etcd(found)
+            else:
+                self._query_synod(found, alarms)
         except admin.AdminError as error:
             found.problem = str(error)
-            return found
-        if (reply.cluster, reply.replica) != (self._directory.layout.cluster, replica.replica):
-            found.problem = f"{replica.client} is answered by replica {reply.replica} of cluster {reply.cluster}"
-            return found
+        return found
+
+    def _query_synod(self, found: ReplicaStatus, alarms: dict[int, str]) -> None:
+        reply = admin.status(found.client, timeout_s=STATUS_TIMEOUT_S, access=self._directory.access)
+        if (reply.cluster, reply.replica) != (self._directory.layout.cluster, found.replica):
+            raise admin.AdminError(f"{found.client} is answered by replica {reply.replica} of cluster {reply.cluster}")
         alarms.update({member.replica: member.alarm for member in reply.members if member.alarm})
         for name in found.__struct_fields__[5:]:
             setattr(found, name, getattr(reply, name))
-        return found
 
     def _exit_report(self, replica: int) -> str:
         lines = [line for line in self.log_tail(replica, 5) if line.strip()]
         return f"replica {replica} is not running; its last line: {lines[-1] if lines else '(it printed nothing)'}"
+
+
+def _query_etcd(found: ReplicaStatus) -> None:
+    """Fill in the status of an etcd member. Its term stands for the epoch, and only the leader names the leader."""
+    reply = etcd.status(found.client, timeout_s=STATUS_TIMEOUT_S)
+    leads = reply.leader == reply.member
+    found.role = "leader" if leads else "learner" if reply.learner else "follower"
+    found.leader = found.replica if leads else 0
+    found.epoch, found.decided, found.revision = reply.term, reply.committed, reply.revision
+    found.problem = "no leader is known" if not reply.leader else "it does not vote yet" if reply.learner else ""
+    found.ready = not found.problem

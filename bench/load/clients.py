@@ -121,7 +121,7 @@ class EtcdClient(Client):
     """A client of etcd's v3 API, with one call per operation.
 
     The first address is the leader's, to avoid a forwarding hop that is not part of the protocol. If it becomes
-    unavailable, the client fails over to the next.
+    unavailable or a call times out, the client fails over to the next.
     """
 
     def __init__(self, url: str, *, consistency: str, timeout_s: float, in_flight: int) -> None:
@@ -192,7 +192,7 @@ class EtcdClient(Client):
     def outcome(self, error: Exception) -> Outcome:
         if not isinstance(error, RpcError):
             return "unknown"
-        if error.status is Status.UNAVAILABLE and (self._failover is None or self._failover.done()):
+        if error.status in _UNRESPONSIVE and (self._failover is None or self._failover.done()):
             self._failover = asyncio.ensure_future(self._fail_over_soon())
         # These were not proposed; anything else may have been.
         return "fail" if error.status in _NOT_PROPOSED else "unknown"
@@ -205,6 +205,8 @@ class EtcdClient(Client):
         for channel in self._channels:
             await channel.close()
 
+
+_UNRESPONSIVE = frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED})
 
 _NOT_PROPOSED = frozenset({Status.INVALID_ARGUMENT, Status.RESOURCE_EXHAUSTED, Status.UNIMPLEMENTED})
 

@@ -28,7 +28,7 @@ import psutil
 from prometheus_client.parser import text_string_to_metric_families
 
 from bench.results import Resources, Stage
-from deploy import Cluster, admin
+from deploy import Cluster, admin, etcd
 from deploy.layout import ReplicaLayout
 from replica.node.telemetry.stages import STAGES
 
@@ -94,7 +94,7 @@ class Observer:
         quorum = quorum_of(self._cluster.layout.options, len(self._cluster.layout.replicas))
         for replica, now in sorted(after.items()):
             before = self._before.get(replica)
-            if before is None or before.process != now.process:
+            if before is None or before.process != now.process or before.cpu_user_s > now.cpu_user_s:
                 before = Reading(replica=replica)  # restarted, so all its counts belong to this run
             for name, count in counters_between(before, now).items():
                 self.counters[name] = self.counters.get(name, 0) + count
@@ -112,7 +112,8 @@ class Observer:
 
     async def _read(self) -> dict[int, Reading]:
         entries = list(self._cluster.layout.replicas)
-        readings = await asyncio.gather(*(asyncio.to_thread(read, entry) for entry in entries))
+        reader = read_etcd if self._cluster.layout.system == "etcd" else read
+        readings = await asyncio.gather(*(asyncio.to_thread(reader, entry) for entry in entries))
         return {reading.replica: reading for reading in readings if reading is not None}
 
 
@@ -136,6 +137,28 @@ def read(entry: ReplicaLayout) -> Reading | None:
     reading.cpu_user_s = reading.values.get("synod_cpu_seconds", 0.0)
     reading.memory_bytes = int(reading.values.get("synod_resident_bytes", 0))
     reading.disk_written_bytes = int(reading.values.get("synod_log_bytes_written", 0))
+    if entry.process:
+        _read_process_counters(entry.process, reading)
+    return reading
+
+
+def read_etcd(entry: ReplicaLayout) -> Reading | None:
+    """Like `read`, for an etcd member, which reports no stages."""
+    try:
+        families = text_string_to_metric_families(etcd.metrics(entry.client))
+    except admin.AdminError:
+        return None
+    values = {sample.name: sample.value for family in families for sample in family.samples if not sample.labels}
+    leads = bool(values.get("etcd_server_is_leader"))
+    reading = Reading(
+        replica=entry.replica,
+        process=entry.process,
+        region=entry.region,
+        role="leader" if leads else "follower",
+        leads=leads,
+        cpu_user_s=values.get("process_cpu_seconds_total", 0.0),
+        memory_bytes=int(values.get("process_resident_memory_bytes", 0)),
+    )
     if entry.process:
         _read_process_counters(entry.process, reading)
     return reading

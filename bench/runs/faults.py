@@ -3,6 +3,7 @@
 The replicas themselves inject link and disk faults (`Admin.InjectFaults`), and must be started with fault injection
 enabled. That call replaces all of a replica's faults, so the full set is tracked here and resent: overlapping faults
 add up, and healing one leaves the others. Partitions separate replicas from each other, not clients from replicas.
+Where replicas have their own networks, the kernel enforces partitions, in the same way for Synod and etcd.
 
 `Timeline` records actual times, the replica that ``leader`` resolved to, and errors. A fault that cannot be injected is
 recorded with its error and never ends the run.
@@ -47,10 +48,23 @@ class _ActiveFault(msgspec.Struct):
 def make_timeline(tables: Sequence[Mapping[str, Any] | str], cluster: Cluster) -> Timeline:
     """Build the fault timeline for a run against ``cluster``. Raises `FaultError`."""
     faults = parse_faults(tables, replicas=len(cluster.layout.replicas))
-    if any(fault.injected for fault in faults) and not cluster.layout.node.get("enable_fault_injection"):
-        kind = next(fault.kind for fault in faults if fault.injected)
+    injected = [fault.kind for fault in faults if fault.injected and not _by_kernel(fault, cluster)]
+    if injected and not cluster.layout.node.get("enable_fault_injection"):
+        kind = injected[0]
         raise FaultError(f"kind: {kind} needs replicas that were started with enable_fault_injection = true")
     return Timeline(faults, cluster)
+
+
+def _by_kernel(fault: Fault, cluster: Cluster) -> bool:
+    return fault.kind == "partition" and cluster.layout.driver != "process"
+
+
+def partition_groups(members: Sequence[int], sides: Sequence[Sequence[int]]) -> list[list[int]]:
+    """Return the groups that overlapping partitions leave connected; each of ``sides`` is one side of a partition."""
+    groups: dict[tuple[bool, ...], list[int]] = {}
+    for member in members:
+        groups.setdefault(tuple(member in side for side in sides), []).append(member)
+    return list(groups.values()) if len(groups) > 1 else []
 
 
 class Timeline:
@@ -217,7 +231,10 @@ class Timeline:
     def _send_faults(self, active: Sequence[_ActiveFault], changed: Sequence[_ActiveFault]) -> None:
         concerned: set[int] = set()
         for each in changed:
-            if each.fault.kind == "partition":
+            if _by_kernel(each.fault, self._cluster):
+                members = [entry.replica for entry in self._cluster.layout.replicas]
+                self._cluster.partition(partition_groups(members, [one.fault.group for one in active]))
+            elif each.fault.kind == "partition":
                 concerned.update(entry.replica for entry in self._cluster.layout.replicas)
             else:
                 concerned.add(each.replica)
@@ -234,7 +251,8 @@ class Timeline:
         if not self._cluster.layout.node.get("enable_fault_injection"):
             return
         members = [entry.replica for entry in self._cluster.layout.replicas]
-        request = faults_of(replica, members, [(each.fault, each.replica, each.peer) for each in active])
+        inside = [each for each in active if not _by_kernel(each.fault, self._cluster)]
+        request = faults_of(replica, members, [(each.fault, each.replica, each.peer) for each in inside])
         entry = self._cluster.layout.replica(replica)
         admin.inject_faults(entry.client, request)
 

@@ -8,6 +8,8 @@ round trips are measured over the links that the run will use:
   trip and one main loop iteration. Clients inside the replicas' network run
   ``python -m bench.runs.networks URL ENDPOINT…`` there.
 
+etcd has no such probes, so its links are measured as TCP handshakes.
+
 A link's round trip is the median of `SAMPLES`. A link that is out of tolerance is measured again alone, and that result
 counts. If it deviates by more than both `TOLERANCE` and `TOLERANCE_MS`, the run is flagged.
 """
@@ -70,24 +72,40 @@ class Shaper:
         """Apply the topology to the links between the current replicas."""
         await asyncio.to_thread(self._cluster.apply_topology)
 
-    def endpoints(self, region: str) -> str:
-        """Return the URL for a client in ``region``."""
-        layout, topology, placed = self._cluster.layout, self._topology, self._placed(region)
-        replicas = layout.replicas
+    def endpoints(self, region: str, client: int = 0) -> str:
+        """Return the URL for a Synod client in ``region``, nearest replica first.
+
+        Without regions each ``client`` starts at another replica, to spread the load of multi-leader protocols.
+        """
+        layout, topology = self._cluster.layout, self._topology
+        place, replicas = layout.place(region, client), layout.replicas
         if topology is not None:
             replicas = sorted(replicas, key=lambda each: topology.round_trip(region, each.region))
+        elif region:
+            replicas = sorted(replicas, key=lambda each: each.region != region)
+        else:
+            replicas = replicas[client % len(replicas) :] + replicas[: client % len(replicas)]
         places = {replica.client: replica.region for replica in replicas}
-        reached = {each.client: each.internal for each in replicas if each.internal} if placed else {}
+        reached = {each.client: each.client_from(place) for each in replicas if each.client_from(place) != each.client}
         # netem only delays the traffic of clients inside the replicas' network.
         by_library = topology is not None and topology.shaped and layout.shaped_by != "none"
-        if placed and layout.shaped_by == "netem":
+        if place is not None and layout.shaped_by == "netem":
             by_library = False
         if not by_library and not reached:
             return ",".join(places)
         return shaped_url(places, region=region, topology=self._path() if by_library else "", reached=reached)
 
+    def etcd_endpoints(self, region: str, client: int, leader: int | None) -> str:
+        """Return the addresses for a client of etcd's API in ``region``, the leader's first. Raises `ClusterError`."""
+        layout = self._cluster.layout
+        place = layout.place(region, client)
+        if place is None and layout.shaped_by in {"netem", "transport"}:
+            raise ClusterError("clients of etcd's API get a topology's delays only inside the replicas' network")
+        replicas = sorted(layout.replicas, key=lambda each: each.replica != leader)
+        return ",".join(each.client_from(place) for each in replicas)
+
     def _placed(self, region: str) -> bool:
-        return any(place.region == region for place in self._cluster.layout.places)
+        return self._cluster.layout.place(region) is not None
 
     def _path(self) -> str:
         """Return the topology's name or absolute path, valid from any working directory."""
@@ -121,10 +139,33 @@ class Shaper:
         return check_links(list(result.values()), name=self._name, shaper=network.shaper)
 
     async def _measure(self, clients: Sequence[tuple[str, ReplicaLayout]], replicas: Sequence[int]) -> Network:
-        between = await self._between_replicas(replicas)
-        ways = await self._from_clients(clients)
+        if self._cluster.layout.system == "etcd":
+            between, ways = await asyncio.to_thread(self._by_handshakes, clients, replicas)
+        else:
+            between = await self._between_replicas(replicas)
+            ways = await self._from_clients(clients)
         shaper = self._cluster.layout.shaped_by or "none"
         return compare(self._topology, between, ways, name=self._name, shaper=shaper)
+
+    def _by_handshakes(
+        self, clients: Sequence[tuple[str, ReplicaLayout]], requested: Sequence[int]
+    ) -> tuple[dict[Pair, list[float]], dict[Pair, list[float]]]:
+        """Return the round trips between replicas, and those from clients, as times of TCP handshakes."""
+        cluster, layout = self._cluster, self._cluster.layout
+        between: dict[Pair, list[float]] = {}
+        ways: dict[Pair, list[float]] = {}
+        if layout.driver == "process":
+            return between, ways
+        for one in map(layout.replica, requested):
+            others = {each.peer: each.region for each in layout.replicas if each is not one}
+            for address, samples in cluster.connect_times(one, list(others)).items():
+                between.setdefault(_ordered((one.region, others[address])), []).extend(samples)
+        for region in dict.fromkeys(region for region, _ in clients):
+            if (place := layout.place(region)) is not None:
+                others = {each.client_from(place): each.region for at, each in clients if at == region}
+                for address, samples in cluster.connect_times(place, list(others)).items():
+                    ways.setdefault((region, others[address]), []).extend(samples)
+        return between, ways
 
     async def _between_replicas(self, requested: Sequence[int]) -> dict[Pair, list[float]]:
         places = {replica.replica: replica.region for replica in self._cluster.layout.replicas}

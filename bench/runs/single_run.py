@@ -108,11 +108,9 @@ async def generate(
     probe: Probe | None = None,
 ) -> tuple[list[GeneratorResult], Window]:
     """Run the plan's load with the faults of ``timeline``, while ``probe`` samples resource usage."""
-    specs = [
-        _spec(plan, target, shaper, region, index * plan.load.processes + process)
-        for index, region in enumerate(plan.regions)
-        for process in range(plan.load.processes)
-    ]
+    regions = [region for region in plan.regions for _ in range(plan.load.processes)]
+    urls = await asyncio.to_thread(_urls, target, shaper, regions)
+    specs = [_spec(plan, target, urls[client], region, client) for client, region in enumerate(regions)]
     if target.simulated:
         outputs, window = await asyncio.to_thread(target.generate, specs)
         if probe is not None:
@@ -152,11 +150,21 @@ def _generator_pool(specs: list[GeneratorSpec], target: Target) -> GeneratorPool
     )
 
 
-def _spec(plan: Plan, target: Target, shaper: Shaper | None, region: str, client: int) -> GeneratorSpec:
+def _urls(target: Target, shaper: Shaper | None, regions: list[str]) -> list[str]:
+    """Return the URL of each generator, given the region of each."""
+    if shaper is None or target.cluster is None:
+        return [target.url(region) for region in regions]
+    if target.rpc == "etcd":
+        leader = target.cluster.leader()
+        return [shaper.etcd_endpoints(region, client, leader) for client, region in enumerate(regions)]
+    return [shaper.endpoints(region, client) for client, region in enumerate(regions)]
+
+
+def _spec(plan: Plan, target: Target, url: str, region: str, client: int) -> GeneratorSpec:
     share, rest = divmod(plan.load.in_flight, plan.clients)
     return GeneratorSpec(
         rpc=target.rpc,
-        url=_rotate_endpoints(shaper.endpoints(region), client) if shaper is not None else target.url(region),
+        url=url,
         workload=plan.workload,
         load=plan.load,
         seed=plan.seed,
@@ -173,14 +181,6 @@ def _spec(plan: Plan, target: Target, shaper: Shaper | None, region: str, client
         operations_max=plan.experiment.history.operations_max // plan.clients,
         preload=plan.preloads(client),
     )
-
-
-def _rotate_endpoints(endpoints: str, client: int) -> str:
-    """Give each client a different first endpoint, to spread the load of multi-leader protocols."""
-    if ":" in endpoints.partition(",")[0] and not endpoints.startswith("shaped:"):
-        each = endpoints.split(",")
-        return ",".join(each[client % len(each) :] + each[: client % len(each)])
-    return endpoints
 
 
 def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], window: Window, ceiling: float) -> None:

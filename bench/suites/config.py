@@ -154,6 +154,8 @@ class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """
     image: str = ""
     """Container image; empty for the one that `synod cluster image` builds."""
+    etcd_image: str = ""
+    """Container image of the etcd target; empty to build one from the ``etcd`` on the ``PATH``."""
 
 
 class HistoryOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -51,7 +51,7 @@ class Target(ABC):
     """True if it generates its own load in virtual time (`generate`), without any process."""
 
     cluster: Cluster | None = None
-    """The Synod cluster, for fault injection, shaping and attribution. None for other systems."""
+    """The Synod or etcd cluster, for fault injection, shaping and attribution. None for other targets."""
 
     @property
     def ordered(self) -> bool:

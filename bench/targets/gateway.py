@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from bench.suites.config import ClusterShape, TargetEntry
+from bench.targets import clusters
 from bench.targets.synod import SynodTarget
 from bench.workloads.config import METADATA_KINDS, Workload
 
@@ -26,11 +27,9 @@ class GatewayTarget(SynodTarget):
             return f"{self.spec.name} orders by object, and etcd's interface needs a total order"
         if "add" in workload.shares or METADATA_KINDS & workload.shares.keys():
             return "etcd's interface has no atomic increment"
-        return super().refusal(workload, faults)
+        return super().refusal(workload, faults) or clusters.netem_refusal(self.shape, "the links of etcd's clients")
 
     def url(self, region: str) -> str:
         """List the leader first, to avoid a forwarding hop, as for etcd."""
         assert self.cluster is not None
-        leader = self.cluster.leader()
-        replicas = sorted(self.cluster.layout.replicas, key=lambda each: each.replica != leader)
-        return ",".join(each.client for each in replicas)
+        return clusters.leader_first(self.cluster)

@@ -11,7 +11,8 @@ from typing import Final
 
 from bench.results import Deployment
 from bench.suites.config import ClusterShape, TargetEntry
-from bench.targets.base import Digests, Target, TargetError, TargetUnavailable
+from bench.targets import clusters
+from bench.targets.base import Digests, Target, TargetError
 from bench.verdicts.agreement import (
     Contents,
     ReplicaDigest,
@@ -21,9 +22,7 @@ from bench.verdicts.agreement import (
     read_through,
 )
 from bench.workloads.config import TRANSACTIONAL, Workload
-from deploy import Cluster, ClusterError, ClusterLayout, admin
-from deploy.drivers import DriverError, docker, find_driver
-from deploy.topology import load_topology
+from deploy import Cluster, ClusterError, admin
 from replica import __version__
 from replica.client.port import StreamLost
 from replica.consensus.interface import ConfigurationError, ProtocolSpec
@@ -47,12 +46,6 @@ REGISTERS_COMPARED_MAX: Final = 1000
 
 CONVERGENCE_ATTEMPTS: Final = 100
 """How often an eventually consistent protocol is read before it counts as diverged."""
-
-PLACE_TIMEOUT_S: Final = 30.0
-"""Timeout for moving the leader to the requested region."""
-
-DEFAULT_PLACE_TIMEOUT_S: Final = 5.0
-"""The same if no region was requested. It is short, because a protocol may lack leadership transfer."""
 
 _READ_MODES: Final = frozenset({"read-index", "log", "lease", "quorum"})
 
@@ -113,7 +106,7 @@ class SynodTarget(Target):
         return ", ".join([name, *changed])
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
-        self._check_driver()
+        clusters.check_driver(self.shape)
         capabilities = self.spec.capabilities
         name = self.spec.name
         transactional = sorted(TRANSACTIONAL & workload.shares.keys())
@@ -139,15 +132,6 @@ class SynodTarget(Target):
         if not capabilities.crash_recovery and any(fault.get("kind") in {"crash", "kill"} for fault in faults):
             return f"{name} does not recover from a crash"
         return ""
-
-    def _check_driver(self) -> None:
-        """Raise `TargetUnavailable` if the requested driver cannot run here."""
-        image = self.shape.image or docker.DEFAULT_IMAGE
-        wanted = ClusterLayout(cluster="", driver=self.shape.driver, protocol=self.protocol, image=image)
-        try:
-            find_driver(wanted.driver).check(wanted)
-        except DriverError as error:
-            raise TargetUnavailable(str(error)) from None
 
     def check(self, folder: Path) -> None:
         try:
@@ -183,39 +167,9 @@ class SynodTarget(Target):
             image=shape.image,
         )
 
-    @property
-    def leading_region(self) -> str:
-        """The region for the leader; empty without a topology or a single leader.
-
-        It defaults to the first region, so that protocols are comparable.
-        """
-        if not self.led or not self.shape.topology:
-            return ""
-        return self.shape.leader or load_topology(self.shape.topology).regions.names[0]
-
     def place_leader(self) -> None:
-        wanted = self.leading_region
-        if not wanted or self.cluster is None:
-            return
-        deadline = time.monotonic() + (PLACE_TIMEOUT_S if self.shape.leader else DEFAULT_PLACE_TIMEOUT_S)
-        places = {each.replica: each for each in self.cluster.layout.replicas}
-        message = "there is no leader"
-        while True:
-            leader = self.cluster.leader()
-            if leader is not None and places[leader].region == wanted:
-                return
-            if time.monotonic() > deadline:
-                if not self.shape.leader:
-                    return  # no region was requested, and the results record the actual one
-                raise TargetError(f"the leader could not be placed in {wanted} within {PLACE_TIMEOUT_S:g} s: {message}")
-            if leader is not None:
-                message = f"replica {leader} in {places[leader].region} leads"
-                successor = next(each.replica for each in places.values() if each.region == wanted)
-                try:
-                    admin.transfer_leadership(places[leader].client, successor)
-                except admin.AdminError as error:
-                    message = f"{message}; {error}"
-            time.sleep(POLL_S)
+        if self.led and self.cluster is not None:
+            clusters.place_leader(self.cluster, self.shape.leader)
 
     def url(self, region: str) -> str:
         assert self.cluster is not None
@@ -229,17 +183,10 @@ class SynodTarget(Target):
             cluster.discard_volumes()
 
     def dead(self) -> list[str]:
-        if self.cluster is None:
-            return []
-        return [f"replica {each.replica}" for each in self.cluster.status() if not each.running]
+        return clusters.dead(self.cluster)
 
     def logs(self, lines: int) -> dict[str, list[str]]:
-        if self.cluster is None:
-            return {}
-        return {
-            f"replica {each.replica}": self.cluster.log_tail(each.replica, lines)
-            for each in self.cluster.layout.replicas
-        }
+        return clusters.logs(self.cluster, lines)
 
     def digests(self) -> Digests:
         return self.agreement(())
@@ -302,9 +249,7 @@ class SynodTarget(Target):
         return "differ", message
 
     def processes(self) -> dict[str, int]:
-        if self.cluster is None:
-            return {}
-        return {f"replica {each.replica}": each.process for each in self.cluster.layout.replicas if each.process}
+        return clusters.processes(self.cluster)
 
 
 def _contents(running: Mapping[int, str], keys: Sequence[bytes] | None, *, applied: bool) -> dict[int, Contents]:

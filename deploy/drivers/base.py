@@ -38,6 +38,9 @@ class Driver(ABC):
     device: ClassVar[str] = ""
     """The replica's network device if each replica has its own network; otherwise empty."""
 
+    python: ClassVar[str] = sys.executable
+    """The interpreter for the scripts of `in_network`."""
+
     @abstractmethod
     def check(self, layout: ClusterLayout) -> None:
         """Raise `DriverError` if the driver cannot work on this machine. Called before anything is created."""
@@ -79,6 +82,10 @@ class Driver(ABC):
 
         Returns its output. Raises `DriverError` with its error output.
         """
+        raise DriverError(f"replicas under driver {layout.driver!r} share the network of this machine")
+
+    def in_scratch_network(self, layout: ClusterLayout, script: str) -> None:
+        """Like `in_network`, in a temporary network on each kernel that would run a replica."""
         raise DriverError(f"replicas under driver {layout.driver!r} share the network of this machine")
 
     def make_place(self, layout: ClusterLayout, place: PlaceLayout) -> str:

@@ -23,6 +23,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from deploy import etcd
 from deploy.drivers.base import HOST, Driver, DriverError, routed_subnets
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.node_config import render
@@ -30,6 +31,10 @@ from replica.textfiles import is_toml_name
 
 DEFAULT_IMAGE: Final = "synod:local"
 LABEL: Final = "synod.cluster"
+
+CONFIG: Final = "/etc/synod/config.toml"
+DATA: Final = "/data/replica"
+"""Paths in a replica's container."""
 
 CLIENT_PORT: Final = 7001
 PEER_PORT: Final = 7101
@@ -59,6 +64,7 @@ class DockerDriver(Driver):
     """Creates containers with Compose and controls them with the ``docker`` command."""
 
     device = "eth0"
+    python = "python3"
 
     def check(self, layout: ClusterLayout) -> None:
         if layout.tls:
@@ -72,6 +78,8 @@ class DockerDriver(Driver):
             raise DriverError(
                 f"image {layout.image} is missing: `synod cluster image` builds it, --image names another"
             )
+        if layout.etcd_image and _run(["docker", "image", "inspect", layout.etcd_image]).returncode:
+            raise DriverError(f"image {layout.etcd_image} is missing: `docker pull {layout.etcd_image}` fetches it")
 
     def plan(self, layout: ClusterLayout, taken: Collection[str]) -> None:
         layout.image = layout.image or DEFAULT_IMAGE
@@ -97,20 +105,15 @@ class DockerDriver(Driver):
             command = [*_compose_program(), "-f", str(compose_file(folder)), "up", "-d", "--no-deps", "--no-build"]
             _checked([*command, f"replica-{replica.replica}"], cwd=folder)
         replica.formatted = True
-        replica.process = _process_of(replica)
+        replica.process = _process_of(layout, replica)
 
     def write(self, folder: Path, layout: ClusterLayout) -> None:
         """Write the Compose file and the replicas' configurations."""
-        for replica in layout.replicas:
+        for replica in layout.replicas if layout.system == "synod" else ():
             home = folder / f"replica-{replica.replica}"
             home.mkdir(parents=True, exist_ok=True)
-            listen = {
-                "peer": f"0.0.0.0:{PEER_PORT}",
-                "client": f"0.0.0.0:{CLIENT_PORT}",
-                "metrics": f"0.0.0.0:{METRICS_PORT}" if replica.metrics else "",
-            }
             config = home / "config.toml"
-            config.write_text(render(layout, replica, data=Path("/data/replica"), listen=listen), encoding="utf-8")
+            config.write_text(container_config(layout, replica), encoding="utf-8")
             config.chmod(0o644)  # the container's user does not exist on this machine
         compose_file(folder).write_text(compose(layout), encoding="utf-8")
         (folder / ".env").write_text(f"COMPOSE_PROJECT_NAME=synod-{layout.cluster[:8]}\n")
@@ -156,6 +159,12 @@ class DockerDriver(Driver):
             *("--label", f"{LABEL}={layout.cluster}", "--entrypoint", "sh", layout.image, "-c", script),
         )
 
+    def in_scratch_network(self, layout: ClusterLayout, script: str) -> None:
+        docker(
+            *("run", "--rm", "--network", "none", "--cap-add", "NET_ADMIN", "--user", "0"),
+            *("--entrypoint", "sh", layout.image, "-c", script),
+        )
+
     def make_place(self, layout: ClusterLayout, place: PlaceLayout) -> str:
         state, _ = _state(place)
         if state and state != "running":
@@ -196,6 +205,24 @@ class DockerDriver(Driver):
             raise DriverError(f"replica {replica.replica} is not running")
 
 
+def container_command(layout: ClusterLayout, replica: ReplicaLayout) -> list[str]:
+    """Return the command line of a replica in a container, starting with the program."""
+    if layout.system == "etcd":
+        return [etcd.PROGRAM, *etcd.arguments(layout, replica, data=DATA, listen=_listen(replica))]
+    first = [] if replica.formatted else ["--join" if replica.joining else "--bootstrap"]
+    return ["synod", "serve", "--config", CONFIG, *first]
+
+
+def container_config(layout: ClusterLayout, replica: ReplicaLayout) -> str:
+    """Return the configuration file of a Synod replica in a container."""
+    return render(layout, replica, data=Path(DATA), listen=_listen(replica))
+
+
+def _listen(replica: ReplicaLayout) -> dict[str, str]:
+    metrics = f"0.0.0.0:{METRICS_PORT}" if replica.metrics else ""
+    return {"peer": f"0.0.0.0:{PEER_PORT}", "client": f"0.0.0.0:{CLIENT_PORT}", "metrics": metrics}
+
+
 def compose_file(folder: Path) -> Path:
     """Return the path of the cluster's Compose file."""
     return folder.resolve() / "compose.yaml"
@@ -210,19 +237,17 @@ def compose(layout: ClusterLayout) -> str:
         "services:",
     ]
     for replica in layout.replicas:
-        command = ["serve", "--config", "/etc/synod/config.toml"]
-        if not replica.formatted:
-            command.append("--join" if replica.joining else "--bootstrap")
+        program, *command = container_command(layout, replica)
         ports = [f"{replica.client}:{CLIENT_PORT}"]
         if replica.metrics:
             ports.append(f"{replica.metrics}:{METRICS_PORT}")
-        mounts = [
-            f"./replica-{replica.replica}/config.toml:/etc/synod/config.toml:ro",
-            f"data-{replica.replica}:/data",
-        ]
+        mounts = [f"data-{replica.replica}:/data"]
+        if layout.system == "synod":
+            mounts.insert(0, f"./replica-{replica.replica}/config.toml:{CONFIG}:ro")
         lines += [
             f"  replica-{replica.replica}:",
-            f"    image: {json.dumps(layout.image)}",
+            f"    image: {json.dumps(layout.replica_image)}",
+            *([f"    entrypoint: {json.dumps([program])}"] if layout.system == "etcd" else []),
             f"    container_name: {json.dumps(replica.unit)}",
             f"    labels: {label}",
             f"    command: {json.dumps(command)}",
@@ -370,14 +395,14 @@ def _state(replica: ReplicaLayout | PlaceLayout) -> tuple[str, int]:
     return state, int(status)
 
 
-def _process_of(replica: ReplicaLayout) -> int:
+def _process_of(layout: ClusterLayout, replica: ReplicaLayout) -> int:
     """Return the container's process id on this machine, or 0 if Docker runs on another kernel."""
     process = int(docker("container", "inspect", "--format", "{{.State.Pid}}", replica.unit))
     try:
         command = Path(f"/proc/{process}/cmdline").read_bytes()
     except OSError:
         return 0
-    return process if b"/etc/synod/config.toml" in command else 0
+    return process if (layout.cluster if layout.system == "etcd" else CONFIG).encode() in command else 0
 
 
 def _assert_free(replica: ReplicaLayout, address: str) -> None:

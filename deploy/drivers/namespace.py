@@ -62,6 +62,8 @@ class NamespaceDriver(Driver):
     def start(self, folder: Path, layout: ClusterLayout, replica: ReplicaLayout) -> None:
         if not self.alive(folder, replica):
             self.make_network(layout, replica)
+            if not layout.groups:  # the namespace outlives the replica, which may have missed a heal
+                _ip(replica.unit, "route flush type blackhole")
         self._processes.launch(folder, layout, replica, self.command)
 
     def alive(self, folder: Path, replica: ReplicaLayout) -> bool:
@@ -89,6 +91,9 @@ class NamespaceDriver(Driver):
 
     def in_network(self, folder: Path, layout: ClusterLayout, unit: ReplicaLayout | PlaceLayout, script: str) -> str:
         return _checked("ip", "netns", "exec", unit.unit, "sh", "-c", script)
+
+    def in_scratch_network(self, layout: ClusterLayout, script: str) -> None:
+        _checked("unshare", "--net", "sh", "-c", script)
 
     def make_place(self, layout: ClusterLayout, place: PlaceLayout) -> str:
         self._join(layout, place.unit, f"c{place.address.rpartition('.')[2]}", place.address)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import time
 from collections.abc import Callable, Collection
 from pathlib import Path
 
+from deploy import etcd
 from deploy.drivers.base import Driver, DriverError
 from deploy.layout import CERTIFICATES, ClusterLayout, ReplicaLayout
 from deploy.node_config import render
@@ -29,7 +31,7 @@ KILL_TIMEOUT_S = 10.0
 
 
 class ProcessDriver(Driver):
-    """Runs ``synod serve`` with the current interpreter."""
+    """Runs ``synod serve`` with the current interpreter, or the ``etcd`` on the ``PATH``."""
 
     def check(self, layout: ClusterLayout) -> None:
         """Do nothing: this driver works everywhere."""
@@ -55,12 +57,9 @@ class ProcessDriver(Driver):
             raise DriverError(f"replica {replica.replica} is running already (process {replica.process})")
         home = _home(folder, replica)
         home.mkdir(parents=True, exist_ok=True)
-        config = _config(folder, replica)
-        certificates = folder.resolve() / CERTIFICATES if layout.tls else None
-        config.write_text(render(layout, replica, data=home / "data", certificates=certificates), encoding="utf-8")
-        command = [sys.executable, "-m", "replica.cli", "serve", "--config", str(config)]
-        if not replica.formatted:
-            command.append("--join" if replica.joining else "--bootstrap")
+        command = (
+            _etcd_command(home, layout, replica) if layout.system == "etcd" else _synod_command(folder, layout, replica)
+        )
         command = wrap(replica, command)
         with _log(folder, replica).open("ab") as log, Path(os.devnull).open("rb") as nothing:
             replica.process = _spawn(command, nothing.fileno(), log.fileno())
@@ -81,7 +80,8 @@ class ProcessDriver(Driver):
         if not replica.process:
             return False
         _reap(replica.process)
-        return str(_config(folder, replica)) in _command_line(replica.process)
+        command = _command_line(replica.process)
+        return str(_config(folder, replica)) in command or f"--data-dir={_home(folder, replica) / 'data'}" in command
 
     def stop(self, folder: Path, replica: ReplicaLayout, timeout_s: float) -> bool:
         if not self.alive(folder, replica):
@@ -133,6 +133,26 @@ class ProcessDriver(Driver):
         return True
 
 
+def _synod_command(folder: Path, layout: ClusterLayout, replica: ReplicaLayout) -> list[str]:
+    """Write the replica's configuration, and return its command line."""
+    home = _home(folder, replica)
+    config = _config(folder, replica)
+    certificates = folder.resolve() / CERTIFICATES if layout.tls else None
+    config.write_text(render(layout, replica, data=home / "data", certificates=certificates), encoding="utf-8")
+    command = [sys.executable, "-m", "replica.cli", "serve", "--config", str(config)]
+    if not replica.formatted:
+        command.append("--join" if replica.joining else "--bootstrap")
+    return command
+
+
+def _etcd_command(home: Path, layout: ClusterLayout, replica: ReplicaLayout) -> list[str]:
+    program = shutil.which(etcd.PROGRAM)
+    if program is None:
+        raise DriverError("the program etcd is not installed")
+    listen = {"peer": replica.peer, "client": replica.client}
+    return [program, *etcd.arguments(layout, replica, data=str(home / "data"), listen=listen)]
+
+
 def _home(folder: Path, replica: ReplicaLayout) -> Path:
     return folder.resolve() / f"replica-{replica.replica}"
 
@@ -158,8 +178,8 @@ def _spawn(command: list[str], source: int, sink: int) -> int:
 
 
 def _environment() -> dict[str, str]:
-    """Return the environment without ``SYNOD_`` variables, which would override every replica's configuration."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("SYNOD_")}
+    """Return the environment without the variables that would override every replica's configuration."""
+    return {name: value for name, value in os.environ.items() if not name.startswith(("SYNOD_", "ETCD_"))}
 
 
 def _reap(process: int) -> None:

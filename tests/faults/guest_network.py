@@ -1,6 +1,6 @@
 """Guest program for the netem tests: measures latencies between network namespaces in the emulated machine.
 
-    python -m tests.faults.guest_network links|cluster|benchmark TOPOLOGY
+    python -m tests.faults.guest_network links|cluster|benchmark|compare TOPOLOGY
 
 Prints one JSON object per line:
 
@@ -9,6 +9,8 @@ Prints one JSON object per line:
 - ``cluster``: ``{"shaping": …}`` once the cluster serves, ``{"links": …}`` with the round trips that replicas measure
   on their streams, and one ``{"region": …}`` with the put latency of each region;
 - ``benchmark``: ``{"run": …}``, the result of ``synod bench run`` with clients in all regions;
+- ``compare``: ``{"status": …}``, the exit status of a suite with MultiPaxos, EPaxos and etcd, whose results
+  directory is copied to ``/exchange/results``;
 - always: ``{"left": …}``, the namespaces and devices that remain after cleanup.
 
 The guest's clock counts instructions, and the host needs several times as long to execute them, so poll rarely.
@@ -19,11 +21,13 @@ from __future__ import annotations
 import contextlib
 import math
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import msgspec
+import tomli_w
 
 import deploy.supervisor
 from deploy import Cluster, netem, shaping
@@ -183,6 +187,39 @@ def benchmark(topology: str) -> None:
     report_leftovers()
 
 
+def compare(topology: str) -> None:
+    """Run MultiPaxos, EPaxos and etcd in one suite, and hand the results to the host."""
+    from bench.cli import bench
+
+    suite = {
+        "summary": "MultiPaxos, EPaxos and etcd under netem",
+        "repetitions": 1,
+        "targets": [
+            {"protocol": "multipaxos", "cluster": {"options": dict(SLOW_MACHINE)}},
+            {"protocol": "epaxos"},
+            {"target": "etcd"},
+        ],
+        "experiments": [
+            {
+                "name": "wan",
+                "workload": "writes",
+                "cluster": {"topology": topology, "driver": "namespace", "shaping": "netem", "leader": LEADER},
+                "load": {"in_flight": 3, "warm_up_s": 2.0, "seconds": 5.0},
+                "history": {"fraction": 1.0},
+            }
+        ],
+    }
+    path = Path("/data/compare.toml")
+    path.write_text(tomli_w.dumps(suite))
+    with contextlib.redirect_stdout(sys.stderr):
+        try:
+            bench.main(["suite", str(path), "--no-report", "--into", str(RESULTS)], prog_name="bench")
+        except SystemExit as ended:
+            report({"status": ended.code})
+    shutil.copytree(RESULTS, "/exchange/results", copy_function=shutil.copyfile)
+    report_leftovers()
+
+
 def report_leftovers() -> None:
     """Report the namespaces and devices that were not cleaned up."""
     left = subprocess.run(["ip", "netns", "list"], capture_output=True, text=True, check=True).stdout.split()
@@ -194,4 +231,4 @@ if __name__ == "__main__":
     for module in MODULES:
         subprocess.run(["modprobe", module], check=True)
     deploy.supervisor.POLL_S = POLL_S
-    {"links": links, "cluster": measure_cluster, "benchmark": benchmark}[sys.argv[1]](sys.argv[2])
+    {"links": links, "cluster": measure_cluster, "benchmark": benchmark, "compare": compare}[sys.argv[1]](sys.argv[2])

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 
+from bench.cli import bench
+from bench.results import merged_latencies, percentile_ms, read_results
 from deploy.topology import Topology, load_topology
 from tests.faults.guest_network import LEADER, TOLERANCE
 from tests.support.emulator import Disk, Emulator, MachineEnded
 
-pytestmark = [pytest.mark.emulator, pytest.mark.timeout(1_800)]
+pytestmark = [pytest.mark.emulator, pytest.mark.timeout(3_600)]
 
 PROJECT = Path(__file__).parents[2]
 DISK_BYTES = 1 << 30
-LIFETIME_S = 1_700.0
+LIFETIME_S = 3_500.0
 EARLY = 0.01
 """Relative shortfall allowed in a measurement, because figures are rounded."""
 
@@ -110,3 +114,24 @@ def test_benchmark_latencies_under_netem_match_the_topology(tmp_path: Path) -> N
         assert run["slow_ms"][region] <= (1 + 2 * TOLERANCE) * commit_ms(topology, region, LEADER), region
     assert run["verdict"] == ["ok", "agree"]
     assert reported(lines, "left") == []
+
+
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+def test_multipaxos_epaxos_and_etcd_share_a_report_under_netem(tmp_path: Path) -> None:
+    lines = boot(tmp_path, "compare", "wan3")
+    topology, directory = load_topology("wan3"), tmp_path / "boot" / "exchange" / "results"
+    runs = read_results(directory).runs
+    assert [run.failure for run in runs] == [None] * 3
+    assert (reported(lines, "status"), reported(lines, "left")) == (0, [])
+    assert CliRunner().invoke(bench, ["report", str(directory)]).exit_code == 0
+    for run in runs:
+        assert run.deployment.label in (directory / "report.html").read_text()
+        assert (run.verdict.answer, run.verdict.digests) == ("ok", "agree")
+        assert run.network is not None
+        assert (run.network.shaper, len(run.network.links)) == ("netem", 3 + 9)
+        assert all((link.achieved_ms or 0) >= (1 - EARLY) * link.declared_ms for link in run.network.links)
+        leaderless = run.deployment.protocol == "epaxos"
+        assert leaderless or run.leader == LEADER
+        for region in topology.regions.names:
+            least_ms = commit_ms(topology, region, region if leaderless else LEADER)
+            assert percentile_ms(merged_latencies(run, region=region), 50) >= (1 - EARLY) * least_ms, (run.id, region)

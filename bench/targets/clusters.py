@@ -1,0 +1,113 @@
+"""Operations on a `deploy.Cluster` that the Synod and etcd targets share."""
+
+from __future__ import annotations
+
+import time
+from functools import lru_cache
+from typing import Final
+
+from bench.suites.config import ClusterShape
+from bench.targets.base import TargetError, TargetUnavailable
+from deploy import Cluster, ClusterError, ClusterLayout
+from deploy.drivers import DriverError, find_driver
+from deploy.drivers.docker import DEFAULT_IMAGE
+from deploy.shaping import ShapingError, why_no_netem
+from deploy.topology import load_topology
+
+POLL_S: Final = 0.1
+
+PLACE_TIMEOUT_S: Final = 30.0
+"""Timeout for moving the leader to the requested region."""
+
+DEFAULT_PLACE_TIMEOUT_S: Final = 5.0
+"""The same if no region was requested. It is short, because a protocol may lack leadership transfer."""
+
+
+def in_containers(shape: ClusterShape) -> bool:
+    return shape.driver == "docker"
+
+
+def check_driver(shape: ClusterShape, *, etcd_image: str = "") -> None:
+    """Raise `TargetUnavailable` if the requested driver cannot run here."""
+    wanted = _layout(shape.driver, shape.image)
+    wanted.etcd_image = etcd_image
+    try:
+        find_driver(wanted.driver).check(wanted)
+    except DriverError as error:
+        raise TargetUnavailable(str(error)) from None
+
+
+def netem_refusal(shape: ClusterShape, links: str) -> str:
+    """Return why ``links``, which only netem can shape, cannot get the topology's delays; or ""."""
+    if not shape.topology or shape.shaping == "none" or not load_topology(shape.topology).shaped:
+        return ""
+    try:
+        missing = "the transport was requested" if shape.shaping == "transport" else _netem(shape.driver, shape.image)
+    except ShapingError as error:
+        missing = str(error)
+    return missing and f"only netem can shape {links}, and {missing} (--shaping none runs without the delays)"
+
+
+@lru_cache(maxsize=16)
+def _netem(driver: str, image: str) -> str:
+    """Cache `why_no_netem`, which starts a container and is needed for every planned run."""
+    return why_no_netem(find_driver(driver), _layout(driver, image))
+
+
+def _layout(driver: str, image: str) -> ClusterLayout:
+    return ClusterLayout(cluster="", driver=driver, protocol="", image=image or DEFAULT_IMAGE)
+
+
+def place_leader(cluster: Cluster, requested: str) -> None:
+    """Move the leader to the ``requested`` region. Raises `TargetError`.
+
+    Without a request it is moved to the first region if possible, so that targets are comparable.
+    """
+    layout = cluster.layout
+    first = load_topology(layout.topology).regions.names[0] if layout.topology else layout.replicas[0].region
+    wanted = requested or first
+    if not wanted or len(layout.replicas) == 1:
+        return
+    deadline = time.monotonic() + (PLACE_TIMEOUT_S if requested else DEFAULT_PLACE_TIMEOUT_S)
+    regions = {each.replica: each.region for each in layout.replicas}
+    message = "there is no leader"
+    while True:
+        leader = cluster.leader()
+        if leader is not None and regions[leader] == wanted:
+            return
+        if time.monotonic() > deadline:
+            if not requested:
+                return  # the results record the actual region
+            raise TargetError(f"the leader could not be placed in {wanted} within {PLACE_TIMEOUT_S:g} s: {message}")
+        if leader is not None:
+            message = f"replica {leader} in {regions[leader]} leads"
+            try:
+                cluster.transfer_leadership(leader, next(each for each in regions if regions[each] == wanted))
+            except ClusterError as error:
+                message = f"{message}; {error}"
+        time.sleep(POLL_S)
+
+
+def leader_first(cluster: Cluster) -> str:
+    """Return the client addresses, the leader's first."""
+    leader = cluster.leader()
+    return ",".join(each.client for each in sorted(cluster.layout.replicas, key=lambda each: each.replica != leader))
+
+
+def dead(cluster: Cluster | None) -> list[str]:
+    """Return the names of the replicas that are not running."""
+    return [f"replica {each.replica}" for each in cluster.status() if not each.running] if cluster else []
+
+
+def logs(cluster: Cluster | None, lines: int) -> dict[str, list[str]]:
+    """Return the last ``lines`` of each replica's log, by name."""
+    if cluster is None:
+        return {}
+    return {f"replica {each.replica}": cluster.log_tail(each.replica, lines) for each in cluster.layout.replicas}
+
+
+def processes(cluster: Cluster | None) -> dict[str, int]:
+    """Return the ids of the replicas' processes on this machine, by name."""
+    if cluster is None:
+        return {}
+    return {f"replica {each.replica}": each.process for each in cluster.layout.replicas if each.process}

@@ -1,0 +1,36 @@
+"""Round trips measured as TCP handshakes, for a system that has no link probes of its own (etcd)."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+_PROGRAM: Final = """
+import json, socket, sys, time
+found = {}
+for address in sys.argv[2:]:
+    host, _, port = address.rpartition(":")
+    found[address] = []
+    for _ in range(int(sys.argv[1]) + 1):
+        with socket.socket() as probe:
+            probe.settimeout(5)
+            began = time.monotonic()
+            if probe.connect_ex((host, int(port))):
+                break
+            found[address].append(1000 * (time.monotonic() - began))
+print(json.dumps({address: taken[1:] for address, taken in found.items()}))
+"""
+"""The first handshake is dropped, because it includes address resolution (ARP)."""
+
+
+def script(python: str, addresses: Sequence[str], samples: int) -> str:
+    """Return a shell script whose output `parse` reads."""
+    return shlex.join([python, "-I", "-S", "-c", _PROGRAM, str(samples), *addresses])
+
+
+def parse(output: str) -> dict[str, list[float]]:
+    """Return the round trips in ms by address; none for an address that did not answer."""
+    return msgspec.json.decode(output, type=dict[str, list[float]])
