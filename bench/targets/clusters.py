@@ -58,14 +58,14 @@ def _layout(driver: str, image: str) -> ClusterLayout:
     return ClusterLayout(cluster="", driver=driver, protocol="", image=image or DEFAULT_IMAGE)
 
 
-def place_leader(cluster: Cluster, requested: str) -> None:
-    """Move the leader to the ``requested`` region. Raises `TargetError`.
+def leading_region(shape: ClusterShape) -> str:
+    """Return the region for the leader, or "". It defaults to the first region, so that targets are comparable."""
+    return shape.leader or (load_topology(shape.topology).regions.names[0] if shape.topology else "")
 
-    Without a request it is moved to the first region if possible, so that targets are comparable.
-    """
-    layout = cluster.layout
-    first = load_topology(layout.topology).regions.names[0] if layout.topology else layout.replicas[0].region
-    wanted = requested or first
+
+def place_leader(cluster: Cluster, shape: ClusterShape) -> None:
+    """Move the leader to `leading_region`. Raises `TargetError` if that fails for a requested region."""
+    layout, requested, wanted = cluster.layout, shape.leader, leading_region(shape)
     if not wanted or len(layout.replicas) == 1:
         return
     deadline = time.monotonic() + (PLACE_TIMEOUT_S if requested else DEFAULT_PLACE_TIMEOUT_S)

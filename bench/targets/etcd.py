@@ -118,7 +118,7 @@ class EtcdTarget(Target):
 
     def place_leader(self) -> None:
         if self.cluster is not None:
-            clusters.place_leader(self.cluster, self.shape.leader)
+            clusters.place_leader(self.cluster, self.shape)
 
     def url(self, region: str) -> str:
         assert self.cluster is not None

@@ -167,9 +167,14 @@ class SynodTarget(Target):
             image=shape.image,
         )
 
+    @property
+    def leading_region(self) -> str:
+        """The region for the leader; empty without regions or a single leader."""
+        return clusters.leading_region(self.shape) if self.led else ""
+
     def place_leader(self) -> None:
         if self.led and self.cluster is not None:
-            clusters.place_leader(self.cluster, self.shape.leader)
+            clusters.place_leader(self.cluster, self.shape)
 
     def url(self, region: str) -> str:
         assert self.cluster is not None
