@@ -30,6 +30,8 @@ PORT: Final = 8400
     help="Client addresses of the replicas; one is enough to find the others.",
 )
 @click.option("--prefix", default="md/", show_default=True, metavar="TEXT", help="Key prefix of the metadata.")
+@click.option("--artifacts", envvar="SYNOD_ARTIFACTS", default="", show_envvar=True, metavar="DIRECTORY|URL",
+              help="Where the files of runs and models are; by default $SYNOD_HOME/artifacts.")  # fmt: skip
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="Listen address.")
 @click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 picks a free one.")
 @click.option(
@@ -58,6 +60,7 @@ def console(
     *,
     endpoints: str,
     prefix: str,
+    artifacts: str,
     host: str,
     port: int,
     allowed_hosts: tuple[str, ...],
@@ -72,9 +75,10 @@ def console(
     tls_key: str,
     until_input_ends: bool,
 ) -> None:
-    """Serve the web console for the metadata store and its cluster.
+    """Serve the web console and MLflow's REST API for the metadata store.
 
     It shows runs and their curves, models and data sets with their versions, lineage, the audit log, and the replicas.
+    MLflow's clients take its address as MLFLOW_TRACKING_URI.
     If the cluster requires tokens, each visitor signs in with one. Without endpoints, and with no cluster at the
     default ones, it shows the local store that synod.start_run uses.
     """
@@ -88,6 +92,7 @@ def console(
     settings = Settings(
         endpoints=with_local_default({"endpoints": endpoints}, create=True)["endpoints"],
         prefix=prefix,
+        artifacts=artifacts,
         host=host,
         port=port,
         allowed_hosts=allowed_hosts,

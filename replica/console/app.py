@@ -26,15 +26,19 @@ from replica.client.errors import (
     Unavailable,
 )
 from replica.console import actions, authentication, live_updates
+from replica.console.artifacts.root import ArtifactRoot
 from replica.console.curves import CurveCache
 from replica.console.forms import local_path, referring_path
 from replica.console.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
+from replica.console.mlflow.api import MlflowApi
 from replica.console.pages import audit, cluster, compare, curve_data, lineage, objects, tables, versions
 from replica.console.plotly_bundle import plotly_script
 from replica.console.rendering import HERE, redirect, render_page, requested_path
 from replica.console.settings import Settings
 from replica.console.visitors import Connect, Visitors
+from replica.datasets.content import ContentError
 from replica.metadata import NotFound, WrongLayout
+from replica.metadata.tracking.settings import artifact_location
 
 Handler = Callable[[Request], Awaitable[Response]]
 
@@ -65,19 +69,27 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
     Raises `InvalidArgument` if the settings are invalid.
     """
     base = settings.base
+    try:
+        artifacts = ArtifactRoot(settings.artifacts or artifact_location())
+    except ContentError as error:
+        raise InvalidArgument(str(error)) from None
     visitors = Visitors(settings, connect)
+    mlflow = MlflowApi(visitors.open_store, artifacts)
 
     @asynccontextmanager
     async def lifespan(app: Starlette) -> AsyncIterator[None]:
         app.state.visitors = visitors
+        app.state.artifacts = artifacts
         app.state.curves = CurveCache()
         app.state.settings = settings
         app.state.subscriptions = live_updates.Subscriptions()
         yield
         app.state.subscriptions.close()
+        await mlflow.close()
         await visitors.close()
 
     routes = [
+        *mlflow.routes,
         Route("/", _home),
         *(Route(path, _with_visitor(handler)) for path, handler in ROUTES),
         Route("/sign-in", _with_visitor(authentication.sign_in), methods=["GET", "POST"]),

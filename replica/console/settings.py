@@ -33,6 +33,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """TLS towards the replicas, as for `synod.connect`."""
     base_path: str = ""
     """The URL path under which browsers reach the console, such as ``/synod``."""
+    artifacts: str = ""
+    """The artifact root, a directory or an fsspec URL; by default that of `synod.start_run`."""
 
     @property
     def base(self) -> str:

@@ -48,7 +48,7 @@ class Visitors:
         self._secret = secrets.token_bytes(32)
         self._index_cache = IndexCache()
         """Shared by all visitors, so that memory does not grow with their number."""
-        self._anonymous = self._open_store("")
+        self._anonymous = self.open_store("")
         self._sessions: OrderedDict[str, AsyncMetadata] = OrderedDict()
 
     def of(self, request: Request) -> Visitor:
@@ -65,7 +65,7 @@ class Visitors:
 
         Raises `Unauthenticated` or `PermissionDenied` if the store rejects the token.
         """
-        metadata = self._open_store(token)
+        metadata = self.open_store(token)
         try:
             await metadata.revision()
         except BaseException:
@@ -98,7 +98,8 @@ class Visitors:
         _, port = request.scope.get("server") or ("", 0)
         return f"{COOKIE}-{zlib.crc32(f'{port}{self._settings.base}'.encode()):08x}"
 
-    def _open_store(self, token: str) -> AsyncMetadata:
+    def open_store(self, token: str) -> AsyncMetadata:
+        """Open a connection with a token. The caller closes it."""
         settings = self._settings
         store = self._connect(
             settings.endpoints,

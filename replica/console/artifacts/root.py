@@ -1,0 +1,290 @@
+"""The artifact root: the one directory or bucket whose files the console reads and writes. All methods block.
+
+Every path is relative to the root and stays inside it: `check_path` rejects ``..`` in any encoding, and a local path is
+resolved first, so that a symbolic link cannot lead out.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import secrets
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import IO, Any, Final, NamedTuple
+from urllib.parse import unquote
+
+from replica.datasets.content.errors import ContentError, NoData, UnsafeName
+from replica.datasets.content.listing import RESERVED_PREFIX
+from replica.datasets.content.sources import STREAM_BYTES, Source, absolute_uri, is_web, local_path
+
+PATH_BYTES_MAX: Final = 1024
+"""The longest key that S3 accepts."""
+
+NAME_BYTES_MAX: Final = 255
+"""The longest name that common file systems accept."""
+
+PROXY_SCHEME: Final = "mlflow-artifacts:"
+
+_SEPARATORS: Final = re.compile(r"[/\\]")
+
+
+class Entry(NamedTuple):
+    """A file or a directory."""
+
+    name: str
+    size: int | None
+    """None for a directory."""
+
+    @property
+    def is_directory(self) -> bool:
+        """True for a directory."""
+        return self.size is None
+
+
+def check_path(path: str) -> str:
+    """Return a relative path in its normal form; empty for the root itself. Raises `UnsafeName`."""
+    if len(path.encode(errors="replace")) > PATH_BYTES_MAX:
+        raise UnsafeName(f"an artifact path has at most {PATH_BYTES_MAX} bytes")
+    # The path is used as it is, but a storage driver or a client may decode it again.
+    decoded = path
+    while (again := unquote(decoded)) != decoded:
+        decoded = again
+    if decoded.startswith(("/", "\\")) or "\0" in decoded or ".." in _SEPARATORS.split(decoded):
+        raise UnsafeName(f"{path!r} is not a relative path inside the artifact root")
+    names = [name for name in path.split("/") if name not in {"", "."}]
+    for name in names:
+        if name.startswith(RESERVED_PREFIX):
+            raise UnsafeName(f"{path!r}: names that begin with {RESERVED_PREFIX} are reserved")
+        if len(name.encode(errors="replace")) > NAME_BYTES_MAX:
+            raise UnsafeName(f"{path!r}: a file name has at most {NAME_BYTES_MAX} bytes")
+    return "/".join(names)
+
+
+def join(*paths: str) -> str:
+    """Join relative paths, of which any may be empty."""
+    return "/".join(path for path in paths if path)
+
+
+class ArtifactRoot:
+    """A local directory or an fsspec URL. Methods raise `UnsafeName`, `NoData`, other `ContentError` and `OSError`."""
+
+    def __init__(self, location: str) -> None:
+        self.uri = absolute_uri(location, directory=True)
+        local = local_path(self.uri)
+        self._backend = _RemoteFiles(self.uri) if local is None else _LocalFiles(str(local))
+
+    def path_of(self, uri: str) -> str | None:
+        """Return the path that a URI names, or None if it lies outside the root."""
+        if uri.startswith(PROXY_SCHEME):
+            path = re.sub(r"^//[^/]*", "", uri.removeprefix(PROXY_SCHEME)).lstrip("/")
+            path = unquote(path)  # the client puts it into a URL as it is
+        else:
+            try:
+                absolute = absolute_uri(uri) if uri else ""
+            except (OSError, ValueError):
+                return None
+            if not absolute.startswith(self.uri):
+                return None
+            path = absolute.removeprefix(self.uri)
+            path = unquote(path) if isinstance(self._backend, _LocalFiles) else path
+        try:
+            return check_path(path)
+        except UnsafeName:
+            return None
+
+    def uri_of(self, path: str) -> str:
+        """Return the URI at which a client with access to the storage reads a file."""
+        return absolute_uri(Source(self.uri).child(check_path(path)).uri)
+
+    def stat(self, path: str) -> Entry | None:
+        """Return the entry at a path, or None if there is none."""
+        return self._backend.stat(check_path(path))
+
+    def entries(self, path: str) -> list[Entry]:
+        """List a directory, by name; empty if it is a file or missing."""
+        entries = self._backend.entries(check_path(path))
+        return sorted(entry for entry in entries if not entry.name.startswith(RESERVED_PREFIX))
+
+    def open(self, path: str) -> tuple[IO[bytes], int]:
+        """Open a file for reading, and return it with its size."""
+        path = check_path(path)
+        entry = self._backend.stat(path)
+        if entry is None or entry.size is None:
+            raise NoData(f"there is no artifact file {path!r}")
+        return self._backend.open(path)
+
+    def create(self, path: str) -> PendingFile:
+        """Start to write a file. It appears, or replaces the earlier one, at `PendingFile.commit`."""
+        path = check_path(path)
+        entry = self._backend.stat(path)
+        if not path or (entry is not None and entry.is_directory):
+            raise UnsafeName(f"{path!r} is a directory: name a file")
+        return PendingFile(self._backend, path)
+
+    def delete(self, path: str) -> None:
+        """Delete a file or a directory, if it exists."""
+        if not (path := check_path(path)):
+            raise UnsafeName("the artifact root itself cannot be deleted")
+        self._backend.delete(path)
+
+
+class PendingFile:
+    """An upload in progress, buffered in a temporary file."""
+
+    def __init__(self, backend: _LocalFiles | _RemoteFiles, path: str) -> None:
+        self._backend, self._path = backend, path
+        self._temporary = os.path.join(backend.staging_directory(path), RESERVED_PREFIX + secrets.token_hex(8))
+        self._file = open(self._temporary, "xb")  # noqa: SIM115 - closed by `commit` or `discard`
+        self._hash = hashlib.sha256()
+
+    def write(self, chunk: bytes | bytearray) -> None:
+        """Append to the file."""
+        self._file.write(chunk)
+        self._hash.update(chunk)
+
+    def commit(self) -> str:
+        """Make the file durable and visible, and return its digest."""
+        self._file.flush()
+        self._backend.publish(self._file, self._temporary, self._path)
+        return f"sha256:{self._hash.hexdigest()}"
+
+    def discard(self) -> None:
+        """Remove the temporary file. Call it after `commit` too."""
+        with suppress(OSError):
+            self._file.close()
+        with suppress(FileNotFoundError):
+            os.unlink(self._temporary)
+
+
+def read_chunks(file: IO[bytes], start: int, end: int) -> Iterator[bytes]:
+    """Yield a range of a file, and close it."""
+    with file:
+        file.seek(start)
+        while start < end and (chunk := file.read(min(STREAM_BYTES, end - start))):
+            start += len(chunk)
+            yield chunk
+
+
+class _LocalFiles:
+    def __init__(self, root: str) -> None:
+        self._root = root
+
+    def _resolve(self, path: str) -> str:
+        real = os.path.realpath(os.path.join(self._root, path))
+        if os.path.commonpath((self._root, real)) != self._root:
+            raise UnsafeName(f"{path!r} is a symbolic link that leaves the artifact root")
+        return real
+
+    def stat(self, path: str) -> Entry | None:
+        real, name = self._resolve(path), path.rpartition("/")[2]
+        with suppress(FileNotFoundError):
+            if os.path.isfile(real):
+                return Entry(name, os.path.getsize(real))
+        return Entry(name, None) if os.path.isdir(real) else None
+
+    def entries(self, path: str) -> Iterator[Entry]:
+        try:
+            listing = os.scandir(self._resolve(path))
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        with listing:
+            for item in listing:
+                with suppress(UnsafeName, FileNotFoundError, UnicodeEncodeError):
+                    item.name.encode()
+                    if item.is_symlink():
+                        self._resolve(join(path, item.name))
+                    if item.is_dir() or item.is_file():
+                        yield Entry(item.name, None if item.is_dir() else item.stat().st_size)
+
+    def open(self, path: str) -> tuple[IO[bytes], int]:
+        file = open(self._resolve(path), "rb")  # noqa: SIM115 - the caller closes it
+        return file, os.fstat(file.fileno()).st_size
+
+    def staging_directory(self, path: str) -> str:
+        directory = os.path.dirname(self._resolve(path))
+        try:
+            os.makedirs(directory, exist_ok=True)
+        except (FileExistsError, NotADirectoryError):
+            raise UnsafeName(f"{path!r} lies below a file: name another path") from None
+        return directory
+
+    def publish(self, file: IO[bytes], temporary: str, path: str) -> None:
+        os.fsync(file.fileno())
+        os.replace(temporary, target := self._resolve(path))
+        while target != self._root:  # any of the directories may be new
+            target = os.path.dirname(target)
+            descriptor = os.open(target, os.O_RDONLY)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
+
+    def delete(self, path: str) -> None:
+        parent, _, name = path.rpartition("/")
+        target = os.path.join(self._resolve(parent), name)  # a link is removed, not followed
+        with suppress(FileNotFoundError, NotADirectoryError):
+            if os.path.isdir(target) and not os.path.islink(target):
+                shutil.rmtree(target)
+            else:
+                os.unlink(target)
+
+
+class _RemoteFiles:
+    def __init__(self, uri: str) -> None:
+        if is_web(uri):
+            raise ContentError(f"the artifact root cannot be the web server {uri}: name a directory or an object store")
+        self._source = Source(uri)
+        self._source.filesystem()  # report a missing driver at startup
+
+    def _resolve(self, path: str) -> tuple[Any, str]:
+        # Joined after the URL is parsed: fsspec gives "::" in a URL a meaning.
+        system, root = self._source.filesystem()
+        system.invalidate_cache()  # other consoles write too
+        return system, f"{root.rstrip('/')}/{path}".rstrip("/")
+
+    def stat(self, path: str) -> Entry | None:
+        system, target = self._resolve(path)
+        try:
+            return _remote_entry(self._source.retry(lambda: system.info(target)))
+        except NoData:
+            return None
+
+    def entries(self, path: str) -> Iterator[Entry]:
+        system, target = self._resolve(path)
+        with suppress(NoData):
+            for info in self._source.retry(lambda: system.ls(target, detail=True)):
+                if info["name"].strip("/") != target.strip("/"):
+                    yield _remote_entry(info)
+
+    def open(self, path: str) -> tuple[IO[bytes], int]:
+        system, target = self._resolve(path)
+        file = self._source.retry(lambda: system.open(target, "rb"))
+        return file, file.seek(0, os.SEEK_END)
+
+    def staging_directory(self, _path: str) -> str:
+        return tempfile.gettempdir()
+
+    def publish(self, _file: IO[bytes], temporary: str, path: str) -> None:
+        system, target = self._resolve(path)
+        try:
+            self._source.retry(lambda: system.put_file(temporary, target))
+        except NoData:  # SFTP and the like need the directory first
+            if not system.exists(self._resolve("")[1]):  # makedirs would create a mistyped bucket
+                raise FileNotFoundError(f"{self._source.uri} does not exist") from None
+            system.makedirs(target.rpartition("/")[0], exist_ok=True)
+            self._source.retry(lambda: system.put_file(temporary, target))
+
+    def delete(self, path: str) -> None:
+        system, target = self._resolve(path)
+        # Not `rm`, which expands wildcards in a name.
+        for name in self._source.retry(lambda: system.find(target)):
+            system.rm_file(name)
+
+
+def _remote_entry(info: dict[str, Any]) -> Entry:
+    name = info["name"].rstrip("/").rpartition("/")[2]
+    return Entry(name, None if info["type"] == "directory" else int(info.get("size") or 0))

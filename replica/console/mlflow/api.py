@@ -1,0 +1,229 @@
+"""Routing of MLflow's REST API: authenticates a request, calls its handler, and reports errors in MLflow's format."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Final, TypeAlias
+
+import msgspec
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route, compile_path
+
+from replica.client import errors as client_errors
+from replica.console.artifacts.root import ArtifactRoot
+from replica.console.mlflow import codec
+from replica.console.mlflow.clients import ClientPool, token_of
+from replica.console.mlflow.endpoint import Endpoint
+from replica.console.mlflow.proxy import ArtifactProxy, to_file_infos
+from replica.datasets.content import errors as content_errors
+from replica.metadata import AsyncMetadata
+from replica.metadata import errors as metadata_errors
+from replica.metadata.mlflow.errors import MlflowError, invalid
+from replica.metadata.mlflow.store import MlflowStore
+
+MLFLOW_VERSION: Final = "3.18.0"
+"""The release of MLflow whose API this follows. Clients choose their calls by it."""
+
+BODY_BYTES_MAX: Final = 20 << 20
+"""Of a JSON request. The largest field that MLflow allows, the profile of a data set, has 16 MiB."""
+
+ENDPOINTS: Final[tuple[Endpoint, ...]] = ()
+
+_PROXY: Final = "/api/2.0/mlflow-artifacts/artifacts"
+_METHODS: Final = ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
+_OUT_OF_SCOPE: Final = re.compile(r"trace|prompt|assessment|graphql")
+
+_ERROR_CODES: Final[tuple[tuple[type[Exception], str], ...]] = (
+    (client_errors.Unauthenticated, "UNAUTHENTICATED"),
+    (client_errors.PermissionDenied, "PERMISSION_DENIED"),
+    (metadata_errors.NotFound, "RESOURCE_DOES_NOT_EXIST"),
+    (metadata_errors.AlreadyExists, "RESOURCE_ALREADY_EXISTS"),
+    (client_errors.InvalidArgument, "INVALID_PARAMETER_VALUE"),
+    (metadata_errors.StaleRevision, "INVALID_PARAMETER_VALUE"),
+    (client_errors.Overloaded, "REQUEST_LIMIT_EXCEEDED"),
+    (client_errors.Conflict, "TEMPORARILY_UNAVAILABLE"),
+    (metadata_errors.MetadataError, "BAD_REQUEST"),
+    (client_errors.SynodError, "TEMPORARILY_UNAVAILABLE"),
+    (content_errors.UnsafeName, "INVALID_PARAMETER_VALUE"),
+    (content_errors.NoData, "RESOURCE_DOES_NOT_EXIST"),
+    (content_errors.Unavailable, "TEMPORARILY_UNAVAILABLE"),
+)
+"""The first match decides. MLflow's clients retry the statuses 429, 500 and 503, and no other of these."""
+
+_LOG: Final = logging.getLogger(__name__)
+
+Handler: TypeAlias = Callable[[MlflowStore, Request, dict[str, str]], Awaitable[object]]
+
+
+class _RunFiles(msgspec.Struct, frozen=True):
+    run_id: str = ""
+    run_uuid: str = ""
+    path: str = ""
+
+
+class _ModelFiles(msgspec.Struct, frozen=True):
+    model_id: str
+    artifact_directory_path: str = ""
+
+
+class MlflowApi:
+    """The API of one console.
+
+    Args:
+        open_metadata: opens a connection to the store with a token.
+    """
+
+    def __init__(self, open_metadata: Callable[[str], AsyncMetadata], root: ArtifactRoot) -> None:
+        self._clients = ClientPool(open_metadata, root.uri)
+        self._proxy = ArtifactProxy(root)
+        self._exact: dict[tuple[str, str], Handler] = {}
+        self._patterns: list[tuple[str, re.Pattern[str], Handler]] = []
+        for method, path, handler in self._handlers():
+            if "{" in path:
+                self._patterns.append((method, re.compile(compile_path(path)[0].pattern, re.DOTALL), handler))
+            else:
+                self._exact[method, path] = handler
+
+    @property
+    def routes(self) -> list[Route]:
+        """The routes to add to the console."""
+        paths = ("/api/{call:path}", "/ajax-api/{call:path}", "/get-artifact", "/v1/traces", "/graphql")
+        return [
+            *(Route(path, self._respond, methods=list(_METHODS)) for path in paths),
+            Route("/version", _text(MLFLOW_VERSION)),
+            Route("/health", _text("OK")),
+        ]
+
+    async def close(self) -> None:
+        """Close the connections to the store."""
+        await self._clients.close()
+
+    def _handlers(self) -> Iterator[tuple[str, str, Handler]]:
+        files = (
+            Endpoint("GET", "artifacts/list", _RunFiles, self._list_run_files),
+            Endpoint("GET", "logged-models/{model_id}/artifacts/directories", _ModelFiles, self._list_model_files),
+        )
+        for endpoint in (*files, *ENDPOINTS):
+            yield endpoint.method, f"/api/2.0/mlflow/{endpoint.path}", _json_handler(endpoint)
+        yield "GET", _PROXY, self._list
+        yield "GET", _PROXY + "/{path:path}", self._download
+        yield "PUT", _PROXY + "/{path:path}", self._upload
+        yield "DELETE", _PROXY + "/{path:path}", self._delete
+        yield "GET", "/get-artifact", self._download_run_file
+
+    async def _respond(self, request: Request) -> Response:
+        try:
+            result = await self._dispatch(request)
+            return result if isinstance(result, Response) else _json(result)
+        except ClientDisconnect:
+            return Response(status_code=400)
+        except Exception as cause:  # noqa: BLE001 - the client needs MLflow's format for every error
+            error = _to_mlflow_error(cause)
+            response = _json({"error_code": error.error_code, "message": error.message}, error.status)
+            if error.status == 401:  # not Basic: a browser would remember the password, and send it unasked
+                response.headers["www-authenticate"] = "Bearer"
+            return response
+
+    async def _dispatch(self, request: Request) -> object:
+        headers = request.headers
+        if "origin" in headers or headers.get("sec-fetch-site", "none") != "none":
+            raise MlflowError("PERMISSION_DENIED", "Web pages cannot call this API. Nothing was changed.")
+        method = "GET" if request.method == "HEAD" else request.method
+        path = re.sub(r"^/ajax-api/", "/api/", request.scope["path"])
+        if (method, path) == ("GET", "/api/3.0/mlflow/server-info"):
+            return {"store_type": "Synod", "workspaces_enabled": False}
+        handler, params = self._route(method, path)
+        return await handler(await self._clients.store_for(token_of(headers.get("authorization", ""))), request, params)
+
+    def _route(self, method: str, path: str) -> tuple[Handler, dict[str, str]]:
+        if (handler := self._exact.get((method, path))) is not None:
+            return handler, {}
+        for accepted, pattern, handler in self._patterns:
+            if accepted == method and (match := pattern.fullmatch(path)):
+                return handler, match.groupdict()
+        served = "Synod serves MLflow's experiments, runs, models and artifacts"
+        if _OUT_OF_SCOPE.search(path):
+            raise MlflowError("NOT_IMPLEMENTED", f"{served}, but not its traces, prompts or web UI: {method} {path}")
+        if path.startswith("/api/2.0/mlflow-artifacts/"):  # this status makes the client fall back to the proxy
+            raise MlflowError("NOT_IMPLEMENTED", "Multipart and presigned transfers are not supported.")
+        raise MlflowError("ENDPOINT_NOT_FOUND", f"{served}, but has no endpoint {method} {path}")
+
+    async def _list(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> object:
+        return to_file_infos(await self._proxy.entries(store, request.query_params.get("path", "")))
+
+    async def _download(self, store: MlflowStore, request: Request, params: dict[str, str]) -> Response:
+        return await self._proxy.download(store, params["path"], request.headers.get("range", ""))
+
+    async def _upload(self, store: MlflowStore, request: Request, params: dict[str, str]) -> None:
+        await self._proxy.upload(store, params["path"], request.stream())
+
+    async def _delete(self, store: MlflowStore, _request: Request, params: dict[str, str]) -> None:
+        await self._proxy.delete(store, params["path"])
+
+    async def _list_run_files(self, store: MlflowStore, request: _RunFiles) -> object:
+        return await self._proxy.listing(store, await _artifact_uri(store, request), request.path)
+
+    async def _list_model_files(self, store: MlflowStore, request: _ModelFiles) -> object:
+        model = await store.logged_models.get(request.model_id)
+        return await self._proxy.listing(store, model.info.artifact_uri, request.artifact_directory_path)
+
+    async def _download_run_file(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> Response:
+        wanted = codec.decode(_RunFiles, b"", request.query_params.multi_items(), {})
+        path = self._proxy.path_below(await _artifact_uri(store, wanted), wanted.path)
+        return await self._proxy.download(store, path, request.headers.get("range", ""))
+
+
+async def _artifact_uri(store: MlflowStore, request: _RunFiles) -> str:
+    if not (run_id := request.run_id or request.run_uuid):
+        raise invalid("Missing value for required parameter 'run_id'.")
+    return (await store.runs.info(run_id)).artifact_uri or ""
+
+
+def _json_handler(endpoint: Endpoint) -> Handler:
+    async def handle(store: MlflowStore, request: Request, params: dict[str, str]) -> object:
+        body = b"" if endpoint.method == "GET" else await _read_json(request)
+        query = request.query_params.multi_items() if request.scope["query_string"] else ()
+        return await endpoint.handler(store, codec.decode(endpoint.request, body, query, params))
+
+    return handle
+
+
+async def _read_json(request: Request) -> bytes:
+    body = bytearray()
+    async for chunk in request.stream():
+        body += chunk
+        if len(body) > BODY_BYTES_MAX:
+            raise invalid(f"A request has at most {BODY_BYTES_MAX >> 20} MiB. Nothing was changed: split it.")
+    # No web page can send this type to another site without a preflight request, which is refused.
+    is_json = request.headers.get("content-type", "").partition(";")[0].strip().lower() == "application/json"
+    if not is_json and (body or request.method == "POST"):
+        raise invalid("The Content-Type of the request must be application/json. Nothing was changed.")
+    return bytes(body)
+
+
+def _to_mlflow_error(error: Exception) -> MlflowError:
+    if isinstance(error, MlflowError):
+        return error
+    for kind, code in _ERROR_CODES:
+        if isinstance(error, kind):
+            return MlflowError(code, str(error))
+    if isinstance(error, content_errors.ContentError | OSError):
+        _LOG.error("the artifact storage failed: %s", error)
+        reason = getattr(error, "strerror", None) or error
+        return MlflowError("INTERNAL_ERROR", f"The artifact storage failed ({reason}). See the console's log.")
+    _LOG.error("a call of MLflow's API failed", exc_info=error)
+    return MlflowError("INTERNAL_ERROR", "The request failed, and may have taken effect. See the console's log.")
+
+
+def _json(message: object, status: int = 200) -> Response:
+    return Response(codec.encode(message), status, media_type="application/json")
+
+
+def _text(text: str) -> Callable[[Request], Awaitable[Response]]:
+    async def respond(_request: Request) -> Response:
+        return PlainTextResponse(text)
+
+    return respond
