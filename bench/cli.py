@@ -40,10 +40,12 @@ from bench.workloads.config import available_workloads, load_workload
 from deploy.drivers import DRIVERS
 from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.shaping import SHAPINGS
+from deploy.signals import detach_terminal, stop_signals
 from deploy.topology import available as available_topologies
 from replica.cli.arguments import NumberRange, OutputPath
 from replica.cli.lazy import LazyGroup
 from replica.consensus.registry import available as available_protocols
+from replica.extras import require
 
 __all__ = ["bench", "execute"]
 
@@ -375,6 +377,7 @@ def _run(suite: Suite, directory: Path | None, options: dict[str, Any]) -> None:
 
 def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_tables: bool = True) -> int:
     """Run the suite, print the tables, write the report, and return the exit status."""
+    require("bench")  # the report's libraries are imported only after the runs
     console = Console(highlight=False)
     if not console.is_terminal:
         console = Console(highlight=False, width=LINE_WIDTH)
@@ -424,10 +427,13 @@ def _run_interruptibly(work: Coroutine[Any, Any, Any]) -> None:
         requested: list[int] = []
 
         def stop(number: int) -> None:
+            if number == signal.SIGHUP:
+                detach_terminal()
+            if not requested:  # cancelling again would cut the clean-up short
+                task.cancel()
             requested.append(number)
-            task.cancel()
 
-        for number in (signal.SIGINT, signal.SIGTERM):
+        for number in stop_signals():
             loop.add_signal_handler(number, stop, number)
         try:
             await task

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from replica.extras import install_command
 from replica.transport.security import replica_name
 
 if TYPE_CHECKING:
@@ -63,7 +64,7 @@ class CertificateAuthority:
             import cryptography  # noqa: F401
         except ImportError:
             raise CertificateError(
-                "making certificates needs the package cryptography: pip install 'synod[certs]'"
+                f"making certificates needs the package cryptography: {install_command('certs')}"
             ) from None
         self.directory = directory
         self._days = days

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 import subprocess
-import sys
 import threading
 from pathlib import Path
 from typing import Final
@@ -13,6 +12,9 @@ import click
 
 from deploy.cli_options import cli_errors
 from deploy.cluster import Cluster
+from deploy.signals import detach_terminal, stop_signals
+from replica.children import python_command
+from replica.extras import require
 from replica.output import printable
 
 DIRECTORY: Final = Path("data/demo")
@@ -37,17 +39,18 @@ def metadata(*, folder: Path, port: int, open_browser: bool, once: bool) -> None
     The console starts first, so you can watch the curves grow. Ctrl-C stops the demo; its data is kept for the next
     run.
     """
+    require("console")
     from replica.client import connect
     from replica.metadata import Metadata
     from replica.metadata.examples import moons
 
-    for each in (signal.SIGINT, signal.SIGTERM):
+    for each in stop_signals():
         signal.signal(each, _interrupt)
     cluster = Cluster.open(folder) if Cluster.exists(folder) else Cluster.create(folder, base_port=0)
     cluster.up()
     endpoints = ",".join(cluster.endpoints)
     arguments = ["console", "--endpoints", endpoints, "--port", str(port), *(["--open"] if open_browser else [])]
-    console = subprocess.Popen([sys.executable, "-m", "replica.cli", *arguments])
+    console = subprocess.Popen(python_command("-m", "replica.cli", *arguments))
     try:
         with connect(endpoints) as store:
             best = moons.main(Metadata(store), pause_s=0.0 if once else PAUSE_S, say=click.echo)
@@ -64,6 +67,8 @@ def metadata(*, folder: Path, port: int, open_browser: bool, once: bool) -> None
     click.echo(printable(f"The data is in {folder}; the same command resumes from it."))
 
 
-def _interrupt(*_signal: object) -> None:
+def _interrupt(number: int, _frame: object) -> None:
     """Treat a termination signal like Ctrl-C, so that the console and the cluster stop too."""
+    if number == signal.SIGHUP:
+        detach_terminal()
     raise KeyboardInterrupt

@@ -20,6 +20,7 @@ import tomli_w
 
 from deploy.drivers.base import DriverError
 from deploy.drivers.docker import docker
+from replica import extras
 
 __all__ = ["EXTRAS", "build_image", "find_checkout"]
 
@@ -35,8 +36,6 @@ INSTALLED: Final = Path(__file__).parents[1]
 
 COLOUR: Final = re.compile(r"\x1b\[[0-9;]*m")
 """Docker colours the standard error of build steps, even in a pipe."""
-
-_EXTRA_MARKER: Final = re.compile(r"(?:;| and) extra == ['\"]([\w.-]+)['\"]$")
 
 
 def find_checkout(start: Path) -> Path | None:
@@ -96,10 +95,7 @@ def reassemble_source(target: Path) -> None:
 
 def _pyproject(distribution: metadata.Distribution) -> dict[str, Any]:
     """Return the contents of a pyproject.toml with the distribution's version, requirements and entry points."""
-    requirements: dict[str, list[str]] = {"": []}
-    for requirement in distribution.requires or ():
-        extra = _EXTRA_MARKER.search(requirement)
-        requirements.setdefault(extra[1] if extra else "", []).append(_EXTRA_MARKER.sub("", requirement))
+    requirements = extras.requirements()
     groups: dict[str, dict[str, str]] = {}
     for entry in distribution.entry_points:
         groups.setdefault(entry.group, {})[entry.name] = entry.value

@@ -1,6 +1,18 @@
 """Fixtures for all tests."""
 
+import signal
+
 import pytest
+
+
+def pytest_configure():
+    """Give child processes the default signal actions, even under `nohup` or in a shell's background job.
+
+    Children inherit an ignored signal, but not a handler. One that does nothing keeps this process immune.
+    """
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, lambda *_: None)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Self, TypeAlias
@@ -19,6 +18,7 @@ import msgspec
 from bench.load.generator import GeneratorResult, GeneratorSpec, Progress, Start, window_of
 from bench.load.measurements import Window
 from bench.suites.config import Load
+from replica.children import python_command
 
 READY_TIMEOUT_S: Final = 120.0
 """Timeout for connecting and preloading keys."""
@@ -40,7 +40,7 @@ Launcher: TypeAlias = Callable[[GeneratorSpec, Sequence[str], Mapping[str, str]]
 
 def launch_locally(_: GeneratorSpec, arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
     """Return the command for a local process that inherits this environment."""
-    return [sys.executable, *arguments]
+    return python_command(*arguments)
 
 
 class LoadError(Exception):

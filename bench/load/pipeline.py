@@ -27,6 +27,7 @@ import lmdb
 import msgspec
 
 from bench.load.event_loop import run
+from replica.children import safe_path
 from replica.rpc import Call, Channel, Metadata, Server, Status
 from replica.wire.v1 import client_pb2, peer_pb2
 
@@ -288,7 +289,8 @@ class Pipeline:
         )
 
     def _begin(self, process: Any, ports: Any) -> int:
-        process.start()
+        with safe_path():
+            process.start()
         self._processes.append(process)
         port: int = ports.recv()
         return port

@@ -27,6 +27,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 
+from replica.children import python_command
 from replica.client import connect
 from replica.datasets.content import Cache
 from replica.metadata import Metadata
@@ -146,7 +147,7 @@ class Bench:
     def timed(self, *programs: list[str]) -> tuple[float, float]:
         """Run the programs in parallel, and return the elapsed and CPU seconds."""
         began, cpu = time.perf_counter(), _children_s()
-        running = [subprocess.Popen([sys.executable, "-c", *each], stdout=subprocess.PIPE) for each in programs]
+        running = [subprocess.Popen(python_command("-c", *each), stdout=subprocess.PIPE) for each in programs]
         rows = {each.communicate()[0] for each in running}
         if any(each.returncode for each in running) or len(rows) != 1:
             raise SystemExit(f"the readers failed or disagree: {rows}")
@@ -169,7 +170,7 @@ class Bench:
         program = self.fresh()
         self.print_row("two at once, first time", self.timed(program, program), plain)
         program = self.fresh()
-        killed = subprocess.Popen([sys.executable, "-c", *program], stdout=subprocess.DEVNULL)
+        killed = subprocess.Popen(python_command("-c", *program), stdout=subprocess.DEVNULL)
         while self.server.sent < self.path.stat().st_size / 2:
             time.sleep(0.001)
         killed.send_signal(signal.SIGKILL)
@@ -181,7 +182,7 @@ class Bench:
             file.seek(self.path.stat().st_size // 2)
             file.write(b"\0")
         program = self.fresh()
-        refused = subprocess.run([sys.executable, "-c", *program], capture_output=True, text=True, check=False)
+        refused = subprocess.run(python_command("-c", *program), capture_output=True, text=True, check=False)
         with self.path.open("r+b") as file:
             file.seek(self.path.stat().st_size // 2)
             file.write(was)

@@ -32,6 +32,7 @@ import grpc
 import grpc.aio
 import uvloop
 
+from replica.children import safe_path
 from replica.rpc import Call, Channel, Metadata, Server, Status
 
 ECHO: Final = "/bench.Echo/Echo"
@@ -144,7 +145,8 @@ def echo_server(loop: str) -> Iterator[Any]:
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
     process = context.Process(target=_serve, args=(theirs, loop), daemon=True)
-    process.start()
+    with safe_path():
+        process.start()
     try:
         yield ours
         ours.send("stop")

@@ -31,6 +31,7 @@ from typing import Any
 import msgspec
 
 from bench.load.event_loop import run
+from replica.children import safe_path
 from replica.transport import (
     Accept,
     CatchUpSource,
@@ -330,7 +331,8 @@ def peer_processes(
         for number in range(count):
             ours, theirs = context.Pipe()
             process = context.Process(target=target, args=(theirs, BOUNCER + number), daemon=True)
-            process.start()
+            with safe_path():
+                process.start()
             pipes.append(ours)
             processes.append(process)
         yield pipes

@@ -26,6 +26,7 @@ import msgspec
 from bench.load.event_loop import run
 from bench.load.pipeline import KEYS, measure_puts
 from deploy import Cluster
+from replica.children import python_command
 from replica.client import connect_async
 from replica.client.port import PortOptions
 from replica.client.transport.grpc import GrpcPort
@@ -123,7 +124,7 @@ class BackgroundLoad:
 
     def __init__(self, *arguments: str) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "bench.micro_watch", *arguments],
+            python_command("-m", "bench.micro_watch", *arguments),
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )  # fmt: skip
         self._read_line()

@@ -24,6 +24,7 @@ from typing import Final
 from bench.load.event_loop import run
 from bench.micro.throughput import cpu_times_s
 from deploy import Cluster
+from replica.children import python_command
 from replica.client import connect_async
 from replica.kv.operations import KeyValue
 from replica.storage.snapshots.backup import BACKUP_VERSION, BackupHeader, write_backup
@@ -62,10 +63,12 @@ class Side:
         self._processes = [replica.process for replica in cluster.layout.replicas]
 
     def _synod(self, *arguments: str) -> None:
-        # Run outside this tree, because Python searches the working directory first.
         environment = {**os.environ, "PYTHONPATH": str(self._tree)}
         subprocess.run(
-            [sys.executable, "-m", "replica.cli", *arguments], cwd=self._scratch, env=environment, check=True
+            python_command("-m", "replica.cli", *arguments, cwd=self._scratch),
+            cwd=self._scratch,
+            env=environment,
+            check=True,
         )
 
     def cpu_s(self) -> float:

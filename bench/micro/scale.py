@@ -27,6 +27,7 @@ from pathlib import Path
 
 from bench.load.event_loop import run
 from deploy import Cluster
+from replica.children import python_command
 from replica.client import connect_async
 
 IN_FLIGHT = 512
@@ -109,7 +110,7 @@ class LoadedCluster:
         """Seconds that ``synod member replace`` takes for a follower."""
         leader = self._cluster.leader()
         follower = next(each.replica for each in self._cluster.layout.replicas if each.replica != leader)
-        command = [sys.executable, "-m", "replica.cli", "member", "replace", str(follower)]
+        command = python_command("-m", "replica.cli", "member", "replace", str(follower))
         command += ["--folder", str(self._cluster.folder)]
         seconds = timed(lambda: subprocess.run(command, check=True, stdout=subprocess.DEVNULL))
         self._cluster = Cluster.open(self._cluster.folder)
@@ -119,7 +120,7 @@ class LoadedCluster:
         """Seconds that ``synod backup`` takes."""
         with tempfile.TemporaryDirectory(dir=self._cluster.folder) as directory:
             file = Path(directory) / "all.backup"
-            command = [sys.executable, "-m", "replica.cli", "backup", str(file)]
+            command = python_command("-m", "replica.cli", "backup", str(file))
             command += ["--endpoints", ",".join(self._cluster.endpoints)]
             seconds = timed(lambda: subprocess.run(command, check=True, stdout=subprocess.DEVNULL))
             return seconds, f"{file.stat().st_size >> 20} MiB"

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from bench.results import Latencies, ResultsError, ResultSet, RunResult, decode_histogram, percentile_ms
+from replica.extras import install_command
 
 __all__ = ["as_csv", "rows_of", "write_parquet"]
 
@@ -118,7 +119,7 @@ def write_parquet(rows: list[Row], path: Path) -> None:
         import pyarrow as pa
         from pyarrow import parquet
     except ImportError:
-        raise ResultsError("Parquet export needs pyarrow: pip install 'synod[data]'") from None
+        raise ResultsError(f"Parquet export needs pyarrow: {install_command('data')}") from None
     columns = {name: _of_one_type([row[name] for row in rows]) for name in rows[0]}
     parquet.write_table(pa.table(columns), path)
 

@@ -36,6 +36,7 @@ from bench.suites.config import Suite, SuiteError
 from bench.suites.faults import FaultError, parse_faults
 from bench.targets import Target, TargetError, find_target
 from deploy import ClusterError, admin
+from replica.children import python_command
 from replica.client import SynodError
 
 __all__ = ["SuiteInterrupted", "Settings", "default_command", "run_suite"]
@@ -268,7 +269,7 @@ class _SuiteRunner:
         await self._undeploy()
         self._progress.message("calibrating the model")
         protocols = sorted({plan.entry.protocol for plan in self._plans} & set(PROTOCOLS))
-        command = [sys.executable, "-m", "replica.cli", "model", "calibrate", "--passes", "1", "--out", str(path)]
+        command = python_command("-m", "replica.cli", "model", "calibrate", "--passes", "1", "--out", str(path))
         command += [
             "--folder",
             str(self._new_data_directory()),

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -13,6 +12,7 @@ from bench.results import Deployment
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.base import Digests, Target, TargetError
 from bench.workloads.config import Workload
+from replica.children import python_command
 
 STOP_TIMEOUT_S: Final = 5.0
 
@@ -37,7 +37,7 @@ class StubTarget(Target):
 
     def start(self, folder: Path) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "bench.load.stub_server", self.rpc],
+            python_command("-m", "bench.load.stub_server", self.rpc),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,

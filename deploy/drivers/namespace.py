@@ -28,6 +28,7 @@ from deploy.drivers.base import Driver, DriverError
 from deploy.drivers.docker import CLIENT_PORT, METRICS_PORT, PEER_PORT, address_of, free_subnet
 from deploy.drivers.process import ProcessDriver
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
+from replica.children import python_command
 
 COMMAND_TIMEOUT_S: Final = 120.0
 GONE_TIMEOUT_S: Final = 10.0
@@ -101,7 +102,7 @@ class NamespaceDriver(Driver):
 
     def python_in(self, place: PlaceLayout, arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
         variables = [f"{name}={value}" for name, value in environment.items()]
-        return ["ip", "netns", "exec", place.unit, "env", *variables, sys.executable, *arguments]
+        return ["ip", "netns", "exec", place.unit, "env", *variables, *python_command(*arguments)]
 
     def release(self, folder: Path, layout: ClusterLayout, *, wipe: bool) -> None:
         hub = _hub(layout)

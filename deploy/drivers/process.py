@@ -11,7 +11,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Collection
 from pathlib import Path
@@ -20,6 +19,7 @@ from deploy import etcd
 from deploy.drivers.base import Driver, DriverError
 from deploy.layout import CERTIFICATES, ClusterLayout, ReplicaLayout
 from deploy.node_config import render
+from replica.children import python_command
 
 POLL_S = 0.02
 
@@ -139,7 +139,7 @@ def _synod_command(folder: Path, layout: ClusterLayout, replica: ReplicaLayout) 
     config = _config(folder, replica)
     certificates = folder.resolve() / CERTIFICATES if layout.tls else None
     config.write_text(render(layout, replica, data=home / "data", certificates=certificates), encoding="utf-8")
-    command = [sys.executable, "-m", "replica.cli", "serve", "--config", str(config)]
+    command = python_command("-m", "replica.cli", "serve", "--config", str(config))
     if not replica.formatted:
         command.append("--join" if replica.joining else "--bootstrap")
     return command

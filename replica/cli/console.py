@@ -15,6 +15,7 @@ from replica.cli.arguments import NumberRange
 from replica.cli.connection import DEFAULT_ENDPOINTS
 from replica.cli.exit_status import USAGE, fail
 from replica.cli.local_store import with_local_default
+from replica.extras import require
 
 PORT: Final = 8400
 
@@ -82,13 +83,10 @@ def console(
     If the cluster requires tokens, each visitor signs in with one. Without endpoints, and with no cluster at the
     default ones, it shows the local store that synod.start_run uses.
     """
-    try:
-        from replica.console import Settings
-        from replica.console.server import StartupError, serve
-    except ModuleNotFoundError as error:
-        raise click.ClickException(
-            f"the console needs the extra 'console' ({error.name} is missing): pip install 'synod[console]'"
-        ) from None
+    require("console")
+    from replica.console import Settings
+    from replica.console.server import StartupError, serve
+
     settings = Settings(
         endpoints=with_local_default({"endpoints": endpoints}, create=True)["endpoints"],
         prefix=prefix,

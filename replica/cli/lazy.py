@@ -7,29 +7,22 @@ because an extra is missing, is still listed with the reason and does not affect
 
 import io
 import os
-import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from importlib import import_module
-from importlib.metadata import EntryPoint, PackageNotFoundError, entry_points, requires
+from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final, NoReturn, cast
 
 import click
 
-from replica.extras import MissingExtra
+from replica import extras
 from replica.output import printable, printable_message
 
 DEBUG_VARIABLE = "SYNOD_DEBUG"
 """Set to 1, it lets an unexpected exception through with its traceback."""
 
 _OFF: Final = frozenset({"", "0", "false", "no", "off"})
-
-_DISTRIBUTIONS: Final = {"hdrh": "hdrhistogram", "prometheus_client": "prometheus-client", "sklearn": "scikit-learn"}
-"""Distributions whose name differs from their module's."""
-
-_EXTRA: Final = re.compile(r"([\w.-]+).*;.*\bextra == ['\"]([\w-]+)['\"].*")
-"""Matches an extra's requirement in the package metadata."""
 
 
 class CommandUnavailableError(click.ClickException):
@@ -170,22 +163,13 @@ def _debugging() -> bool:
 
 def missing_extra(error: BaseException) -> str:
     """Return advice on which extra provides a missing module; empty for any other error."""
-    if isinstance(error, MissingExtra):
+    if isinstance(error, extras.MissingExtra):
         return str(error)
     if not isinstance(error, ModuleNotFoundError) or not error.name:
         return ""
     module = error.name.partition(".")[0]
-    wanted = _DISTRIBUTIONS.get(module, module).lower().replace("_", "-")
-    try:
-        requirements = requires("synod") or []
-    except PackageNotFoundError:
-        return ""
-    for requirement in requirements:
-        found = _EXTRA.fullmatch(requirement)
-        if found is not None and found[1].lower().replace("_", "-") == wanted:
-            install = f"pip install '.[{found[2]}]' in the checkout"
-            return f"it needs {module}, which comes with the extra {found[2]!r}: {install}"
-    return ""
+    name = extras.extra_of(module)
+    return str(extras.missing_extra(module, name)) if name else ""
 
 
 def one_line(error: BaseException) -> str:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import msgspec
 
+from replica.children import safe_path
 from replica.cli.arguments import OutputPath
 from replica.output import printable_message
 
@@ -372,7 +373,7 @@ def _results(settings: RunSettings, seeds: range, jobs: int) -> Iterator[tuple[i
         return
     import multiprocessing
 
-    with multiprocessing.get_context("spawn").Pool(jobs) as pool:
+    with safe_path(), multiprocessing.get_context("spawn").Pool(jobs) as pool:
         yield from pool.imap_unordered(_run_seed, [(settings, seed) for seed in seeds], chunksize=4)
 
 

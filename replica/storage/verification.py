@@ -13,11 +13,12 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from pathlib import Path
 from typing import Final
 
 import msgspec
+
+from replica.children import python_command
 
 from .errors import CorruptStorage, StorageError
 
@@ -53,7 +54,7 @@ def verify_in_child(path: Path, *, checksums: bool) -> VerificationReport:
     # The child finds the package where this process found it, installed or not.
     package = str(Path(__file__).resolve().parents[2])
     paths = [package, *filter(None, [os.environ.get("PYTHONPATH")])]
-    command = [sys.executable, "-m", "replica.storage.verify_worker", str(path), "log" if checksums else "state"]
+    command = python_command("-m", "replica.storage.verify_worker", str(path), "log" if checksums else "state")
     try:
         done = subprocess.run(
             command,

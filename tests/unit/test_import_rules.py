@@ -106,6 +106,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.client",
         "replica.kv.operations",
         "replica.output",
+        "replica.children",
         "replica.extras",
         "replica.textfiles",
         "replica.platforms",

@@ -13,6 +13,7 @@ from deploy.cluster import Cluster
 from deploy.topology import load_topology
 from replica.cli import main
 from replica.console import Settings
+from replica.extras import install_command
 
 
 def synod(*arguments: str, **options):
@@ -58,7 +59,7 @@ from replica.metadata import Metadata
 """
     done = subprocess.run([sys.executable, "-c", program + call], capture_output=True, text=True, check=False)
     assert done.returncode == 1
-    assert done.stderr.rstrip().endswith(f"needs the extra {extra!r}: pip install 'synod[{extra}]'")
+    assert done.stderr.rstrip().endswith(f"needs the extra {extra!r}: {install_command(extra)}")
 
 
 def test_an_oversized_value_is_rejected_with_its_source(tmp_path):

@@ -22,6 +22,7 @@ from bench.micro.micro_metadata.workload import RoundCounts, audit, prepare, syn
 from bench.results import ratio
 from bench.runs.process_usage import Meter
 from deploy import Cluster
+from replica.children import safe_path
 
 START_S: Final = 0.3
 """Time for the start message to reach all processes."""
@@ -176,7 +177,8 @@ def _start_side(name: str, directory: Path, options: argparse.Namespace, stack: 
     for worker in range(options.processes):
         ours, theirs = context.Pipe()
         process = context.Process(target=target, args=(theirs, *arguments, worker, options.tasks), daemon=True)
-        process.start()
+        with safe_path():
+            process.start()
         theirs.close()
         side.processes.append(process)
         side.pipes.append(ours)

@@ -18,7 +18,6 @@ import socket
 import sqlite3
 import statistics
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -28,6 +27,7 @@ from urllib.parse import quote, urlsplit
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from bench.micro.micro_metadata.scale import log
+from replica.children import python_command
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 
@@ -177,7 +177,7 @@ def _mlflow_request(connection: http.client.HTTPConnection, condition: str, orde
 
 @contextmanager
 def _console(endpoints: str) -> Iterator[str]:
-    arguments = [sys.executable, "-m", "replica.cli", "console", "--endpoints", endpoints, "--port", "0"]
+    arguments = python_command("-m", "replica.cli", "console", "--endpoints", endpoints, "--port", "0")
     with subprocess.Popen([*arguments, "--timeout", "60"], stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         line = process.stdout.readline()

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.micro.micro_metadata.workload import RoundCounts, Step, metadata_mix, steps
+from replica.extras import install_command
 
 LOCK_TIMEOUT_S: Final = 120.0
 """SQLite's busy timeout."""
@@ -233,7 +234,7 @@ def postgresql(directory: Path, connections: int) -> Iterator[str]:
     try:
         import psycopg  # noqa: F401 - an extra
     except ImportError:
-        raise PostgreSQLUnavailable("psycopg is not installed: pip install 'synod[postgresql]'") from None
+        raise PostgreSQLUnavailable(f"psycopg is not installed: {install_command('postgresql')}") from None
     on_path = shutil.which("initdb")
     places = [Path(on_path).parent] if on_path else sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
     if not places:

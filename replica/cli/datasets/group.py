@@ -259,7 +259,7 @@ def _check_row_numbers(table: Table, last_labelled: int) -> None:
 def _errors(*, as_json: bool) -> Iterator[None]:
     """Turn invalid input into an error line and exit status 2, and a missing library into the name of its extra."""
     from replica.datasets.content import ContentError
-    from replica.extras import MissingExtra
+    from replica.extras import MissingExtra, missing_extra
     from replica.textfiles import TextFileError
 
     try:
@@ -269,7 +269,7 @@ def _errors(*, as_json: bool) -> Iterator[None]:
     except ModuleNotFoundError as error:
         if error.name and error.name.partition(".")[0] == "replica":
             raise
-        _fail_with(error, f"{error.name} is not installed: pip install 'synod[{EXTRA}]'", FAILED, as_json=as_json)
+        _fail_with(error, str(missing_extra(error.name or "", EXTRA)), FAILED, as_json=as_json)
     except (TextFileError, ValueError) as error:
         if not isinstance(error, TextFileError) and type(error).__name__ != "TableError":
             raise

@@ -12,6 +12,7 @@ from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
 from replica.cli.local_store import with_local_default
 from replica.cli.md.common import at_option, store_options
+from replica.extras import MissingExtra, missing_extra
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -155,5 +156,7 @@ def _counted(counts: dict[str, int]) -> str:
 
 
 def _fail_with(error: Exception) -> NoReturn:
-    text = f"{error}; pip install 'synod[data]'" if isinstance(error, ModuleNotFoundError) else str(error)
+    text = str(error)
+    if isinstance(error, ModuleNotFoundError) and not isinstance(error, MissingExtra):
+        text = str(missing_extra(error.name or "", "data"))
     fail(text, FAILED)

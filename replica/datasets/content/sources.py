@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
 from replica.datasets.content.errors import AccessDenied, ContentError, MissingLibrary, NoData, Unavailable
+from replica.extras import install_command
 
 T = TypeVar("T")
 
@@ -68,7 +69,7 @@ class Source:
                 options.setdefault("encoded", uri.isascii())
                 return fsspec.filesystem("http", **options), quote(uri, _URL_SAFE) if uri.isascii() else uri
         except ModuleNotFoundError as error:
-            raise MissingLibrary(f"{uri} requires {error.name}: pip install 'synod[data]'") from None
+            raise MissingLibrary(f"{uri} requires {error.name}: {install_command('data')}") from None
         try:
             system, path = fsspec.core.url_to_fs(uri, **options)
         except ImportError as error:

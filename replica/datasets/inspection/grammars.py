@@ -14,6 +14,7 @@ import numpy as np
 from replica.datasets.inspection.errors import InspectionError, MissingLibrary, WrongShape
 from replica.datasets.inspection.hypotheses import Hypotheses
 from replica.datasets.inspection.records import Array, Block
+from replica.extras import install_command
 
 
 def rules(
@@ -36,7 +37,7 @@ def rules(
     try:
         import lark
     except ImportError as error:
-        raise MissingLibrary("a grammar's rules need lark, which is not installed: pip install lark") from error
+        raise MissingLibrary(f"a grammar's rules need lark: {install_command('inspection')}") from error
     try:
         parse = lark.Lark(grammar, start=start, parser=parser, propagate_positions=True, maybe_placeholders=False)
     except lark.exceptions.LarkError as error:

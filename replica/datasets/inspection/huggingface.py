@@ -16,6 +16,7 @@ from replica.datasets.inspection.hooks import Behaviour, Target
 from replica.datasets.inspection.layers import import_library
 from replica.datasets.inspection.models import Model, onnx_model, torch_model
 from replica.datasets.inspection.tokens import Overlap, Pool, Tokenizer
+from replica.extras import install_packages_command
 
 TORCH_FILES: Final = ("model.safetensors", "model.safetensors.index.json", "pytorch_model.bin")
 ONNX_FILES: Final = ("onnx/model.onnx", "model.onnx")
@@ -83,7 +84,7 @@ def huggingface_model(
     if path is None or vocabulary is None:
         raise InspectionError(
             f"{repository.name} has no onnx/model.onnx with a tokenizer.json; "
-            "for a PyTorch model: pip install torch transformers"
+            f"for a PyTorch model: {install_packages_command(['torch', 'transformers'])}"
         )
     source = import_library("tokenizers").Tokenizer.from_file(str(vocabulary))
     # The file may carry a truncation from training, which would drop the ends of texts silently.

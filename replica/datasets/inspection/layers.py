@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from replica.datasets.inspection.errors import MissingLibrary, UnknownLayer
+from replica.extras import extra_of, install_command, install_packages_command
 
 NAMES_SHOWN: Final = 8
 """Layer names in an error message."""
@@ -41,6 +42,7 @@ def import_library(module: str, what: str | None = None) -> Any:
     try:
         return importlib.import_module(module)
     except ImportError as error:
-        raise MissingLibrary(
-            f"this model needs {what or module}, which is not installed: pip install {module}"
-        ) from error
+        package = module.partition(".")[0]
+        name = extra_of(package)
+        command = install_command(name) if name else install_packages_command([package])
+        raise MissingLibrary(f"this model needs {what or module}, which is not installed: {command}") from error

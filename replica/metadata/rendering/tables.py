@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from replica.extras import install_command
 from replica.metadata.errors import MissingLibrary
 from replica.output import html_text, printable
 
@@ -34,7 +35,7 @@ def to_frame(rows: Sequence[Row], index: str | None = "id") -> pd.DataFrame:
     try:
         import pandas as pd
     except ImportError:
-        raise MissingLibrary("to_pandas needs pandas: pip install 'synod[data]'") from None
+        raise MissingLibrary(f"to_pandas needs pandas: {install_command('data')}") from None
     frame = pd.DataFrame(list(rows), columns=_columns(rows) or ([index] if index else None))
     return frame if index is None else frame.set_index(index)
 

@@ -13,10 +13,10 @@ import json
 import os
 import socket
 import subprocess
-import sys
 from collections.abc import Sequence
 from typing import Final
 
+from replica.children import python_command
 from replica.client.port import ClientStream, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
 from replica.metadata.tracking.settings import LOCAL_URL, local_store
@@ -86,12 +86,13 @@ class LocalPort:
 
     def _start(self, lock: int) -> None:
         """Start the replica and hand it the lock, so that of clients which race only one starts a process."""
+        command = python_command("-m", "replica.node.process.local", str(lock), cwd=self._directory)
         try:
             (self._directory / ADDRESS_FILE).unlink(missing_ok=True)
             with (self._directory / LOG_FILE).open("wb") as log:
                 # The shell puts it in the background and exits, so the replica is not this process's child.
                 subprocess.run(
-                    ["/bin/sh", "-c", '"$@" &', "sh", sys.executable, "-m", "replica.node.process.local", str(lock)],
+                    ["/bin/sh", "-c", '"$@" &', "sh", *command],
                     cwd=self._directory,
                     stdin=subprocess.DEVNULL,
                     stdout=log,

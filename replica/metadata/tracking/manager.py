@@ -95,7 +95,7 @@ class RunManager:
             context: the contexts of the run and its outputs. A string names a ``synod.experiment``, which is created
                 if necessary.
             parent: the parent run, such as the hyperparameter search that this is a trial of.
-            machine: log CPU, memory and GPU usage as metrics ``machine/…``; needs ``synod[machine]``.
+            machine: log CPU, memory and GPU usage as metrics ``machine/…``; needs the extra ``machine``.
             ttl_s: the run counts as failed after this long without a heartbeat.
             params: up to 10,000 parameters: a mapping, dataclass or argparse namespace, flattened to dotted names.
             reclaim: take the run back after the process was paused for longer than ``ttl_s``, unless it was resumed,

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from replica.client.errors import SynodError
+from replica.extras import install_command
 from replica.metadata.errors import MissingLibrary
 from replica.metadata.model import now_ms
 
@@ -27,7 +28,7 @@ class SystemMonitor:
         try:
             import psutil
         except ImportError:
-            raise MissingLibrary("machine=True needs psutil: pip install 'synod[machine]'") from None
+            raise MissingLibrary(f"machine=True needs psutil: {install_command('machine')}") from None
         self._psutil = psutil
         self._process = psutil.Process()
         self._gpus = _gpus()

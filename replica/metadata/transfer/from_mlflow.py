@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from replica.extras import install_packages_command
 from replica.metadata.model import CANCELED, COMPLETE, EXPERIMENT, FAILED, RUNNING
 from replica.metadata.transfer.files import TransferFileError
 from replica.metadata.transfer.records import (
@@ -310,7 +311,9 @@ def _read_meta(directory: Path) -> dict[str, Any]:
     try:
         import yaml
     except ModuleNotFoundError:
-        raise TransferFileError("reading an MLflow directory needs PyYAML: pip install pyyaml") from None
+        raise TransferFileError(
+            f"reading an MLflow directory needs PyYAML: {install_packages_command(['pyyaml'])}"
+        ) from None
     path = directory / "meta.yaml"
     try:
         found = yaml.safe_load(path.read_text("utf-8"))

@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shlex
-import sys
 from typing import Any, Final
 
+from replica.children import python_command
 from replica.node.config import NodeConfig, split_address
 
 __all__ = ["console_command", "supervise_console"]
@@ -34,7 +34,7 @@ def console_command(config: NodeConfig, client_port: int) -> list[str]:
         own = "localhost"
     endpoint = f"[{own}]:{client_port}" if ":" in own else f"{own}:{client_port}"
     fixed = ["--endpoints", endpoint, "--host", host, "--port", str(port), "--until-input-ends"]
-    return [sys.executable, "-m", "replica.cli", "console", *fixed, *shlex.split(config.console.options)]
+    return python_command("-m", "replica.cli", "console", *fixed, *shlex.split(config.console.options))
 
 
 async def supervise_console(config: NodeConfig, client_port: int, logger: Any) -> None:

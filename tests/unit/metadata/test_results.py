@@ -45,5 +45,5 @@ def test_user_text_is_escaped_in_html_tables(runs):
 
 def test_a_missing_pandas_is_named_with_its_extra(runs, monkeypatch):
     monkeypatch.setitem(sys.modules, "pandas", None)
-    with pytest.raises(MissingLibrary, match=r"synod\[data\]"):
+    with pytest.raises(MissingLibrary, match=r"pip install -e .*\[data\]"):
         runs.find("Data").to_pandas()

@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol
 from replica.datasets.content.errors import MissingLibrary, NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
+from replica.extras import install_command
 
 Form = dict[str, Any]
 """A connector's description of a table's files (schema, dialects), as JSON values. It is stored in the manifest."""
@@ -54,5 +55,5 @@ def connector_class(name: str) -> type[FormatConnector]:
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("replica"):
             raise
-        raise MissingLibrary(f"reading tables requires {error.name}: pip install 'synod[data]'") from None
+        raise MissingLibrary(f"reading tables requires {error.name}: {install_command('data')}") from None
     return found

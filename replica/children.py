@@ -1,0 +1,41 @@
+"""Starts Python child processes that do not import from the working directory.
+
+``python -m`` and ``python -c`` search the working directory first, so a user's ``bench/``, ``replica.py`` or
+``random.py`` there would be executed in place of the real module.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+__all__ = ["python_command", "safe_path"]
+
+_ROOT: Final = Path(__file__).parents[1]
+_SAFE_PATH: Final = "PYTHONSAFEPATH"
+
+
+def python_command(*arguments: str, cwd: Path | None = None) -> list[str]:
+    """Return the command that runs this interpreter with ``arguments``. Pass ``cwd`` if the child gets another one."""
+    with suppress(OSError):  # the working directory was deleted
+        if _ROOT.samefile(cwd or ".") and _ROOT.samefile(sys.path[0] or "."):
+            # This process found Synod in the working directory; the child would find another copy, or none.
+            return [sys.executable, *arguments]
+    return [sys.executable, "-P", *arguments]
+
+
+@contextmanager
+def safe_path() -> Iterator[None]:
+    """Do the same for children that `multiprocessing` spawns in the block; it takes no interpreter options."""
+    if os.environ.get(_SAFE_PATH):
+        yield
+        return
+    os.environ[_SAFE_PATH] = "1"
+    try:
+        yield
+    finally:
+        del os.environ[_SAFE_PATH]

@@ -1,0 +1,84 @@
+"""Tests of the advice on a missing extra: one command that fits the installation, before any work."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from replica import extras
+from tests.support.containers import PROJECT
+
+CERTS = "cryptography>=42"
+
+
+@pytest.fixture
+def prefix(tmp_path, monkeypatch):
+    """Pretend that Synod was installed from a wheel into an environment without pip, and return its directory."""
+    monkeypatch.setattr(extras, "_ROOT", tmp_path / "site-packages")
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    monkeypatch.setitem(sys.modules, "pip", None)
+    return tmp_path
+
+
+def command(*names):
+    return shlex.split(extras.install_command(*names))
+
+
+def test_a_checkout_is_named_by_its_path():
+    assert command("bench", "data")[-2:] == ["-e", f"{PROJECT}[bench,data]"]
+
+
+def test_an_installed_wheel_gets_the_requirements_themselves(prefix, monkeypatch):
+    assert command("certs") == ["pip", "--python", sys.executable, "install", CERTS]
+    monkeypatch.setattr(extras, "find_spec", lambda name: name == "pip")
+    assert command("certs") == [sys.executable, "-m", "pip", "install", CERTS]
+    assert command("load", "inspection").count("numpy>=1.26") == 1
+
+
+def test_pipx_injects(prefix):
+    (prefix / "pipx_metadata.json").touch()
+    assert command("certs") == ["pipx", "inject", prefix.name, CERTS]
+
+
+def test_uv_installs_into_this_environment(prefix):
+    (prefix / "pyvenv.cfg").write_text("home = /usr/bin\nuv = 0.9.0\n")
+    assert command("certs") == ["uv", "pip", "install", "--python", sys.executable, CERTS]
+
+
+def test_several_missing_extras_are_one_command(monkeypatch):
+    for module in ("cryptography", "hdrh"):
+        monkeypatch.setitem(sys.modules, module, None)
+    with pytest.raises(extras.MissingExtra) as raised:
+        extras.require("certs", "etcd", "load")
+    assert str(raised.value).endswith(f"the extras 'certs' and 'load': {extras.install_command('certs', 'load')}")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "module", "name"),
+    [
+        ("bench run --seconds 0.1", "matplotlib", "bench"),
+        ("bench suite quick", "scipy", "bench"),
+        ("bench study", "matplotlib", "bench"),
+        ("demo metadata --once", "uvicorn", "console"),
+        ("console", "plotly", "console"),
+        ("cluster up --tls --base-port 0", "cryptography", "certs"),
+    ],
+)
+def test_a_command_gives_the_advice_before_it_does_anything(arguments, module, name, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    program = [sys.executable, "-c", f"import sys; sys.modules[{module!r}] = None; import replica.cli as c; c.main()"]
+    done = subprocess.run([*program, *arguments.split()], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert done.stderr.endswith(f"{extras.install_command(name)}\n")
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_nothing_asks_the_package_index_for_synod():
+    files = [*PROJECT.glob("*.md"), *(PROJECT / "docs").rglob("*.md")]
+    files += [path for package in ("replica", "bench", "deploy") for path in (PROJECT / package).rglob("*.py")]
+    by_name = re.compile(r"""install ['"]?synod(?![\w-])|(?<![\w/-])synod\[""")
+    assert [str(path) for path in files if by_name.search(path.read_text())] == []
