@@ -18,6 +18,9 @@ TIMEOUT_S = 5.0
 DECIDE_TIMEOUT_S = 40.0
 """Time allowed for a membership change once the new replica has caught up."""
 
+SWITCH_TIMEOUT_S = 180.0
+"""Time allowed for a protocol switch, including the snapshots that the members take before it."""
+
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
     """Client credentials. The default is no TLS and no token."""
@@ -33,11 +36,15 @@ OPEN = Access()
 
 
 class AdminError(Exception):
-    """A replica rejected a call or, if ``unreachable`` is set, did not respond."""
+    """A replica rejected a call or, if ``unreachable`` is set, did not respond.
 
-    def __init__(self, message: str, *, unreachable: bool = False) -> None:
+    ``aborted`` marks a rejection that changed nothing, and that a retry may not meet.
+    """
+
+    def __init__(self, message: str, *, unreachable: bool = False, aborted: bool = False) -> None:
         super().__init__(message)
         self.unreachable = unreachable
+        self.aborted = aborted
 
 
 def _channel(address: str, access: Access) -> grpc.Channel:
@@ -81,6 +88,7 @@ def _call(
             raise AdminError(
                 f"replica at {address} {'does not answer' if unreachable else 'refused'}: {text}",
                 unreachable=unreachable,
+                aborted=code is grpc.StatusCode.ABORTED,
             ) from None
 
 
@@ -123,6 +131,17 @@ def replace_member(
 ) -> admin_pb2.ReplaceMemberReply:
     """Request a membership change from the leader."""
     return _call(address, lambda stub: stub.ReplaceMember, request, timeout_s, access)
+
+
+def switch_protocol(
+    address: str,
+    request: admin_pb2.SwitchProtocolRequest,
+    *,
+    timeout_s: float = SWITCH_TIMEOUT_S,
+    access: Access = OPEN,
+) -> admin_pb2.SwitchProtocolReply:
+    """Request a protocol switch from the leader. `deploy.members.Members.switch_protocol` finds it, and retries."""
+    return _call(address, lambda stub: stub.SwitchProtocol, request, timeout_s, access)
 
 
 def transfer_leadership(address: str, successor: int = 0, *, access: Access = OPEN) -> None:

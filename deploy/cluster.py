@@ -26,6 +26,7 @@ from deploy.directory import (
 from deploy.drivers import find_driver
 from deploy.etcd_reconfiguration import EtcdReconfigurer
 from deploy.layout import FILE_NAME, ClusterLayout, PlaceLayout, ReplicaLayout, load
+from deploy.members import ProtocolSwitch
 from deploy.network import ClusterNetwork
 from deploy.reconfiguration import Reconfigurer
 from deploy.shaping import LinkRoundTrip, parse_shaping
@@ -347,6 +348,24 @@ class Cluster:
             self.wait_ready([each.replica for each in self._supervisor.running()], timeout_s=timeout_s)
         except ClusterError as error:
             self.notes.append(f"not all remaining replicas are ready: {error}")
+
+    def switch_protocol(
+        self,
+        name: str,
+        options: Mapping[str, int | float | str | bool] | None = None,
+        *,
+        reset: bool = False,
+        dry_run: bool = False,
+        timeout_s: float = admin.SWITCH_TIMEOUT_S,
+    ) -> ProtocolSwitch:
+        """Switch to another protocol, or to other options, online. Returns once the new protocol accepts commands.
+
+        Current options that the new protocol also has are kept, unless ``reset``. ``dry_run`` only makes the checks.
+        The call is idempotent.
+        """
+        if isinstance(self._reconfigurer, EtcdReconfigurer):
+            raise ClusterError("etcd has only one protocol")
+        return self._reconfigurer.switch_protocol(name, options, reset=reset, dry_run=dry_run, timeout_s=timeout_s)
 
     def recover(self, survivors: Sequence[int]) -> None:
         """Form a new cluster from ``survivors`` after the permanent loss of a majority.

@@ -1,4 +1,4 @@
-"""Membership client: inspects and changes the members of any running cluster through the admin service.
+"""Membership client: inspects and changes the members and protocol of any running cluster through the admin service.
 
 One live replica's client address is enough to discover the rest. Nothing is started, stopped or written locally.
 Changes are idempotent: success is determined from the observed membership, so a lost response is harmless.
@@ -7,9 +7,11 @@ Changes are idempotent: success is determined from the observed membership, so a
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
+
+import msgspec
 
 from deploy import admin
 from replica.wire.v1 import admin_pb2
@@ -25,11 +27,25 @@ POLL_S: Final = 0.05
 
 
 class ChangeRejected(Exception):
-    """The membership change was definitely rejected."""
+    """The membership change or protocol switch was definitely rejected."""
 
 
 class ChangeInDoubt(Exception):
-    """The outcome of the membership change is unknown."""
+    """The outcome of the membership change or protocol switch is unknown."""
+
+
+class ProtocolSwitch(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a protocol switch."""
+
+    epoch: int
+    protocol: str
+    options: dict[str, int | float | str | bool]
+    """The options that are set explicitly, including those that were kept."""
+    previous_protocol: str
+    changed: bool
+    """False if the cluster already had this protocol and these options."""
+    pause_s: float
+    """Seconds from proposing the switch until the proposing replica accepted commands again; 0 if unknown."""
 
 
 def crawl(
@@ -139,6 +155,53 @@ class Members:
                     raise ChangeRejected(problem) from None
             if time.monotonic() > deadline:
                 raise ChangeInDoubt(problem)
+            time.sleep(POLL_S)
+
+    def switch_protocol(
+        self,
+        name: str,
+        options: Mapping[str, int | float | str | bool] | None = None,
+        *,
+        reset: bool = False,
+        dry_run: bool = False,
+        timeout_s: float = admin.SWITCH_TIMEOUT_S,
+    ) -> ProtocolSwitch:
+        """Switch the cluster's protocol or its options. Raises `ChangeRejected` or `ChangeInDoubt`.
+
+        Current options that the new protocol also has are kept, unless ``reset``. ``dry_run`` only makes the checks.
+        """
+        from replica.node.config import parse_scalar, spell
+
+        spelled = {option: spell(value) for option, value in (options or {}).items()}
+        request = admin_pb2.SwitchProtocolRequest(protocol=name, options=spelled, reset_options=reset, dry_run=dry_run)
+        before = self.current()
+        reply = self._request_switch(request, time.monotonic() + timeout_s)
+        # A retry finds nothing to change if an attempt with a lost reply has succeeded.
+        lost_reply = not reply.changed and reply.epoch > before.epoch
+        return ProtocolSwitch(
+            epoch=reply.epoch,
+            protocol=reply.protocol,
+            options={option: parse_scalar(text) for option, text in sorted(reply.options.items())},
+            previous_protocol=before.protocol if lost_reply else reply.previous_protocol,
+            changed=reply.changed or lost_reply,
+            pause_s=reply.pause_s,
+        )
+
+    def _request_switch(
+        self, request: admin_pb2.SwitchProtocolRequest, deadline: float
+    ) -> admin_pb2.SwitchProtocolReply:
+        in_doubt = False
+        while True:
+            address = ""
+            try:
+                _, address = self.coordinator(timeout_s=max(0.0, min(LEADER_TIMEOUT_S, deadline - time.monotonic())))
+                left_s = max(1.0, deadline - time.monotonic())
+                return admin.switch_protocol(address, request, timeout_s=left_s, access=self._access)
+            except admin.AdminError as error:
+                in_doubt = in_doubt or (error.unreachable and bool(address) and not request.dry_run)
+                retry = error.aborted or (error.unreachable and (in_doubt or bool(address)))
+                if not retry or time.monotonic() > deadline:
+                    raise (ChangeInDoubt if in_doubt else ChangeRejected)(str(error)) from None
             time.sleep(POLL_S)
 
     def _is_applied(self, request: admin_pb2.ReplaceMemberRequest) -> bool:

@@ -1,4 +1,4 @@
-"""Membership changes of a local cluster (add, replace, remove), and recovery from quorum loss."""
+"""Membership changes of a local cluster (add, replace, remove), protocol switches, and recovery from quorum loss."""
 
 from __future__ import annotations
 
@@ -7,16 +7,18 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from deploy import admin
-from deploy.directory import ClusterDirectory, ClusterError, cluster_errors
+from deploy.directory import ClusterDirectory, ClusterError, absolute_name, cluster_errors
 from deploy.drivers import Driver
 from deploy.layout import ReplicaLayout
-from deploy.members import ChangeInDoubt, ChangeRejected, Members
+from deploy.members import ChangeInDoubt, ChangeRejected, Members, ProtocolSwitch
 from deploy.network import ClusterNetwork
 from deploy.supervisor import Supervisor
 from replica.consensus.interface import ConfigurationError
 from replica.wire.v1 import admin_pb2
 
 ProtocolOptions = Mapping[str, int | float | str | bool]
+
+SWITCH_IN_DOUBT = "it is not known whether the switch was or will be made; repeating it is safe"
 
 
 class Reconfigurer:
@@ -79,10 +81,28 @@ class Reconfigurer:
         self._directory.layout.replicas.remove(leaving)
         self._finish()
 
+    def switch_protocol(
+        self, name: str, options: ProtocolOptions | None, *, reset: bool, dry_run: bool, timeout_s: float
+    ) -> ProtocolSwitch:
+        try:
+            with cluster_errors():
+                done = self._members().switch_protocol(
+                    absolute_name(name), options, reset=reset, dry_run=dry_run, timeout_s=timeout_s
+                )
+        except ChangeRejected as rejection:
+            raise ClusterError(str(rejection)) from None
+        except ChangeInDoubt as error:
+            raise ClusterError(f"{error}: {SWITCH_IN_DOUBT}") from None
+        if not dry_run:
+            self._directory.layout.protocol, self._directory.layout.options = done.protocol, dict(done.options)
+            self._directory.save()
+        return done
+
     def recover(self, survivors: Sequence[int]) -> None:
         from replica.consensus.registry import find_protocol
         from replica.storage.data_directory import read_identity
         from replica.storage.errors import StorageError
+        from replica.storage.inspection import inspect_directory
         from replica.storage.quorum_loss import force_new_cluster
 
         if self._directory.layout.driver == "docker":
@@ -97,11 +117,12 @@ class Reconfigurer:
             for entry in left:
                 data = self._directory.path / f"replica-{entry.replica}" / "data"
                 if read_identity(data).cluster != self._directory.layout.successor:
-                    spec = find_protocol(self._directory.layout.protocol)
+                    # The layout does not know of a switch that was made by endpoints.
+                    spec = find_protocol(inspect_directory(data).log.protocol or self._directory.layout.protocol)
                     made = force_new_cluster(
                         data, self._directory.layout.successor, spec, [each.replica for each in left]
                     )
-                    self._directory.layout.options = dict(made.options)
+                    self._directory.layout.protocol, self._directory.layout.options = made.protocol, dict(made.options)
         except (StorageError, ConfigurationError) as error:
             raise ClusterError(str(error)) from None
         self._directory.layout.cluster, self._directory.layout.successor = self._directory.layout.successor, ""
@@ -181,12 +202,13 @@ class Reconfigurer:
         return Members([entry.client for entry in self._supervisor.running()], self._directory.access)
 
     def _finish(self) -> None:
-        """Save the layout with the replicas' protocol options, which may have changed with the membership."""
+        """Save the layout with the replicas' protocol and options, which may have changed."""
         from replica.node.config import parse_scalar
 
         with suppress(admin.AdminError):  # no replica responds
-            options = self._members().current().options
-            self._directory.layout.options = {name: parse_scalar(text) for name, text in options.items()}
+            current = self._members().current()
+            self._directory.layout.protocol = current.protocol
+            self._directory.layout.options = {name: parse_scalar(text) for name, text in current.options.items()}
         self._directory.save()
 
 

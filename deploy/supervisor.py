@@ -40,6 +40,7 @@ class ReplicaStatus(msgspec.Struct, kw_only=True):
     snapshot_frontier: int = 0
     log_first: int = 0
     problem: str = ""
+    protocol: str = ""
 
 
 class Supervisor:

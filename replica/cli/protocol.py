@@ -7,11 +7,29 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from replica.cli.lazy import LazyGroup
+
 if TYPE_CHECKING:
     from replica.consensus.interface import ProtocolSpec
 
 
-@click.command()
+class ProtocolGroup(LazyGroup):
+    """`synod protocol`, whose first argument is either a subcommand or the name of a protocol."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse as click does, leaving NAME empty before a subcommand."""
+        if args and args[0] in self.list_commands(ctx):
+            return super().parse_args(ctx, ["", *args])
+        ctx.allow_interspersed_args = True
+        return super().parse_args(ctx, args)
+
+
+@click.group(
+    cls=ProtocolGroup,
+    core={"switch": "deploy.protocol_cli:switch"},
+    invoke_without_command=True,
+    subcommand_metavar="| switch ...",
+)
 @click.argument("name", required=False)
 @click.option("--lines", is_flag=True, help="Show how much code each takes instead, and which parts are shared.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -23,6 +41,10 @@ def protocol(name: str | None, lines: bool, as_json: bool) -> None:
     from replica.consensus.interface import ConfigurationError
     from replica.consensus.registry import available, find_protocol
 
+    if click.get_current_context().invoked_subcommand:
+        if name != "":
+            raise click.UsageError("the subcommand comes first: synod protocol switch NAME")
+        return
     if lines:
         if name is not None:
             raise click.UsageError("--lines covers all built-in protocols: leave out NAME")

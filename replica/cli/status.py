@@ -40,7 +40,7 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
         click.echo(json_text([msgspec.to_builtins(replica) for replica in replicas]))
     else:
         for heading in {
-            f"cluster {replica.cluster}, protocol {replica.protocol}, version {replica.version}, "
+            f"cluster {replica.cluster}, protocol {describe_protocol(replica)}, version {replica.version}, "
             f"{features(replica)}": None
             for replica in replicas
             if replica.reachable
@@ -50,6 +50,13 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
             click.echo(line)
     if not any(replica.ready for replica in replicas):
         sys.exit(NOT_DONE)
+
+
+def describe_protocol(replica: ReplicaStatus) -> str:
+    """Name the protocol, with its options and the switch that began the current epoch."""
+    notes = [f"{name}={value}" for name, value in replica.options.items()]
+    notes += [f"switched in epoch {replica.epoch}"] if replica.switched else []
+    return f"{replica.protocol} ({', '.join(notes)})" if notes else replica.protocol
 
 
 def features(replica: ReplicaStatus) -> str:

@@ -47,6 +47,12 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster's feature level as known to this replica; 0 from a release without feature levels."""
     supported_feature_level: int = 0
     """The highest feature level that this replica's release supports."""
+    options: dict[str, str] = {}
+    """The protocol's options that were set explicitly."""
+    read_modes: tuple[str, ...] = ()
+    """The protocol's methods for linearizable reads."""
+    switched: bool = False
+    """True if the current epoch began with a protocol switch."""
 
 
 async def collect_status(port: Port, timeout_s: float, discovered: Sequence[str] = ()) -> list[ReplicaStatus]:
@@ -91,4 +97,5 @@ def _from_reply(endpoint: str, reply: StatusReply) -> ReplicaStatus:
     copied = {
         name: getattr(reply, name) for name in ReplicaStatus.__struct_fields__ if name not in {"endpoint", "reachable"}
     }
+    copied |= {"options": dict(sorted(reply.options.items())), "read_modes": tuple(reply.read_modes)}
     return ReplicaStatus(endpoint=endpoint, reachable=True, **copied)

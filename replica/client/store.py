@@ -507,6 +507,14 @@ class AsyncStore:
 
     # --------------------------------------------------------------------------------------------------- cluster status
 
+    @property
+    def read_modes(self) -> tuple[str, ...]:
+        """The methods for linearizable reads that the cluster's protocol offers, each a valid ``consistency``.
+
+        It is empty before the first operation, and follows a protocol switch.
+        """
+        return self._view.read_modes
+
     async def status(self, *, timeout_s: float = 2.0) -> list[ReplicaStatus]:
         """Return the status of every replica. One that does not respond within ``timeout_s`` is marked unreachable."""
         if asyncio.get_running_loop() is not self._loop:

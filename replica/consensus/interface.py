@@ -153,6 +153,10 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
     options: Options = {}
     retired: tuple[ReplicaId, ...] = ()
     """The ids of former members. Part of the configuration, so that replicas that join later know them too."""
+    first_leaders: tuple[ReplicaId, ...] = ()
+    """After a protocol switch, the members that were up, in order of preference. A protocol may let the first campaign
+    at the start of the epoch, instead of waiting for an election timeout. This is a hint, and never affects safety.
+    """
 
     @property
     def replicas(self) -> tuple[ReplicaId, ...]:
@@ -567,6 +571,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """Protocol-specific monotonic counters since this instance was created, such as EPaxos' fast and slow paths. They
     become metrics, so names are in snake case.
     """
+    sealing: bool = False
+    """True if commands are rejected because the epoch is about to end. The replica then holds clients' handshakes."""
 
 
 class Context(msgspec.Struct, frozen=True, kw_only=True):

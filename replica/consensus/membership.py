@@ -99,6 +99,7 @@ def next_configuration(
         members=tuple(sorted(members, key=lambda each: each.replica)),
         options={**configuration.options, **(options or {})},
         retired=tuple(sorted({*configuration.retired, *([remove] if remove else [])})),
+        first_leaders=(),
     )
     if spec.refit is not None:
         fitted = spec.refit(configuration, following, frozenset(options or ()))

@@ -42,6 +42,8 @@ class StepState:
         self.stable: Stable = context.stable
         self.randomness = context.randomness
         self.voting = context.voting
+        self.leads_first = context.configuration.first_leaders[:1] == (context.replica,)
+        """This replica should campaign without waiting for a timeout, if it has seen no election in this epoch."""
         self.quorum: AbstractSet[ReplicaId] = frozenset(self.others)
         """The replicas whose replies completed the last round that this replica led."""
 

@@ -6,7 +6,7 @@ refused before it is proposed (`replica.node.peers.features`).
 
     level  what it adds
     1      keys of 250 bytes, values of 1 MiB; releases that advertise no level
-    2      keys of 4,096 bytes, values of 2 MiB, and the operations in `OPERATION_LEVELS`
+    2      keys of 4,096 bytes, values of 2 MiB, the operations in `OPERATION_LEVELS`, and protocol switches
 
 The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
 operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`

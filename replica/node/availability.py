@@ -56,6 +56,11 @@ class Availability:
         blocking = (each for each in Condition if each in self._messages and each is not Condition.ISOLATED)
         self.reason = next(map(self.message, blocking), "")
 
+    @property
+    def replicating(self) -> bool:
+        """Whether the replica takes part in consensus. A drained one does."""
+        return self._messages.keys() <= {Condition.DRAINED, Condition.ISOLATED}
+
     def refusal(self, *, removing: bool = False) -> tuple[wire.Code, str] | None:
         """Return the error for a write, or None if it may be proposed. ``removing``: the write only frees space."""
         if self.reason:

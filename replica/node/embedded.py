@@ -34,7 +34,7 @@ from .availability import Condition
 from .cluster.epochs import EpochSwitcher
 from .config import MemberConfig, NodeConfig, ProtocolConfig
 from .engine import Engine
-from .errors import DataDamaged, NodeFailure
+from .errors import BadDataDirectory, DataDamaged, NodeFailure
 from .mainloop.interfaces import LoopHooks
 from .persistence.replica_storage import ReplicaStorage
 from .persistence.snapshots import Snapshotter
@@ -183,8 +183,13 @@ class FileReplica:
         """Open the data directory, formatting an empty one, and start the engine. Raises `NodeFailure`."""
         await self.disk.open()
         try:
-            assert self.disk.storage.manifest is not None
-            self._epochs.start(self.disk.storage.manifest)
+            manifest = self.disk.storage.manifest
+            assert manifest is not None
+            if len(manifest.configuration.members) > 1:
+                raise BadDataDirectory(
+                    f"{self.engine.config.data}: belongs to a cluster of several replicas: connect to its endpoints"
+                )
+            self._epochs.start(manifest)
         except BaseException:
             self.disk.close()
             raise
@@ -238,6 +243,7 @@ class EmbeddedPort:
             replica=engine.config.replica,
             epoch=configuration.epoch,
             protocol=configuration.protocol,
+            read_modes=engine.read_modes,
             role=status.role,
             leader=status.leader or 0,
             leader_address=self._endpoint,

@@ -36,6 +36,7 @@ from replica.wire import typed as wire
 from .availability import Availability, Condition
 from .clients.backend import PerKeyProfile
 from .clients.callers import Callers
+from .clients.epoch_pause import EpochPause
 from .clients.per_key import PerKeySessions
 from .clients.sessions import Sessions
 from .clients.watches import Watches
@@ -48,6 +49,7 @@ from .mainloop.loop import MainLoop
 from .mainloop.per_key import PerKeyLoop
 from .peers.features import FeatureGate
 from .peers.learners import Learners
+from .peers.protocols import InstalledProtocols
 from .response_budget import ResponseBudget
 from .slices import Slicer
 from .startup import to_node_failure
@@ -107,6 +109,7 @@ class Engine:
         """The replica is a member and its loop was started. False while it waits to join."""
         self.availability = Availability()
         self.features = FeatureGate(config.replica, on_features_changed)
+        self.protocols = InstalledProtocols(config.replica, config.protocol.name, on_features_changed)
         self.learners = Learners()
         self.lag = LagMonitor(metrics, logger)
         self.slicer = Slicer(self.lag, begin_slice=self._discard_cost, fail=self.fail)
@@ -115,6 +118,7 @@ class Engine:
             lambda: self.state.history, self._watch_refusal, limits=config.limits, metrics=metrics, lag=self.lag
         )
         self._total_order = _has_total_order(config.protocol.name)
+        self.pause = EpochPause(self, config.replica)
         self.sessions = (Sessions if self._total_order else PerKeySessions)(
             self,
             cluster=config.cluster,
@@ -124,6 +128,7 @@ class Engine:
             watches=self.watches,
             read_mode=config.reads,
             callers=callers,
+            pause=self.pause if self._total_order else None,
         )
         self.duties = LeaderDuties(self)
         self._on_corrupt_state = on_corrupt_state
@@ -325,6 +330,11 @@ class Engine:
         """Add the remaining TTL to the results that describe leases."""
         return list(map(self.duties.expiry.annotate, results))
 
+    @property
+    def read_modes(self) -> list[str]:
+        """The current protocol's methods for linearizable reads."""
+        return sorted(self.driver.capabilities.reads)
+
     def is_leader(self) -> bool:
         """Return True if the protocol names this replica as the leader."""
         return self.driver.status().leader == self.config.replica
@@ -376,6 +386,7 @@ class Engine:
             ),
             exactly_once=self.driver.capabilities.exactly_once,
             routing=self.driver.capabilities.routing,
+            read_modes=self.read_modes,
             leader=leader,
             leader_address=leader_address,
             endpoints=self.endpoints_of(configuration),

@@ -16,6 +16,7 @@ from replica.transport.security import Credentials, TlsFiles
 from replica.wire import typed as wire
 
 from .administration.service import AdminService
+from .administration.switch_preparation import SwitchParticipant
 from .availability import Condition
 from .clients.access import AdminGuard, TokenFileError, Tokens
 from .clients.callers import Callers
@@ -116,12 +117,20 @@ class Replica:
         self._quarantine: Quarantine = Quarantine(engine, disk)
         self.checker = checker = ConsistencyChecker(engine, disk, snapshots, links, self._quarantine)
         server = SnapshotServer(engine, disk, snapshots)
-        self.host = PeerHost(engine, disk, links, self.fetcher, server, handle_request=checker.handle_request)
+        participant = SwitchParticipant(engine, snapshots, otherwise=checker.handle_request)
+        self.host = PeerHost(engine, disk, links, self.fetcher, server, handle_request=participant.handle_request)
         self.integrity = IntegrityMonitor(engine, disk, snapshots, links, checker=checker, quarantine=self._quarantine)
         self._health = HealthService()
         self.housekeeper = Housekeeper(engine, disk, links, checker, self._health)
         self._admin = AdminService(
-            engine, disk, snapshots, links, checker=checker, housekeeper=self.housekeeper, callers=callers
+            engine,
+            disk,
+            snapshots,
+            links,
+            checker=checker,
+            housekeeper=self.housekeeper,
+            callers=callers,
+            participant=participant,
         )
 
         self.client_port = 0

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from replica.consensus.interface import Configuration, Options
+from replica.consensus.interface import Configuration, ConfigurationError, Options, ProtocolSpec
 from replica.consensus.registry import find_protocol
+from replica.consensus.switching import why_not_switchable
 from replica.driver.manifest import SnapshotManifest
 from replica.kv.history_origin import REVISION_GAP, origin_after
 from replica.kv.long_keys import LongKeyStore
@@ -152,6 +153,12 @@ def _check_pinned(config: NodeConfig, pinned: Configuration) -> None:
     """Raise `BadDataDirectory` if the configuration file contradicts the settings pinned in the directory."""
     where = f"{config.data} (epoch {pinned.epoch})"
     how = "change it by reconfiguring the running cluster, not in the configuration file"
+    try:
+        spec = find_protocol(pinned.protocol)
+    except ConfigurationError as error:
+        raise BadDataDirectory(f"{where} runs protocol {pinned.protocol!r}, which is needed here: {error}") from None
+    if _may_have_switched(config, pinned, spec):
+        return
     if config.protocol.name != pinned.protocol:
         raise BadDataDirectory(
             f"protocol.name: {config.protocol.name!r} is not what {where} is pinned to, {pinned.protocol!r}; {how}"
@@ -161,6 +168,16 @@ def _check_pinned(config: NodeConfig, pinned: Configuration) -> None:
             f"protocol.options: {_format_options(config.protocol.options)} is not what {where} is pinned to, "
             f"{_format_options(pinned.options)}; {how}"
         )
+
+
+def _may_have_switched(config: NodeConfig, pinned: Configuration, spec: ProtocolSpec) -> bool:
+    """Return True if a protocol switch may lie between the file and the directory, in either order.
+
+    Only a sole member in its first epoch knows that there was none.
+    """
+    if pinned.epoch == 1 and len(pinned.members) == 1:
+        return False
+    return not (why_not_switchable(spec) or why_not_switchable(find_protocol(config.protocol.name)))
 
 
 def _may_be_of_other_epoch(config: NodeConfig, pinned: Configuration) -> bool:
@@ -185,6 +202,8 @@ def describe_differences(config: NodeConfig, pinned: Configuration) -> str:
             f"members are {', '.join(map(str, pinned.replicas))}, and the configuration names "
             f"{', '.join(map(str, given))}"
         )
+    if config.protocol.name != pinned.protocol:
+        found.append(f"the protocol is {pinned.protocol}, and the configuration names {config.protocol.name}")
     if config.protocol.options != pinned.options:
         found.append(
             f"protocol.options are {_format_options(pinned.options)}, and the configuration has "

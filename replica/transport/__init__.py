@@ -28,6 +28,7 @@ from .host import (
     LinkUp,
     PeerArrived,
     PeerDeparted,
+    PeerEnteredEpoch,
     PeerHandshake,
     RefusalCode,
     Refuse,
@@ -45,7 +46,8 @@ __all__ = [
     # handshakes
     "PeerHandshake", "Verdict", "Accept", "Refuse", "RefusalCode",
     # events
-    "LinkEvent", "LinkUp", "LinkDown", "LinkRefused", "PeerArrived", "PeerDeparted", "EpochSeen",
+    "LinkEvent", "LinkUp", "LinkDown", "LinkRefused", "PeerArrived", "PeerDeparted",
+    "PeerEnteredEpoch", "EpochSeen",
     # faults
     "LinkFault", "NO_FAULT",
     # snapshots

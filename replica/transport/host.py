@@ -31,6 +31,8 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     starts: tuple[Start, ...] = ()
     """The starts recorded on this disk, the current one last."""
     supported_feature_level: int = BASE_LEVEL
+    protocols: tuple[str, ...] = ()
+    """The names of the installed consensus protocols."""
 
 
 class RefusalCode(IntEnum):
@@ -64,6 +66,8 @@ class PeerHandshake(msgspec.Struct, frozen=True, kw_only=True):
     supported_feature_level: int = BASE_LEVEL
     feature_level: int = BASE_LEVEL
     """The cluster's, as far as the peer knows."""
+    protocols: tuple[str, ...] = ()
+    """The peer's installed protocols; empty from releases that cannot switch."""
 
     @property
     def start(self) -> bytes:
@@ -157,7 +161,13 @@ class EpochSeen(msgspec.Struct, frozen=True):
     epoch: int
 
 
-LinkEvent: TypeAlias = LinkUp | LinkDown | LinkRefused | PeerArrived | PeerDeparted | EpochSeen
+class PeerEnteredEpoch(msgspec.Struct, frozen=True):
+    """``peer`` has sent its first frame of this replica's epoch. It has dropped the messages that came too early."""
+
+    peer: ReplicaId
+
+
+LinkEvent: TypeAlias = LinkUp | LinkDown | LinkRefused | PeerArrived | PeerDeparted | EpochSeen | PeerEnteredEpoch
 
 
 # -------------------------------------------------------------------------------------------------------- snapshots
@@ -173,6 +183,7 @@ class SnapshotQuery(msgspec.Struct, frozen=True, kw_only=True):
     layers: str = ""
     """The format of state layer files that the peer can install unconverted; empty for none."""
     supported_feature_level: int = BASE_LEVEL
+    protocols: tuple[str, ...] = ()
 
 
 class SnapshotSource(Protocol):
@@ -300,7 +311,7 @@ class TransportHost(Protocol):
         """Start the catch-up of a learner that is to become a member, or raise `SnapshotUnserved`."""
 
     async def asked(self, peer: ReplicaId, disk: str, question: bytes, /) -> bytes:
-        """Authorize and answer a peer's state-comparison request, or raise `Unanswered`."""
+        """Authorize and answer a peer's request outside the protocol, or raise `Unanswered`."""
 
 
 CONNECTION_FIRST: Final = 1

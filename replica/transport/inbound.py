@@ -45,6 +45,7 @@ from .host import (
     LogPositions,
     PeerArrived,
     PeerDeparted,
+    PeerEnteredEpoch,
     PeerHandshake,
     RefusalCode,
     Refuse,
@@ -76,13 +77,15 @@ class InboundCounters(msgspec.Struct):
 class _Stream:
     """One incoming stream of a peer."""
 
-    __slots__ = ("_inbound", "_task", "_timer", "call", "handshake", "noticed_at")
+    __slots__ = ("_inbound", "_task", "_timer", "call", "epoch", "handshake", "noticed_at")
 
     def __init__(self, inbound: Inbound, call: Call) -> None:
         self._inbound = inbound
         self.call = call
         self.handshake: PeerHandshake | None = None
         """None until it was accepted."""
+        self.epoch = 0
+        """The epoch of the handshake, or of the last frame that was delivered."""
         self.noticed_at = float("-inf")
         self._task: asyncio.Task[None] | None = None
         """Pending work for this stream; reading is paused until it completes."""
@@ -246,6 +249,7 @@ class Inbound:
             past=_past(frame.greeting),
             supported_feature_level=frame.greeting.supported_feature_level or BASE_LEVEL,
             feature_level=frame.greeting.feature_level or BASE_LEVEL,
+            protocols=tuple(frame.greeting.protocols),
         )
         refusal = (
             validate_handshake(frame.greeting, self._identity)
@@ -269,7 +273,7 @@ class Inbound:
         return refusal
 
     def _register(self, stream: _Stream, handshake: PeerHandshake, *, admitted: bool) -> None:
-        stream.handshake = handshake
+        stream.handshake, stream.epoch = handshake, handshake.epoch
         before = self._newest.get(handshake.replica)
         self._newest[handshake.replica] = (handshake.incarnation, handshake.connection)
         self._disks[handshake.replica] = handshake.disk
@@ -347,6 +351,9 @@ class Inbound:
             counters.dropped_epoch += 1
             self._other_epoch(stream, sender, batch.epoch, epoch)
             return None
+        if stream.epoch != epoch:
+            stream.epoch = epoch
+            self._host.notified(PeerEnteredEpoch(sender))
         try:
             messages = list(map(self._host.decode, batch.messages))
         except ValueError:

@@ -416,6 +416,7 @@ class PeerLink:
             commits=self._positions.log.last_promise,
             supported_feature_level=identity.supported_feature_level,
             feature_level=self._feature_level(),
+            protocols=identity.protocols,
         )
 
     def answered(self, stream: _Stream, data: bytes) -> bool:

@@ -193,6 +193,7 @@ class SnapshotServer:
             epoch=request.epoch,
             layers=request.layers,
             supported_feature_level=request.supported_feature_level or BASE_LEVEL,
+            protocols=tuple(request.protocols),
         )
 
     async def _send(
@@ -313,6 +314,7 @@ def _request(identity: Identity, frontier: Frontier, epoch: int) -> SnapshotRequ
         epoch=epoch,
         layers=identity.layers,
         supported_feature_level=identity.supported_feature_level,
+        protocols=identity.protocols,
     )
 
 

@@ -203,6 +203,12 @@ class Transport:
         """Make these peers reconnect, because their handshake data may be stale."""
         self._inbound.retain(frozenset(self._links) - peers, "a new handshake is needed")
 
+    def announce_epoch(self) -> None:
+        """Send every peer a frame of the current epoch, so that it repeats what it sent too early."""
+        self.push()  # a probe would otherwise join the previous epoch's messages
+        for link in self._links.values():
+            link.probe()
+
     async def asked(self, timeout_s: float) -> None:
         """Wait until every peer has answered a handshake or proved unreachable, for at most ``timeout_s``."""
         with contextlib.suppress(TimeoutError):
@@ -367,7 +373,7 @@ class Transport:
         )
 
     async def ask(self, peer: ReplicaId, question: bytes, *, timeout_s: float) -> bytes:
-        """Send a state-comparison request to a peer. Raises `Unanswered`."""
+        """Send a peer a request outside the protocol. Raises `Unanswered`."""
         try:
             address = self._address_for_snapshots(peer)
         except SnapshotInterrupted as error:

@@ -31,6 +31,8 @@ from .v1.admin_pb2 import (
     ReplaceMemberRequest,
     StatusReply,
     StatusRequest,
+    SwitchProtocolReply,
+    SwitchProtocolRequest,
     TakeSnapshotReply,
     TakeSnapshotRequest,
     VerifiedReplica,
@@ -161,8 +163,8 @@ __all__ = [
     "InjectFaultsRequest", "LinkFault",
     "LinkMeasurement", "MeasureLinksReply", "MeasureLinksRequest", "MemberStatus", "MetricsReply", "MetricsRequest",
     "ReplaceMemberReply", "ReplaceMemberRequest", "StatusReply", "StatusRequest", "TakeSnapshotReply",
-    "TakeSnapshotRequest", "VerifiedReplica", "VerifyReply", "VerifyRequest",
-    "YieldReply", "YieldRequest", "add_admin_servicer", "admin_stub",
+    "SwitchProtocolReply", "SwitchProtocolRequest", "TakeSnapshotRequest", "VerifiedReplica", "VerifyReply",
+    "VerifyRequest", "YieldReply", "YieldRequest", "add_admin_servicer", "admin_stub",
     # names
     "ADMIN", "PEER", "SESSION", "WIRE_VERSION", "method_path",
 ]  # fmt: skip

@@ -383,6 +383,7 @@ class Connection:
             self._connector.mismatches.clear()
         if frame.endpoints or (welcome and engine.attached):
             self._connector.discovery.learn(engine.endpoints)
+            self._view.read_modes = tuple(frame.read_modes or frame.welcome.read_modes) or self._view.read_modes
         if welcome and engine.attached:
             self._view.cluster = self._view.cluster or engine.cluster
             self._idle_backoff.reset()

@@ -39,7 +39,7 @@ PER_OPERATION: Final = frozenset({Code.INVALID, Code.TOO_LARGE, Code.UNSUPPORTED
 """Rejections that a single operation of a batch may have caused."""
 
 CLUSTER_WIDE: Final = frozenset({Code.UNSUPPORTED})
-"""Rejections due to the protocol, which a cluster never changes: earlier attempts were rejected too."""
+"""Rejections due to the kind of protocol, which a cluster never changes: earlier attempts were rejected too."""
 
 NOT_RECORDED: Final = frozenset({Failure.CROWDED, Failure.WINDOW})
 """Failures that the session does not record as executed: another attempt may still take effect."""

@@ -227,6 +227,15 @@ class Store:
 
     status = blocking(AsyncStore.status)
 
+    @property
+    def read_modes(self) -> tuple[str, ...]:
+        """See `AsyncStore.read_modes`."""
+
+        async def read(store: AsyncStore) -> tuple[str, ...]:
+            return store.read_modes
+
+        return self.call(read)
+
     def call(self, start: Callable[[AsyncStore], Awaitable[R]]) -> R:
         """Run ``start`` with the underlying `AsyncStore` on the background thread, and return its result.
 

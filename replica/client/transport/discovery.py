@@ -30,6 +30,8 @@ class ClusterView:
     def __init__(self) -> None:
         self.endpoints: tuple[str, ...] = ()
         """The members that the cluster last announced."""
+        self.read_modes: tuple[str, ...] = ()
+        """The methods for linearizable reads that the cluster last announced."""
         self.cluster = ""
         """Id of the first cluster found, to which the client stays bound: a later cluster at the same addresses may
         have been restored from a backup that lacks the client's writes.

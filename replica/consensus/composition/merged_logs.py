@@ -173,7 +173,13 @@ class MergedLogs(api.Protocol):
                 log,
                 lambda own: MultiPaxos(own, self._options, bugs=self._bugs),
                 replace(
-                    self._context, applied=slot, snapshot=slot, base=0, snapshot_mark=b"", voting=self._state.voting
+                    self._context,
+                    configuration=self._configuration_of(log),
+                    applied=slot,
+                    snapshot=slot,
+                    base=0,
+                    snapshot_mark=b"",
+                    voting=self._state.voting,
                 ),
                 LogMessage,
             )
@@ -182,6 +188,13 @@ class MergedLogs(api.Protocol):
         for part in self._parts:
             self._on_rejected(part)
             self._handle_effects(part, part.start())
+
+    def _configuration_of(self, log: int) -> api.Configuration:
+        """Return the configuration for one log. Its first leader is its home, if that was up at the switch."""
+        configuration = self._context.configuration
+        home = configuration.replicas[log : log + 1]
+        is_up = home and home[0] in configuration.first_leaders
+        return replace(configuration, first_leaders=home) if is_up else configuration
 
     def start(self, now: float) -> Effects:
         state, context = self._state, self._context
@@ -342,6 +355,7 @@ class MergedLogs(api.Protocol):
             queued=own.queued,
             in_flight=own.in_flight,
             counters=dict(self._counters),
+            sealing=self._sealer.sealed is not None,
         )
 
     def check(self) -> None:

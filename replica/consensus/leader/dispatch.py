@@ -213,4 +213,5 @@ class LeaderBasedProtocol(api.Protocol):
             log_first=log.floor + 1,
             queued=pipeline.queue.operations,
             in_flight=len(pipeline.in_flight),
+            sealing=self.accepting and self._replication.sealing,
         )

@@ -59,12 +59,13 @@ class Election:
         return self._transfer if self._transfer and self._leader_ballot == self._state.ballot else None
 
     def start(self) -> None:
-        """Start the election timer, on start-up or admission. A sole member campaigns at once."""
+        """Start the election timer, on start-up or admission. A sole member or first leader campaigns at once."""
         state = self._state
         if not state.voting:
             return
         self._timer.reset()
-        if state.quorums.phase1({state.replica}) and state.quorums.phase2({state.replica}) and not state.others:
+        alone = state.quorums.phase1({state.replica}) and state.quorums.phase2({state.replica}) and not state.others
+        if alone or (state.leads_first and not self._leadership.round_seen):
             self._recovery.campaign()
 
     # ---------------------------------------------------------------------------------------------------------- PreVote

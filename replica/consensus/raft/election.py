@@ -64,12 +64,12 @@ class Election:
         return self._transfer if self._transfer and self._state.leads else None
 
     def start(self) -> None:
-        """Start the election timer, on start-up or admission. A sole member campaigns at once."""
+        """Start the election timer, on start-up or admission. A sole member or first leader campaigns at once."""
         state = self._state
         if not state.voting:
             return
         self._timer.reset()
-        if not state.others:
+        if not state.others or (state.leads_first and not state.term):
             self._campaign(released=0)
 
     # ---------------------------------------------------------------------------------------------------------- PreVote

@@ -25,11 +25,11 @@ CATCH_UP_TIMEOUT_S: Final = 300.0
 
 CATCH_UP_MAX_S: Final = 86_400.0
 
-_SUPERSEDED: Final = "another membership change was decided first; this one was not made"
+_SUPERSEDED: Final = "another reconfiguration was decided first; this one was not made"
 
 
 class Reconfigurer:
-    """Handles `Admin.ReplaceMember`."""
+    """Handles `Admin.ReplaceMember`, and proposes reconfigurations."""
 
     def __init__(self, engine: Engine, disk: ReplicaStorage, links: PeerLinks) -> None:
         self._engine = engine
@@ -53,14 +53,12 @@ class Reconfigurer:
             return wire.ReplaceMemberReply(epoch=configuration.epoch)
         following = plan[0]
         if request.add not in set(following.replicas) - set(configuration.replicas):
-            return await self._change(following)
+            return wire.ReplaceMemberReply(epoch=await self.propose(following))
         with engine.learners.expecting(request.add):
             await self._catch_up(request, configuration)
             if problem := self._planner.check_quorum(following):
                 raise _not_changed(problem)
-            reply = await self._change(following)
-            reply.unfinished = len(plan) > 1
-            return reply
+            return wire.ReplaceMemberReply(epoch=await self.propose(following), unfinished=len(plan) > 1)
 
     async def _catch_up(self, request: wire.ReplaceMemberRequest, configuration: Configuration) -> None:
         """Wait until the learner has nearly caught up. A failure here has changed nothing."""
@@ -104,8 +102,11 @@ class Reconfigurer:
         """Return True if the epoch of ``configuration`` is sealed or over."""
         return self._durable_configuration().epoch != configuration.epoch or self._engine.loop.sealed
 
-    async def _change(self, following: Configuration) -> wire.ReplaceMemberReply:
-        """Propose ``following``, and wait until it is durable here."""
+    async def propose(self, following: Configuration, *, rejected: Status = Status.FAILED_PRECONDITION) -> int:
+        """Propose ``following``, wait until it is durable here, and return the epoch.
+
+        Raises `RpcError`, with the status ``rejected`` if the protocol definitely rejects the proposal.
+        """
         engine = self._engine
         refusals: list[RejectRead] = []
 
@@ -125,13 +126,14 @@ class Reconfigurer:
             message = f"epoch {following.epoch} has not begun here within {RECONFIGURE_TIMEOUT_S} s"
             raise RpcError(Status.DEADLINE_EXCEEDED, f"{message}; it still may: check the status before retrying")
         if refusals:
-            raise _rejection_error(engine, refusals[0])
+            raise _rejection_error(engine, refusals[0], rejected)
         current = self._durable_configuration()
         if current.epoch < following.epoch:
             raise RpcError(Status.UNAVAILABLE, f"{engine.availability.reason}; the change may still take effect")
-        if current.members != following.members:
+        wanted = (following.members, following.protocol, following.options)
+        if (current.members, current.protocol, current.options) != wanted:
             raise RpcError(Status.ABORTED, _SUPERSEDED)
-        return wire.ReplaceMemberReply(epoch=current.epoch)
+        return current.epoch
 
     def _durable_configuration(self) -> Configuration:
         """Return the stored configuration. Unlike the driver's, it also advances on a removed replica."""
@@ -146,7 +148,7 @@ def leader_hint(engine: Engine, replica: int | None = None) -> str:
     return f"; ask the leader, replica {leader} at {address}" if leader else ""
 
 
-def _rejection_error(engine: Engine, refused: RejectRead) -> RpcError:
+def _rejection_error(engine: Engine, refused: RejectRead, status: Status = Status.FAILED_PRECONDITION) -> RpcError:
     hint = leader_hint(engine, refused.hint)
     if not refused.definite:
         return RpcError(
@@ -154,7 +156,7 @@ def _rejection_error(engine: Engine, refused: RejectRead) -> RpcError:
             f"this replica lost its leadership while the change was being decided; it may still take effect: check the "
             f"status before retrying{hint}",
         )
-    return RpcError(Status.FAILED_PRECONDITION, f"the members were not changed: {refused.reason}{hint}")
+    return RpcError(status, f"the configuration was not changed: {refused.reason}{hint}")
 
 
 def _not_changed(problem: str) -> RpcError:

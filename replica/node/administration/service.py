@@ -36,7 +36,9 @@ from replica.transport import LinkFault
 from replica.wire import typed as wire
 
 from .draining import drain
+from .protocol_switch import ProtocolSwitcher
 from .reconfiguration import Reconfigurer, leader_hint
+from .switch_preparation import SwitchParticipant
 
 __all__ = ["AdminService"]
 
@@ -86,6 +88,7 @@ class AdminService(wire.AdminServicer):
         checker: ConsistencyChecker,
         housekeeper: Housekeeper,
         callers: Callers,
+        participant: SwitchParticipant,
     ) -> None:
         self._engine = engine
         self._disk = disk
@@ -94,6 +97,7 @@ class AdminService(wire.AdminServicer):
         self._checker = checker
         self._housekeeper = housekeeper
         self._reconfigurer = Reconfigurer(engine, disk, links)
+        self._switcher = ProtocolSwitcher(engine, links, participant, self._reconfigurer)
         self._callers = callers
 
     def _require_member(self) -> None:
@@ -126,6 +130,8 @@ class AdminService(wire.AdminServicer):
         reply.epoch = engine.driver.epoch
         reply.protocol = manifest.configuration.protocol
         reply.options.update({name: spell(value) for name, value in manifest.configuration.options.items()})
+        reply.read_modes.extend(engine.read_modes)
+        reply.switched = bool(manifest.configuration.first_leaders)
         reply.role = status.role
         reply.leader = leader
         reply.leader_address = leader_address
@@ -155,6 +161,7 @@ class AdminService(wire.AdminServicer):
                 round_trip_ms=1000 * (peer.round_trip_s or 0.0) if peer is not None else 0.0,
                 alarm=self._links.disks.alarm(member.replica) or self._checker.alarm(member.replica),
                 supported_feature_level=engine.features.supported_by(member.replica),
+                protocols=engine.protocols.of(member.replica),
             )
         return reply
 
@@ -245,6 +252,17 @@ class AdminService(wire.AdminServicer):
         """
         self._require_member()
         return await self._reconfigurer.replace(request)
+
+    @_audited
+    async def SwitchProtocol(  # noqa: N802
+        self, request: wire.SwitchProtocolRequest, context: Any
+    ) -> wire.SwitchProtocolReply:
+        """Switch to another protocol or other options. Call it on the leader or, without one, on any member.
+
+        The call is idempotent, and returns once this replica accepts commands under the new protocol.
+        """
+        self._require_member()
+        return await self._switcher.switch(request)
 
     @_audited
     async def Yield(self, request: wire.YieldRequest, context: Any) -> wire.YieldReply:  # noqa: N802

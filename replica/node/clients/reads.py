@@ -85,12 +85,15 @@ class Reads:
                 self._read_now(stream, read.id, read.operations, read.count)
                 stream.wake()
                 continue
+            offered = self._backend.driver.capabilities.reads
             if consistency == wire.Consistency.LINEARIZABLE:
-                mode = self._preferred_mode() if self._default_mode == "auto" else self._default_mode
+                # After a protocol switch, the configured mode may not be offered.
+                mode = self._default_mode if self._default_mode in offered else self._preferred_mode()
             else:
                 mode = _MODES.get(consistency, f"consistency {consistency}")
-                if mode not in self._backend.driver.capabilities.reads:
-                    self.refuse(stream, read.id, wire.Code.UNSUPPORTED, f"the protocol has no reads by {mode}")
+                if mode not in offered:
+                    message = f"the protocol has no reads by {mode} (it has: {', '.join(sorted(offered)) or 'none'})"
+                    self.refuse(stream, read.id, wire.Code.UNSUPPORTED, message)
                     continue
             pending = PendingRead(stream, read, by_lease=mode == "lease")
             stream.reads += 1

@@ -23,7 +23,7 @@ CODES: Final = {
 MESSAGES: Final = {
     Reason.NOT_LEADER: "this replica is not the leader",
     Reason.OVERLOADED: "the protocol's queue is full",
-    Reason.SEALED: "the membership is being changed",
+    Reason.SEALED: "the membership or the protocol is being changed",
     Reason.UNSUPPORTED: "the protocol does not support this",
     Reason.LOST: "leadership was lost while the command was in flight",
 }

@@ -31,6 +31,7 @@ a client is sent in one frame.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from replica.kv import batches
@@ -43,6 +44,7 @@ from replica.wire import typed as wire
 from .access import AccessDenied, Role
 from .backend import Backend
 from .callers import Callers
+from .epoch_pause import EpochPause
 from .reads import Reads
 from .session_opener import SessionOpener
 from .stream import ClientStream
@@ -74,8 +76,10 @@ class Sessions:
         watches: Watches,
         read_mode: str = "auto",
         callers: Callers | None = None,
+        pause: EpochPause | None = None,
     ) -> None:
-        """Without ``callers``, all clients have full access and no rate limit."""
+        """Without ``callers``, all clients have full access and no rate limit. ``pause`` holds handshakes."""
+        self._pause = pause
         self._backend = backend
         self._watches = watches
         self.callers = callers
@@ -149,11 +153,12 @@ class Sessions:
                 stream.put_progress()
                 stream.wake()
 
-    def send_endpoints(self, endpoints: Sequence[wire.Endpoint]) -> None:
-        """Send the current members to all clients, which need them to fail over."""
+    def send_endpoints(self, endpoints: Sequence[wire.Endpoint], read_modes: Sequence[str] = ()) -> None:
+        """Send the current members to all clients, which need them to fail over, and the protocol's read modes."""
+        held = () if self._pause is None else self._pause.held  # their welcome will have both
         for stream in list(self._streams):  # sending may end a stream
-            if stream.handshake_done and not stream.ended:
-                stream.put_endpoints(endpoints)
+            if stream.handshake_done and not stream.ended and stream not in held:
+                stream.put_endpoints(endpoints, read_modes)
                 stream.wake()
 
     def close_all(self, code: wire.Code, message: str) -> None:
@@ -174,6 +179,8 @@ class Sessions:
 
     def receive(self, stream: ClientStream, frame: wire.ClientFrame) -> None:
         """Handle a frame from a client."""
+        if self._pause is not None and self._pause.held:
+            self._pause.release(stream)  # this client does not wait for the welcome
         if stream.ended:
             return
         if not stream.handshake_done:
@@ -235,16 +242,22 @@ class Sessions:
             return False
         stream.handshake_done = True
         stream.long_keys = hello.long_keys
+        if hello.session and (problem := self._check_session_id(hello.session)):
+            stream.close(wire.Code.SESSION_UNKNOWN, problem)
+            return False
+        if self._pause is not None and self._pause.active and not (frame.runs or frame.reads or frame.watches):
+            self._pause.hold(stream, partial(self._complete_handshake, stream, hello))
+        else:
+            self._complete_handshake(stream, hello)
+        return True
+
+    def _complete_handshake(self, stream: ClientStream, hello: wire.Hello) -> None:
         if hello.session:
-            if problem := self._check_session_id(hello.session):
-                stream.close(wire.Code.SESSION_UNKNOWN, problem)
-                return False
             self._bind(stream, hello.session)
         elif hello.nonce:
             self._open(stream, hello.nonce)
         else:
             self._welcome(stream)
-        return True
 
     def _recheck_token(self, stream: ClientStream) -> AccessDenied | None:
         """Return the error if the client's token is not, or no longer, valid."""

@@ -82,6 +82,7 @@ class ClientStream:
         "_frame_bytes_max",
         "_watch_updates",
         "_progress",
+        "_read_modes",
         "_read_results",
         "_rejections",
         "_reservations",
@@ -145,6 +146,7 @@ class ClientStream:
         self._rejections: list[wire.Rejection] = []
         self._welcome: wire.ServerFrame.Welcome | None = None
         self._endpoints: Sequence[wire.Endpoint] = ()
+        self._read_modes: Sequence[str] = ()
         self._closing: wire.Closing | None = None
         self._waiter: asyncio.Future[None] | None = None
         self._watch_updates: deque[WatchUpdate] = deque()
@@ -156,8 +158,8 @@ class ClientStream:
     def put_welcome(self, welcome: wire.ServerFrame.Welcome) -> None:
         self._welcome = welcome
 
-    def put_endpoints(self, endpoints: Sequence[wire.Endpoint]) -> None:
-        self._endpoints = endpoints
+    def put_endpoints(self, endpoints: Sequence[wire.Endpoint], read_modes: Sequence[str] = ()) -> None:
+        self._endpoints, self._read_modes = endpoints, read_modes
 
     def put_outcome(self, outcome: Outcome) -> None:
         results = outcome.encoded()
@@ -265,7 +267,7 @@ class ClientStream:
             return self._take()
         if self._endpoints:
             endpoints, self._endpoints = self._endpoints, ()
-            return wire.ServerFrame(endpoints=endpoints)
+            return wire.ServerFrame(endpoints=endpoints, read_modes=self._read_modes)
         if self._closing is not None:
             frame = wire.ServerFrame(closing=self._closing)
             self._closing = None

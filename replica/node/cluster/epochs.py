@@ -8,6 +8,7 @@ would never see the seal again. `ReplicatedState.skip_seal` advances over it onc
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 import msgspec
 
@@ -22,6 +23,9 @@ from replica.node.persistence.snapshots import Snapshotter
 from replica.storage.quorum_loss import cancel_reconfiguration, readmits_retired
 
 __all__ = ["EpochSwitcher"]
+
+SEAL_MERGE_BYTES_MAX: Final = 1 << 20
+"""Clients wait for the snapshot at a seal, so it leaves larger merges of layers to the next snapshot."""
 
 
 class EpochSwitcher:
@@ -77,6 +81,7 @@ class EpochSwitcher:
             engine.log.info("epoch sealed", epoch=engine.driver.epoch, frontier=sealed.frontier)
             await snapshots.checkpointer.checkpoint()
             task = snapshots.begin(self._manifest_after_seal())
+            task.merged_bytes_max = SEAL_MERGE_BYTES_MAX
             await snapshots.write(task)
             async with engine.loop.quiesced():
                 await snapshots.commit(task.manifest)
@@ -88,7 +93,7 @@ class EpochSwitcher:
         manifest, current = driver.manifest_after_seal(""), driver.configuration
         if self._disk.pending_recovery() is None and not readmits_retired(current, manifest.configuration):
             return manifest
-        self._engine.log.warning("cancelled a membership change from before the recovery")
+        self._engine.log.warning("cancelled a reconfiguration from before the recovery")
         return msgspec.structs.replace(manifest, configuration=cancel_reconfiguration(current, manifest.configuration))
 
     def enter(self, manifest: SnapshotManifest, *, installed: bool) -> None:
@@ -96,8 +101,10 @@ class EpochSwitcher:
         if self._stop_if_removed(manifest.configuration):
             return
         engine = self._engine
-        later = manifest.configuration.epoch != engine.driver.epoch
+        before = engine.driver.configuration
+        later = manifest.configuration.epoch != before.epoch
         if later:
+            engine.pause.epoch_entered()
             engine.loop.inbox.drop_received()
         if later or installed:
             engine.sessions.writes.fail_in_flight("the replica installed a snapshot, or a new epoch began")
@@ -109,6 +116,18 @@ class EpochSwitcher:
         engine.loop.switch(manifest, installed=installed)
         if later:
             self._links.enter_epoch()
+            self._report_switch(before, manifest.configuration)
+
+    def _report_switch(self, before: Configuration, after: Configuration) -> None:
+        if after.first_leaders or after.protocol != before.protocol:
+            self._engine.metrics.protocol_switches += 1
+            self._engine.log.info(
+                "protocol switched",
+                epoch=after.epoch,
+                protocol=after.protocol,
+                options=after.options,
+                previous=before.protocol,
+            )
 
     def _stop_if_removed(self, configuration: Configuration) -> bool:
         engine = self._engine

@@ -22,6 +22,7 @@ from replica.transport import (
     LinkRefused,
     LinkUp,
     PeerArrived,
+    PeerEnteredEpoch,
     PeerHandshake,
     RefusalCode,
     Refuse,
@@ -101,7 +102,7 @@ class PeerHost:
                 if engine.started:
                     engine.loop.post(PeerReset(peer))
                     self._links.check_admission()
-            case PeerArrived(peer=peer) if engine.started:
+            case PeerArrived(peer=peer) | PeerEnteredEpoch(peer=peer) if engine.started:
                 engine.loop.post(PeerReset(peer))
             case EpochSeen(peer=peer, epoch=epoch) if engine.started:
                 self._fetcher.later_epoch_seen(peer, epoch)
@@ -170,6 +171,7 @@ class PeerHost:
         verdict = await self._links.disks.verify(handshake)
         if isinstance(verdict, Accept):
             self._links.handshakes[peer] = handshake
+            self._engine.protocols.observe(peer, handshake.protocols)
             self._observe_levels(peer, handshake)
         return verdict
 

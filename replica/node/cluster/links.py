@@ -84,6 +84,7 @@ class PeerLinks:
                 layers=LAYOUT,
                 starts=storage.log.starts,
                 supported_feature_level=SUPPORTED_LEVEL,
+                protocols=engine.protocols.own,
             ),
             host,
             listen=engine.config.listen.peer,
@@ -116,8 +117,10 @@ class PeerLinks:
         engine = self._engine
         configuration = engine.driver.configuration
         engine.features.enter_epoch(configuration.epoch, configuration.replicas)
+        engine.protocols.retain(configuration.replicas)
         self.connect()
-        engine.sessions.send_endpoints(engine.endpoints_of(configuration))
+        self.transport.announce_epoch()
+        engine.sessions.send_endpoints(engine.endpoints_of(configuration), engine.read_modes)
         engine.log.info(
             "epoch entered",
             epoch=configuration.epoch,
@@ -158,7 +161,7 @@ class PeerLinks:
     def _store_feature_levels(self) -> None:
         """Write changed levels to the log, without waiting: they can be learned again."""
         features = self._engine.features
-        record = FeatureLevels(features.level, dict(features.advertised))
+        record = FeatureLevels(features.level, dict(features.advertised), dict(self._engine.protocols.advertised))
         if record != self._stored_levels and self._may_write:
             self._stored_levels = record
             self._commit([Put(META_TABLE, FEATURES_KEY, record)])

@@ -69,6 +69,7 @@ class SnapshotFetcher:
         engine = self._engine
         try:
             await asyncio.sleep(CATCH_UP_PAUSE_S)
+            await engine.loop.until(lambda: not engine.loop.sealed)
             async with self._snapshots.lock:
                 pass  # wait for a running transition, which may be to that epoch
             if engine.driver.epoch < epoch:

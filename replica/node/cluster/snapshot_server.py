@@ -82,7 +82,11 @@ class SnapshotServer:
         if not engine.started or not learners.expects(query.replica):
             raise SnapshotUnserved(f"this replica was not asked to make replica {query.replica} a member", busy=True)
         # This release's level, not the cluster's, which may rise while the newcomer is being added.
-        if problem := outdated_reason(query.replica, query.supported_feature_level, SUPPORTED_LEVEL):
+        problem = outdated_reason(query.replica, query.supported_feature_level, SUPPORTED_LEVEL)
+        protocol = engine.driver.configuration.protocol
+        if query.protocols and protocol not in query.protocols:
+            problem = f"replica {query.replica} lacks the cluster's protocol, {protocol!r}: install it there"
+        if problem:
             learners.reject(query.replica, problem)
             raise SnapshotUnserved(problem)
         if engine.state.ordered is None:

@@ -12,6 +12,7 @@ import msgspec
 
 from replica.consensus.interface import ConfigurationError, parse_options, validate_configuration
 from replica.consensus.registry import find_protocol
+from replica.consensus.switching import why_not_switchable
 from replica.kv.operations import BATCH_OPERATIONS_MAX, OPERATION_BYTES_MAX, SESSION_WINDOW
 from replica.storage.data_directory import is_formatted
 
@@ -84,9 +85,12 @@ def validate(config: NodeConfig) -> None:
         )
     options = parse_options(spec, config.protocol.options)
     # A replica that is not bootstrapping gets members and quorums from the cluster; the file only lists contacts.
-    if not config.join and not is_formatted(Path(config.data)):
+    formatted = is_formatted(Path(config.data))
+    if not config.join and not formatted:
         options = validate_configuration(spec, config.initial_configuration())
     offered = spec.offers(options).reads
+    if (formatted or config.join) and not why_not_switchable(spec):
+        offered |= {"log", "read-index", "lease", "quorum"}  # the cluster may run another protocol by now
     if config.reads not in {"auto", *offered}:
         raise ConfigurationError(
             f"reads: protocol {spec.name!r} has no reads by {config.reads!r} "

@@ -105,3 +105,6 @@ class ReadGrants:
         self.granted = []
         for token in [*self.by_token, *self.callbacks]:
             self.refuse(RejectRead(token, reason))
+        incoming, self.incoming = self.incoming, []
+        for read in incoming:  # its mode was chosen for this protocol, and the next one may lack it
+            self.reads.reject(read, RejectRead(0, reason))

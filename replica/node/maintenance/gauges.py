@@ -30,6 +30,7 @@ def sample_gauges(
     written, log = disk.writer.statistics, disk.storage.log
     metrics.round_trips = {peer: state.round_trip_s for peer, state in peers.items() if state.round_trip_s is not None}
     metrics.counted = dict(status.counters)
+    metrics.protocol = manifest.configuration.protocol
     metrics.gauges = {
         "ready": ready,
         "leading": status.leader == engine.config.replica,

@@ -54,6 +54,7 @@ class ReplicaStorage:
         engine.availability.space = storage.space
         if (stored := storage.log.feature_levels) is not None:
             engine.features.load(stored.level, stored.advertised)
+            engine.protocols.advertised = dict(stored.protocols)
         if storage.state_damage:
             engine.log.warning("rebuilding the state from snapshot and log", problem=storage.state_damage)
         manifest = storage.manifest

@@ -110,6 +110,9 @@ class NodeMetrics(Collector):
         self.checkpoints = 0
         self.snapshots_taken = 0
         self.snapshots_installed = 0
+        self.protocol_switches = 0
+        self.protocol = ""
+        """The name of the current protocol; empty while the replica waits to join."""
         self.scrubs = 0
         self.leader_changes = 0
         self.leaders_seen = 0
@@ -166,6 +169,7 @@ class NodeMetrics(Collector):
             ("state_commits", "Checkpoints of the state.", self.checkpoints),
             ("snapshots_taken", "Snapshots taken of the local state.", self.snapshots_taken),
             ("snapshots_installed", "Snapshots fetched from a peer and installed.", self.snapshots_installed),
+            ("protocol_switches", "Protocol switches that this replica has followed.", self.protocol_switches),
             ("scrubs", "Completed checksum verifications of the whole state.", self.scrubs),
             ("leader_changes", "Leader changes observed, including to no leader.", self.leader_changes),
             ("sessions_attached_ever", "Client streams that completed the handshake.", self.sessions_opened),
@@ -191,6 +195,10 @@ class NodeMetrics(Collector):
         for peer, seconds in sorted(self.round_trips.items()):
             links.add_metric([str(peer)], seconds)
         yield links
+        info = GaugeMetricFamily("synod_protocol_info", "1 for the current consensus protocol.", labels=["protocol"])
+        if self.protocol:
+            info.add_metric([self.protocol], 1.0)
+        yield info
         counters = sorted(self.counted.items())
         counted = CounterMetricFamily("synod_protocol_counted", "Protocol-specific counters.", labels=["what"])
         for what, number in counters:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
+import msgspec
+
 from replica.consensus.interface import Record, ReplicaId
 from replica.driver.manifest import SnapshotManifest
 from replica.storage.rollback import DiskHistory, Start
@@ -83,6 +85,8 @@ class FeatureLevels(Record, frozen=True, tag=8):
 
     level: int
     advertised: dict[ReplicaId, int]
+    protocols: dict[ReplicaId, tuple[str, ...]] = msgspec.field(default_factory=dict)
+    """The installed protocols that each peer advertised last."""
 
 
 StorageRecord: TypeAlias = (

@@ -81,6 +81,8 @@ class SnapshotTask:
         """The manifest to commit once the snapshot is written."""
         self.full_compaction = False
         """Set to merge all layers and drop all obsolete records, whatever the cost."""
+        self.merged_bytes_max = inf
+        """Set to postpone larger merges to the next snapshot."""
         self.space_limited = False
         """Whether free space limited the merge, so that another snapshot may free more."""
 
@@ -158,6 +160,7 @@ class LayeredTask(SnapshotTask):
                 wanted = len(below)
             status = os.statvfs(self._snapshots.staging)
             bytes_max = min(status.f_bavail * status.f_frsize, STATE_MAP_BYTES) * MERGED_SHARE_MAX
+            bytes_max = min(bytes_max, self.merged_bytes_max)
             for merged_count in range(wanted, 0, -1):
                 # Deleted records are not rewritten. This is an estimate; `limit_size` enforces the limit.
                 merged_tombstones = sum(layer_tombstones[:merged_count])

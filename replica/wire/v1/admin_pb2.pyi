@@ -10,7 +10,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("cluster", "replica", "epoch", "protocol", "role", "leader", "leader_address", "ballot", "ready", "accepting", "decided", "applied", "revision", "compacted", "durability", "sync_mode", "incarnation", "version", "members", "log_first", "log_bytes", "state_bytes", "snapshot_frontier", "sessions", "disk", "uptime_s", "problem", "options", "drained", "feature_level", "supported_feature_level")
+    __slots__ = ("cluster", "replica", "epoch", "protocol", "role", "leader", "leader_address", "ballot", "ready", "accepting", "decided", "applied", "revision", "compacted", "durability", "sync_mode", "incarnation", "version", "members", "log_first", "log_bytes", "state_bytes", "snapshot_frontier", "sessions", "disk", "uptime_s", "problem", "options", "drained", "feature_level", "supported_feature_level", "read_modes", "switched")
     class OptionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -49,6 +49,8 @@ class StatusReply(_message.Message):
     DRAINED_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    READ_MODES_FIELD_NUMBER: _ClassVar[int]
+    SWITCHED_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     replica: int
     epoch: int
@@ -80,10 +82,12 @@ class StatusReply(_message.Message):
     drained: bool
     feature_level: int
     supported_feature_level: int
-    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., ballot: _Optional[str] = ..., ready: bool = ..., accepting: bool = ..., decided: _Optional[int] = ..., applied: _Optional[int] = ..., revision: _Optional[int] = ..., compacted: _Optional[int] = ..., durability: _Optional[str] = ..., sync_mode: _Optional[str] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., log_first: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., snapshot_frontier: _Optional[int] = ..., sessions: _Optional[int] = ..., disk: _Optional[str] = ..., uptime_s: _Optional[float] = ..., problem: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., drained: bool = ..., feature_level: _Optional[int] = ..., supported_feature_level: _Optional[int] = ...) -> None: ...
+    read_modes: _containers.RepeatedScalarFieldContainer[str]
+    switched: bool
+    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., ballot: _Optional[str] = ..., ready: bool = ..., accepting: bool = ..., decided: _Optional[int] = ..., applied: _Optional[int] = ..., revision: _Optional[int] = ..., compacted: _Optional[int] = ..., durability: _Optional[str] = ..., sync_mode: _Optional[str] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., log_first: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., snapshot_frontier: _Optional[int] = ..., sessions: _Optional[int] = ..., disk: _Optional[str] = ..., uptime_s: _Optional[float] = ..., problem: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., drained: bool = ..., feature_level: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., read_modes: _Optional[_Iterable[str]] = ..., switched: bool = ...) -> None: ...
 
 class MemberStatus(_message.Message):
-    __slots__ = ("replica", "peer_address", "client_address", "region", "zone", "connected", "round_trip_ms", "alarm", "supported_feature_level")
+    __slots__ = ("replica", "peer_address", "client_address", "region", "zone", "connected", "round_trip_ms", "alarm", "supported_feature_level", "protocols")
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -93,6 +97,7 @@ class MemberStatus(_message.Message):
     ROUND_TRIP_MS_FIELD_NUMBER: _ClassVar[int]
     ALARM_FIELD_NUMBER: _ClassVar[int]
     SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    PROTOCOLS_FIELD_NUMBER: _ClassVar[int]
     replica: int
     peer_address: str
     client_address: str
@@ -102,7 +107,8 @@ class MemberStatus(_message.Message):
     round_trip_ms: float
     alarm: str
     supported_feature_level: int
-    def __init__(self, replica: _Optional[int] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., connected: bool = ..., round_trip_ms: _Optional[float] = ..., alarm: _Optional[str] = ..., supported_feature_level: _Optional[int] = ...) -> None: ...
+    protocols: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, replica: _Optional[int] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., connected: bool = ..., round_trip_ms: _Optional[float] = ..., alarm: _Optional[str] = ..., supported_feature_level: _Optional[int] = ..., protocols: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DigestRequest(_message.Message):
     __slots__ = ("at_least", "timeout_s")
@@ -214,6 +220,48 @@ class ReplaceMemberReply(_message.Message):
     epoch: int
     unfinished: bool
     def __init__(self, epoch: _Optional[int] = ..., unfinished: bool = ...) -> None: ...
+
+class SwitchProtocolRequest(_message.Message):
+    __slots__ = ("protocol", "options", "reset_options", "dry_run")
+    class OptionsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    PROTOCOL_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    RESET_OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    protocol: str
+    options: _containers.ScalarMap[str, str]
+    reset_options: bool
+    dry_run: bool
+    def __init__(self, protocol: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., reset_options: bool = ..., dry_run: bool = ...) -> None: ...
+
+class SwitchProtocolReply(_message.Message):
+    __slots__ = ("epoch", "protocol", "options", "previous_protocol", "changed", "pause_s")
+    class OptionsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    PROTOCOL_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_PROTOCOL_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_S_FIELD_NUMBER: _ClassVar[int]
+    epoch: int
+    protocol: str
+    options: _containers.ScalarMap[str, str]
+    previous_protocol: str
+    changed: bool
+    pause_s: float
+    def __init__(self, epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., previous_protocol: _Optional[str] = ..., changed: bool = ..., pause_s: _Optional[float] = ...) -> None: ...
 
 class YieldRequest(_message.Message):
     __slots__ = ("successor",)

@@ -39,6 +39,11 @@ class AdminStub(object):
                 request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.ReplaceMemberRequest.SerializeToString,
                 response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.ReplaceMemberReply.FromString,
                 )
+        self.SwitchProtocol = channel.unary_unary(
+                '/synod.v1.Admin/SwitchProtocol',
+                request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SwitchProtocolRequest.SerializeToString,
+                response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.SwitchProtocolReply.FromString,
+                )
         self.Yield = channel.unary_unary(
                 '/synod.v1.Admin/Yield',
                 request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.YieldRequest.SerializeToString,
@@ -98,6 +103,14 @@ class AdminServicer(object):
 
     def ReplaceMember(self, request, context):
         """Add, remove or replace one member. Send it to the leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SwitchProtocol(self, request, context):
+        """Switch the cluster to another consensus protocol, or to other options. Send it to the leader, if there is one.
+        ABORTED means that nothing was changed, and that the request may succeed at the leader or if it is repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -165,6 +178,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ReplaceMember,
                     request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.ReplaceMemberRequest.FromString,
                     response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.ReplaceMemberReply.SerializeToString,
+            ),
+            'SwitchProtocol': grpc.unary_unary_rpc_method_handler(
+                    servicer.SwitchProtocol,
+                    request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.SwitchProtocolRequest.FromString,
+                    response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SwitchProtocolReply.SerializeToString,
             ),
             'Yield': grpc.unary_unary_rpc_method_handler(
                     servicer.Yield,
@@ -283,6 +301,23 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/ReplaceMember',
             replica_dot_wire_dot_v1_dot_admin__pb2.ReplaceMemberRequest.SerializeToString,
             replica_dot_wire_dot_v1_dot_admin__pb2.ReplaceMemberReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SwitchProtocol(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/SwitchProtocol',
+            replica_dot_wire_dot_v1_dot_admin__pb2.SwitchProtocolRequest.SerializeToString,
+            replica_dot_wire_dot_v1_dot_admin__pb2.SwitchProtocolReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

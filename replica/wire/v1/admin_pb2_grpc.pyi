@@ -48,6 +48,14 @@ class AdminStub:
     ]
     """Add, remove or replace one member. Send it to the leader."""
 
+    SwitchProtocol: grpc.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.SwitchProtocolRequest,
+        replica.wire.v1.admin_pb2.SwitchProtocolReply,
+    ]
+    """Switch the cluster to another consensus protocol, or to other options. Send it to the leader, if there is one.
+    ABORTED means that nothing was changed, and that the request may succeed at the leader or if it is repeated.
+    """
+
     Yield: grpc.UnaryUnaryMultiCallable[
         replica.wire.v1.admin_pb2.YieldRequest,
         replica.wire.v1.admin_pb2.YieldReply,
@@ -107,6 +115,14 @@ class AdminAsyncStub:
         replica.wire.v1.admin_pb2.ReplaceMemberReply,
     ]
     """Add, remove or replace one member. Send it to the leader."""
+
+    SwitchProtocol: grpc.aio.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.SwitchProtocolRequest,
+        replica.wire.v1.admin_pb2.SwitchProtocolReply,
+    ]
+    """Switch the cluster to another consensus protocol, or to other options. Send it to the leader, if there is one.
+    ABORTED means that nothing was changed, and that the request may succeed at the leader or if it is repeated.
+    """
 
     Yield: grpc.aio.UnaryUnaryMultiCallable[
         replica.wire.v1.admin_pb2.YieldRequest,
@@ -177,6 +193,16 @@ class AdminServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[replica.wire.v1.admin_pb2.ReplaceMemberReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.ReplaceMemberReply]]:
         """Add, remove or replace one member. Send it to the leader."""
+
+    @abc.abstractmethod
+    def SwitchProtocol(
+        self,
+        request: replica.wire.v1.admin_pb2.SwitchProtocolRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[replica.wire.v1.admin_pb2.SwitchProtocolReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.SwitchProtocolReply]]:
+        """Switch the cluster to another consensus protocol, or to other options. Send it to the leader, if there is one.
+        ABORTED means that nothing was changed, and that the request may succeed at the leader or if it is repeated.
+        """
 
     @abc.abstractmethod
     def Yield(

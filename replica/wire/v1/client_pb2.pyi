@@ -135,9 +135,9 @@ class Read(_message.Message):
     def __init__(self, id: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., count: _Optional[int] = ..., operations: _Optional[bytes] = ...) -> None: ...
 
 class ServerFrame(_message.Message):
-    __slots__ = ("welcome", "results", "read_results", "rejections", "closing", "watch_news", "endpoints")
+    __slots__ = ("welcome", "results", "read_results", "rejections", "closing", "watch_news", "endpoints", "read_modes")
     class Welcome(_message.Message):
-        __slots__ = ("wire_version", "cluster", "replica", "session", "epoch", "protocol", "limits", "exactly_once", "leader", "leader_address", "endpoints", "routing")
+        __slots__ = ("wire_version", "cluster", "replica", "session", "epoch", "protocol", "limits", "exactly_once", "leader", "leader_address", "endpoints", "routing", "read_modes")
         WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
         CLUSTER_FIELD_NUMBER: _ClassVar[int]
         REPLICA_FIELD_NUMBER: _ClassVar[int]
@@ -150,6 +150,7 @@ class ServerFrame(_message.Message):
         LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
         ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
         ROUTING_FIELD_NUMBER: _ClassVar[int]
+        READ_MODES_FIELD_NUMBER: _ClassVar[int]
         wire_version: int
         cluster: str
         replica: int
@@ -162,7 +163,8 @@ class ServerFrame(_message.Message):
         leader_address: str
         endpoints: _containers.RepeatedCompositeFieldContainer[Endpoint]
         routing: str
-        def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., session: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., exactly_once: bool = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., routing: _Optional[str] = ...) -> None: ...
+        read_modes: _containers.RepeatedScalarFieldContainer[str]
+        def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., session: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., exactly_once: bool = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., routing: _Optional[str] = ..., read_modes: _Optional[_Iterable[str]] = ...) -> None: ...
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     READ_RESULTS_FIELD_NUMBER: _ClassVar[int]
@@ -170,6 +172,7 @@ class ServerFrame(_message.Message):
     CLOSING_FIELD_NUMBER: _ClassVar[int]
     WATCH_NEWS_FIELD_NUMBER: _ClassVar[int]
     ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
+    READ_MODES_FIELD_NUMBER: _ClassVar[int]
     welcome: ServerFrame.Welcome
     results: _containers.RepeatedCompositeFieldContainer[RunResult]
     read_results: _containers.RepeatedCompositeFieldContainer[ReadResult]
@@ -177,7 +180,8 @@ class ServerFrame(_message.Message):
     closing: Closing
     watch_news: _containers.RepeatedCompositeFieldContainer[WatchNews]
     endpoints: _containers.RepeatedCompositeFieldContainer[Endpoint]
-    def __init__(self, welcome: _Optional[_Union[ServerFrame.Welcome, _Mapping]] = ..., results: _Optional[_Iterable[_Union[RunResult, _Mapping]]] = ..., read_results: _Optional[_Iterable[_Union[ReadResult, _Mapping]]] = ..., rejections: _Optional[_Iterable[_Union[Rejection, _Mapping]]] = ..., closing: _Optional[_Union[Closing, _Mapping]] = ..., watch_news: _Optional[_Iterable[_Union[WatchNews, _Mapping]]] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ...) -> None: ...
+    read_modes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, welcome: _Optional[_Union[ServerFrame.Welcome, _Mapping]] = ..., results: _Optional[_Iterable[_Union[RunResult, _Mapping]]] = ..., read_results: _Optional[_Iterable[_Union[ReadResult, _Mapping]]] = ..., rejections: _Optional[_Iterable[_Union[Rejection, _Mapping]]] = ..., closing: _Optional[_Union[Closing, _Mapping]] = ..., watch_news: _Optional[_Iterable[_Union[WatchNews, _Mapping]]] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., read_modes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Endpoint(_message.Message):
     __slots__ = ("replica", "address", "region", "zone")

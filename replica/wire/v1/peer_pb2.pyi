@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Greeting(_message.Message):
-    __slots__ = ("wire_version", "cluster", "replica", "recipient", "disk", "incarnation", "connection", "epoch", "protocol", "admitted", "starts", "commits", "supported_feature_level", "feature_level")
+    __slots__ = ("wire_version", "cluster", "replica", "recipient", "disk", "incarnation", "connection", "epoch", "protocol", "admitted", "starts", "commits", "supported_feature_level", "feature_level", "protocols")
     WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
@@ -22,6 +22,7 @@ class Greeting(_message.Message):
     COMMITS_FIELD_NUMBER: _ClassVar[int]
     SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    PROTOCOLS_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster: str
     replica: int
@@ -36,7 +37,8 @@ class Greeting(_message.Message):
     commits: int
     supported_feature_level: int
     feature_level: int
-    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., recipient: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., connection: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., admitted: bool = ..., starts: _Optional[_Iterable[_Union[Start, _Mapping]]] = ..., commits: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...
+    protocols: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., recipient: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., connection: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., admitted: bool = ..., starts: _Optional[_Iterable[_Union[Start, _Mapping]]] = ..., commits: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., feature_level: _Optional[int] = ..., protocols: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Start(_message.Message):
     __slots__ = ("number", "token", "commits")
@@ -141,7 +143,7 @@ class Echo(_message.Message):
     def __init__(self, sent_us: _Optional[int] = ...) -> None: ...
 
 class SnapshotRequest(_message.Message):
-    __slots__ = ("cluster", "replica", "disk", "frontier", "epoch", "layers", "supported_feature_level")
+    __slots__ = ("cluster", "replica", "disk", "frontier", "epoch", "layers", "supported_feature_level", "protocols")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
@@ -149,6 +151,7 @@ class SnapshotRequest(_message.Message):
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     LAYERS_FIELD_NUMBER: _ClassVar[int]
     SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    PROTOCOLS_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     replica: int
     disk: str
@@ -156,7 +159,8 @@ class SnapshotRequest(_message.Message):
     epoch: int
     layers: str
     supported_feature_level: int
-    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., disk: _Optional[str] = ..., frontier: _Optional[bytes] = ..., epoch: _Optional[int] = ..., layers: _Optional[str] = ..., supported_feature_level: _Optional[int] = ...) -> None: ...
+    protocols: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., disk: _Optional[str] = ..., frontier: _Optional[bytes] = ..., epoch: _Optional[int] = ..., layers: _Optional[str] = ..., supported_feature_level: _Optional[int] = ..., protocols: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
     __slots__ = ("data", "offset", "total_bytes", "last")

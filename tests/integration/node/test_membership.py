@@ -207,7 +207,7 @@ async def test_a_leader_change_during_learner_catch_up_changes_nothing(tmp_path:
         await eventually(lambda: leader.engine.learners.feeds, "the start of the catch-up")
         async with grpc.aio.insecure_channel(f"127.0.0.1:{leader.client_port}") as channel:
             await wire.admin_stub(channel).Yield(wire.YieldRequest())
-        with pytest.raises(grpc.aio.AioRpcError, match="the members were not changed: not leader"):
+        with pytest.raises(grpc.aio.AioRpcError, match="the configuration was not changed: not leader"):
             await changing
         await eventually(lambda: not leader.engine.learners.feeds, "the end of the catch-up")
         assert await change(await cluster.leader(), add=4, peer_address=peer, client_address=client)

@@ -1,0 +1,193 @@
+"""Coordinates a protocol switch: checks it, lets the members prepare, and proposes the seal.
+
+`replica.consensus.switching` describes the switch itself. Until the seal is proposed, nothing has changed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from math import inf
+from typing import Final
+
+import msgspec
+
+from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec, ReplicaId
+from replica.consensus.membership import UnsafeChangeError
+from replica.consensus.registry import find_protocol
+from replica.consensus.switching import (
+    is_unchanged,
+    require_quorum,
+    switched_configuration,
+    why_not_switchable,
+    with_first_leaders,
+)
+from replica.kv.features import LEVEL_2
+from replica.node.cluster.links import PeerLinks
+from replica.node.config import parse_scalar, spell
+from replica.node.engine import Engine
+from replica.rpc import RpcError, Status
+from replica.transport import Unanswered
+from replica.wire import typed as wire
+
+from .reconfiguration import Reconfigurer, leader_hint
+from .switch_preparation import CheckSwitch, Preparation, SnapshotAhead, SwitchParticipant, SwitchRequest
+
+__all__ = ["ProtocolSwitcher"]
+
+CHECK_TIMEOUT_S: Final = 5.0
+"""A member that does not answer the check within this time counts as down."""
+
+SNAPSHOTS_TIMEOUT_S: Final = 120.0
+"""Time limit for all rounds of snapshots."""
+
+SNAPSHOT_ROUNDS_MAX: Final = 6
+"""Each round writes what was applied during the previous one, so rounds shrink unless writes outpace the disk."""
+
+SHORT_ROUND_S: Final = 0.1
+"""After a round this short, or one that was not a quarter shorter than the previous one, the seal is proposed."""
+
+SERVING_TIMEOUT_S: Final = 10.0
+"""How long the reply waits for the new protocol to accept commands."""
+
+_preparations: Final = msgspec.msgpack.Decoder(Preparation)
+
+
+class ProtocolSwitcher:
+    """Handles `Admin.SwitchProtocol`, one request at a time."""
+
+    def __init__(
+        self, engine: Engine, links: PeerLinks, participant: SwitchParticipant, reconfigurer: Reconfigurer
+    ) -> None:
+        self._engine = engine
+        self._links = links
+        self._participant = participant
+        self._reconfigurer = reconfigurer
+        self._lock = asyncio.Lock()
+
+    async def switch(self, request: wire.SwitchProtocolRequest) -> wire.SwitchProtocolReply:
+        """Switch as requested; see `AdminService.SwitchProtocol`."""
+        async with self._lock:
+            engine = self._engine
+            current = engine.driver.configuration
+            if problem := why_not_switchable(engine.driver.spec):
+                raise _refused(f"the cluster's {problem}")
+            spec, following = await self._plan(current, request)
+            if is_unchanged(spec, current, following):
+                return _reply(current, current)
+            if problem := engine.features.refusal(LEVEL_2, "a protocol switch"):
+                raise RpcError(Status.FAILED_PRECONDITION, problem)
+            if engine.driver.capabilities.routing == "leader" and not engine.is_leader():
+                raise RpcError(Status.ABORTED, f"this replica does not lead; nothing was changed{leader_hint(engine)}")
+            voters = await self._check(spec, following)
+            if request.dry_run:
+                return _reply(current, following)
+            await self._snapshot_ahead(voters)
+            voters = await self._check(spec, following, voters)  # members may have gone down meanwhile
+            return await self._propose(current, with_first_leaders(following, engine.config.replica, voters))
+
+    async def _plan(
+        self, current: Configuration, request: wire.SwitchProtocolRequest
+    ) -> tuple[ProtocolSpec, Configuration]:
+        name, own = request.protocol, self._engine.protocols.own
+        if name not in own:
+            raise _refused(
+                f"replica {self._engine.config.replica} lacks protocol {name!r} (it has: {', '.join(own)})",
+                Status.INVALID_ARGUMENT,
+            )
+        try:
+            spec = await asyncio.to_thread(find_protocol, name)
+        except Exception as error:  # noqa: BLE001 - a plug-in's import may raise anything
+            raise _refused(f"protocol {name!r} could not be loaded: {error}") from None
+        if problem := why_not_switchable(spec):
+            raise _refused(problem)
+        options = {option: parse_scalar(text) for option, text in request.options.items()}
+        try:
+            return spec, switched_configuration(current, name, spec, options, reset=request.reset_options)
+        except ConfigurationError as error:
+            raise _refused(str(error), Status.INVALID_ARGUMENT) from None
+
+    async def _check(
+        self, spec: ProtocolSpec, following: Configuration, among: frozenset[ReplicaId] | None = None
+    ) -> frozenset[ReplicaId]:
+        """Return the members that are up and voting. Raises `RpcError` if the switch must not be made."""
+        engine = self._engine
+        members = frozenset(following.replicas) if among is None else among
+        replies = await self._ask_all(members, CheckSwitch(following), CHECK_TIMEOUT_S)
+        for reply in replies.values():
+            engine.protocols.learn(reply.advertised)
+        if problem := engine.protocols.refusal(following.protocol, following.replicas):
+            raise _refused(problem)
+        _require_prepared(replies)
+        voters = frozenset(member for member, reply in replies.items() if reply.voting)
+        if engine.config.replica not in voters:
+            raise _refused(self._links.readiness_problem() or "this replica cannot propose", Status.ABORTED)
+        try:
+            require_quorum(spec, following, voters)
+        except UnsafeChangeError as error:
+            raise _refused(str(error)) from None
+        return voters
+
+    async def _snapshot_ahead(self, members: frozenset[ReplicaId]) -> None:
+        """Let the members take snapshots until little is left for the one at the seal."""
+        deadline, previous_s = time.monotonic() + SNAPSHOTS_TIMEOUT_S, inf
+        for _ in range(SNAPSHOT_ROUNDS_MAX):
+            began = time.monotonic()
+            replies = await self._ask_all(members, SnapshotAhead(), deadline - began)
+            _require_prepared(replies)
+            members, round_s = frozenset(replies), time.monotonic() - began
+            if round_s <= SHORT_ROUND_S or round_s > 0.75 * previous_s or time.monotonic() >= deadline:
+                return
+            previous_s = round_s
+
+    async def _ask_all(
+        self, members: frozenset[ReplicaId], request: SwitchRequest, timeout_s: float
+    ) -> dict[ReplicaId, Preparation]:
+        """Return the replies of the members that answer in time."""
+        asked = sorted(members)
+        replies = await asyncio.gather(*(self._ask(member, request, timeout_s) for member in asked))
+        return {member: reply for member, reply in zip(asked, replies, strict=True) if reply is not None}
+
+    async def _ask(self, member: ReplicaId, request: SwitchRequest, timeout_s: float) -> Preparation | None:
+        transport = self._links.transport
+        try:
+            if member == self._engine.config.replica:
+                return await self._participant.prepare(request)
+            if (peer := transport.peers().get(member)) is None or not peer.connected:
+                return None
+            return _preparations.decode(
+                await transport.ask(member, msgspec.msgpack.encode(request), timeout_s=timeout_s)
+            )
+        except (Unanswered, msgspec.DecodeError) as error:
+            self._engine.log.info("a member takes no part in the protocol switch", peer=member, problem=str(error))
+            return None
+
+    async def _propose(self, current: Configuration, following: Configuration) -> wire.SwitchProtocolReply:
+        engine = self._engine
+        if engine.driver.epoch != current.epoch:
+            raise _refused("another reconfiguration was decided first", Status.ABORTED)
+        began = time.monotonic()
+        await self._reconfigurer.propose(following, rejected=Status.ABORTED)
+        reply = _reply(current, following)
+        if await engine.loop.until_timeout(lambda: engine.driver.status().accepting, SERVING_TIMEOUT_S):
+            reply.pause_s = time.monotonic() - began
+        return reply
+
+
+def _reply(current: Configuration, following: Configuration) -> wire.SwitchProtocolReply:
+    return wire.SwitchProtocolReply(
+        epoch=following.epoch,
+        protocol=following.protocol,
+        options={name: spell(value) for name, value in following.options.items()},
+        previous_protocol=current.protocol,
+        changed=following is not current,
+    )
+
+
+def _require_prepared(replies: dict[ReplicaId, Preparation]) -> None:
+    if problems := [f"replica {member}: {reply.problem}" for member, reply in replies.items() if reply.problem]:
+        raise _refused("; ".join(problems))
+
+
+def _refused(problem: str, status: Status = Status.FAILED_PRECONDITION) -> RpcError:
+    return RpcError(status, f"{problem}; nothing was changed")

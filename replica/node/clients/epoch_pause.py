@@ -1,0 +1,80 @@
+"""Holds clients' handshakes while an epoch ends and the next one elects its leader.
+
+A client whose request is rejected at the end of an epoch reconnects at once. If it were answered then, it would be
+rejected again and back off, and so overshoot the pause. Instead its handshake completes as soon as the next epoch
+serves, and names that epoch's protocol and leader. Clients of every release benefit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from math import inf
+from typing import Any, Final, Protocol
+
+from replica.driver.protocol_driver import ProtocolDriver
+from replica.platforms import now
+
+from .stream import ClientStream
+
+__all__ = ["EpochPause"]
+
+HOLD_S_MAX: Final = 1.0
+"""Longest delay of a handshake. It is well below the time after which a client gives a silent replica up."""
+
+
+class _Loop(Protocol):
+    async def until_timeout(self, condition: Callable[[], bool], timeout_s: float) -> bool: ...
+
+
+class _Engine(Protocol):
+    driver: ProtocolDriver
+
+    @property
+    def loop(self) -> _Loop: ...
+
+    def spawn(self, work: Coroutine[Any, Any, object]) -> None: ...
+
+
+class EpochPause:
+    """The handshakes that wait for the next epoch. Only for protocols with a total order."""
+
+    def __init__(self, engine: _Engine, replica: int) -> None:
+        self._engine = engine
+        self._replica = replica
+        self._entered_at = -inf
+        self._waiting = False
+        self.held: dict[ClientStream, Callable[[], None]] = {}
+        """For each held stream, the function that completes its handshake. Read-only outside this class."""
+
+    def epoch_entered(self) -> None:
+        """Record that the replica has just moved to a later epoch."""
+        self._entered_at = now()
+
+    @property
+    def active(self) -> bool:
+        """Whether the epoch is ending, or has just begun and has no leader yet."""
+        driver = self._engine.driver
+        status = driver.status()
+        if driver.sealed is not None or status.sealing:
+            return True
+        leaderless = not status.accepting and status.leader in {None, self._replica}
+        return leaderless and now() < self._entered_at + HOLD_S_MAX
+
+    def hold(self, stream: ClientStream, complete: Callable[[], None]) -> None:
+        """Call ``complete`` when the pause ends, or after `HOLD_S_MAX`."""
+        self.held[stream] = complete
+        if not self._waiting:
+            self._waiting = True
+            self._engine.spawn(self._release_all())
+
+    def release(self, stream: ClientStream) -> None:
+        """Complete a stream's handshake now, if it is held."""
+        complete = self.held.pop(stream, None)
+        if complete is not None and not stream.ended:
+            complete()
+
+    async def _release_all(self) -> None:
+        await self._engine.loop.until_timeout(lambda: not self.active, HOLD_S_MAX)
+        self._waiting = False
+        for stream in list(self.held):
+            self.release(stream)
