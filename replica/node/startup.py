@@ -152,7 +152,7 @@ def to_node_failure(error: StorageError) -> NodeFailure:
 def _check_pinned(config: NodeConfig, pinned: Configuration) -> None:
     """Raise `BadDataDirectory` if the configuration file contradicts the settings pinned in the directory."""
     where = f"{config.data} (epoch {pinned.epoch})"
-    how = "change it by reconfiguring the running cluster, not in the configuration file"
+    how = "change it in the running cluster (`synod protocol switch`), not in the configuration file"
     try:
         spec = find_protocol(pinned.protocol)
     except ConfigurationError as error:

@@ -59,9 +59,10 @@ class ReplicaStorage:
             engine.log.warning("rebuilding the state from snapshot and log", problem=storage.state_damage)
         manifest = storage.manifest
         if manifest is not None and (found := describe_differences(engine.config, manifest.configuration)):
-            engine.log.info(
-                "the stored configuration overrides the file", epoch=manifest.configuration.epoch, differences=found
-            )
+            # In the first epoch, the file was edited, or was updated for a change that this replica has missed.
+            epoch = manifest.configuration.epoch
+            report = engine.log.warning if epoch == 1 else engine.log.info
+            report("the stored configuration overrides the file", epoch=epoch, differences=found)
         try:
             engine.load_state(self._recover_state())
             self.writer = GroupWriter(

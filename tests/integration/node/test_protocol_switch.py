@@ -1,0 +1,199 @@
+"""Protocol switches of in-process replicas: what carries on, what is refused, and replicas that missed a switch."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+import replica.node.peers.protocols
+from deploy.members import ChangeRejected, Members
+from replica.client import Unsupported, connect_async
+from replica.consensus.registry import BUILT_IN, available
+from replica.node.errors import BadDataDirectory
+from replica.wire import typed as wire
+from tests.integration.node.test_feature_level import start_as_old
+from tests.support.nodes import admin, attach, eventually, free_addresses, nodes
+
+NO_ELECTIONS = {"election_timeout_min_s": 50.0, "election_timeout_max_s": 60.0}
+"""Longer than any test waits, so an epoch with these options has a leader only if one campaigns at once."""
+
+
+def endpoints(cluster):
+    return [cluster.members[each][1] for each in cluster.running]
+
+
+def connect(cluster, **options):
+    return connect_async(",".join(endpoints(cluster)), timeout_s=30, **options)
+
+
+async def switch(cluster, name, options=None, **how):
+    return await asyncio.to_thread(Members(endpoints(cluster)).switch_protocol, name, options, **how)
+
+
+async def refusal(cluster, name, options=None):
+    epochs = {node.engine.driver.epoch for node in cluster.running.values()}
+    with pytest.raises(ChangeRejected, match="nothing was changed") as refused:
+        await switch(cluster, name, options)
+    assert {node.engine.driver.epoch for node in cluster.running.values()} == epochs
+    return str(refused.value)
+
+
+async def all_run(cluster, name):
+    drivers = [node.engine.driver for node in cluster.running.values()]
+    await eventually(lambda: all(each.configuration.protocol == name for each in drivers), f"all run {name}")
+
+
+@asynccontextmanager
+async def started(tmp_path, count=3, **settings):
+    async with nodes(tmp_path, count, **settings) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        await all_voting(cluster)
+        yield cluster
+
+
+async def all_voting(cluster):
+    engines = [node.engine for node in cluster.running.values()]
+    await eventually(lambda: all(each.driver.voting and each.features.level == 2 for each in engines), "all vote")
+
+
+async def test_a_client_carries_on_through_every_protocol_and_no_election_timeout_passes(tmp_path):
+    async with started(tmp_path) as cluster, connect(cluster) as store, store.lock("job", ttl_s=60) as lock:
+        watch = store.watch("count", revision=1)
+        first = await store.add("count", 1)
+        tour = ["raft", "mencius", "pigpaxos", "sdpaxos", "fpaxos", "multipaxos"]
+        for number, name in enumerate(tour, 2):
+            done = await switch(cluster, name, NO_ELECTIONS)
+            assert (done.protocol, done.epoch, done.changed) == (name, number, True)
+            added = await store.add("count", 1)
+            assert (added.value, added.revision) == (number, first.revision + number - 1)
+            assert (await store.get("count")).version == number
+        assert [(await watch.next()).revision for _ in range(7)] == list(range(first.revision, first.revision + 7))
+        assert lock.held
+        await cluster.converge()
+        async with admin(await cluster.leader()) as stub:
+            status = await stub.Status(wire.StatusRequest())
+            metrics = (await stub.Metrics(wire.MetricsRequest())).exposition
+        assert (status.protocol, status.switched, status.sessions) == ("multipaxos", True, 1)
+        assert all(list(member.protocols) == list(available()) for member in status.members)
+        assert 'synod_protocol_info{protocol="multipaxos"} 1.0' in metrics
+        assert "synod_protocol_switches_total 6.0" in metrics
+
+
+async def test_clients_learn_the_read_modes_and_a_configured_mode_gives_way(tmp_path):
+    settings = {"protocol__name": "raft", "protocol__options": "lease_s=0.3", "reads": "lease"}
+    async with started(tmp_path, 1, **settings) as cluster, connect(cluster) as store:
+        await store.put("key", "value")
+        assert store.read_modes == ("lease", "log", "read-index")
+        done = await switch(cluster, "mencius")
+        assert done.options == {}
+        await eventually(lambda: store.read_modes == ("log",), "an idle client is told")
+        assert (await store.get("key")).value == b"value"
+        with pytest.raises(Unsupported, match=r"no reads by lease \(it has: log\)"):
+            await store.get("key", consistency="lease")
+        await cluster.stop()
+        await cluster.start(protocol__name="mencius", protocol__options="")
+        assert (await store.get("key")).value == b"value"
+
+
+async def test_options_are_kept_overridden_or_reset_and_a_repeated_switch_changes_nothing(tmp_path):
+    async with started(tmp_path, 1, protocol__name="raft", protocol__options="batch_max=7,lease_s=0.3") as cluster:
+        planned = await switch(cluster, "fpaxos", {"q2": 1}, dry_run=True)
+        assert (planned.changed, cluster.running[1].engine.driver.epoch) == (True, 1)
+        assert (await switch(cluster, "fpaxos", {"q2": 1})).options == planned.options == {"batch_max": 7, "q2": 1}
+        again = await switch(cluster, "fpaxos", {"q2": 1, "window_slots": 1024})
+        assert (again.changed, again.epoch) == (False, 2)
+        done = await switch(cluster, "fpaxos", {"tail_slots": 5}, reset=True)
+        assert (done.changed, done.epoch, done.options) == (True, 3, {"tail_slots": 5})
+
+
+async def test_unsuitable_protocols_and_options_are_refused(tmp_path):
+    planted = tmp_path / "planted.py"
+    planted.write_text(f"open({str(tmp_path / 'executed')!r}, 'w').close()")
+    async with started(tmp_path, 1) as cluster:
+        assert "'epaxos' has another kind of order" in await refusal(cluster, "epaxos")
+        assert "'chain' cannot end an epoch" in await refusal(cluster, "chain")
+        assert "lacks protocol 'zab' (it has: abd," in await refusal(cluster, "zab")
+        assert "lacks protocol" in await refusal(cluster, f"{planted}:PROTOCOL")
+        assert "no such option" in await refusal(cluster, "raft", {"q1": 1})
+        assert "kept from the current options" in await refusal(cluster, "raft", {"heartbeat_s": 0.9})
+    assert not (tmp_path / "executed").exists()
+    async with started(tmp_path / "other", 1, protocol__name="epaxos") as cluster:
+        assert "the cluster's protocol 'epaxos' has another kind of order" in await refusal(cluster, "raft")
+
+
+async def test_a_member_that_is_down_is_judged_by_what_it_last_advertised(tmp_path):
+    async with nodes(tmp_path, protocol__name="raft") as cluster:
+        await cluster.start(1, 2)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(replica.node.peers.protocols, "available", lambda: ("fpaxos", "raft"))
+            await cluster.start(3)
+        await all_voting(cluster)
+        assert "replica 3 lacks protocol 'mencius'" in await refusal(cluster, "mencius")
+        await cluster.stop()
+        await cluster.start(1, 2)
+        assert "replica 3 lacks protocol 'mencius'" in await refusal(cluster, "mencius")
+        problem = await refusal(cluster, "fpaxos", {"q2": 1})
+        assert "up and voting (1, 2): it takes 3 to elect a leader and 1 to decide; bring replica 3 up" in problem
+        assert (await switch(cluster, "fpaxos")).changed
+
+
+async def test_a_member_of_an_earlier_release_prevents_a_switch(tmp_path):
+    async with nodes(tmp_path, protocol__name="raft") as cluster:
+        await cluster.start(1, 2)
+        await start_as_old(cluster, 3)
+        await eventually(lambda: all(node.engine.driver.voting for node in cluster.running.values()), "all vote")
+        await cluster.stop(3)
+        problem = await refusal(cluster, "multipaxos")
+        assert "needs feature level 2" in problem
+        assert "replica 3 runs an earlier release" in problem
+
+
+@pytest.mark.parametrize("configured", [pytest.param("raft", marks=pytest.mark.slow), "sdpaxos"])
+async def test_a_replica_that_missed_two_switches_returns_and_a_new_one_joins(tmp_path, configured):
+    async with started(tmp_path, protocol__name="raft") as cluster, connect(cluster) as store:
+        await store.put("key", "first")
+        await cluster.stop(3)
+        for name in ("mencius", "multipaxos"):
+            await switch(cluster, name)
+            await store.put("key", name)
+        await cluster.start(3, protocol__name=configured)
+        await all_run(cluster, "multipaxos")
+        await cluster.converge()
+        peer, client = free_addresses(2)
+        await cluster.join(4, peer, client)
+        request = wire.ReplaceMemberRequest(add=4, remove=1, peer_address=peer, client_address=client, in_steps=True)
+        await asyncio.to_thread(Members(endpoints(cluster)).change, request, 30)
+        await cluster.stop(1)
+        await cluster.ready()
+        assert (await store.get("key")).version == 3
+        await all_run(cluster, "multipaxos")
+        assert not any(node.links.transport.inbound.malformed_messages for node in cluster.running.values())
+
+
+async def test_a_replica_that_lacks_the_stored_protocol_says_so(tmp_path, monkeypatch):
+    async with started(tmp_path, 1) as cluster:
+        await switch(cluster, "raft")
+        await cluster.stop()
+        monkeypatch.setattr("replica.consensus.registry._references", lambda: {"multipaxos": {BUILT_IN["multipaxos"]}})
+        with pytest.raises(BadDataDirectory, match=r"\(epoch 2\) runs protocol 'raft', which is needed here"):
+            await cluster.start()
+
+
+async def test_a_handshake_during_the_switch_is_answered_by_the_new_protocol(tmp_path, monkeypatch):
+    monkeypatch.setattr("replica.node.clients.epoch_pause.HOLD_S_MAX", 60.0)
+    async with started(tmp_path, 1) as cluster:
+        node = cluster.running[1]
+        commit, attaching = node.snapshots.commit, []
+
+        async def commit_once_a_client_waits(manifest):
+            if manifest.configuration.epoch == 2:
+                attaching.append(asyncio.create_task(attach(node)))
+                await eventually(lambda: node.engine.pause.held, "the handshake is held")
+            await commit(manifest)
+
+        monkeypatch.setattr(node.snapshots, "commit", commit_once_a_client_waits)
+        await switch(cluster, "mencius")
+        async with await attaching[0] as session:
+            assert (session.welcome.protocol, list(session.welcome.read_modes)) == ("mencius", ["log"])
+            await session.put(b"key", b"value")
