@@ -122,7 +122,7 @@ async def test_unsuitable_protocols_and_options_are_refused(tmp_path):
         assert "the cluster's protocol 'epaxos' has another kind of order" in await refusal(cluster, "raft")
 
 
-async def test_a_member_that_is_down_is_judged_by_what_it_last_advertised(tmp_path):
+async def test_a_member_that_is_down_is_checked_against_what_it_last_advertised(tmp_path):
     async with nodes(tmp_path, protocol__name="raft") as cluster:
         await cluster.start(1, 2)
         with pytest.MonkeyPatch.context() as patch:
