@@ -18,7 +18,7 @@ from sortedcontainers import SortedSet
 from .history import History
 from .index_log import LogPosition
 from .operations import SYSTEM_PREFIX, KeyValue, prefix_end
-from .steps import SCANNED_KEYS_PER_COST, STEP_RECORDS, Steps
+from .steps import SCANNED_KEYS_PER_COST, Steps
 
 RECENT_CHANGES_MAX: Final = 4096
 """Up to this many writes back, what has changed in an interval is found in the change log, whatever the interval
@@ -91,7 +91,7 @@ class Scan:
     def items(self, limit: int = 0) -> Steps[list[KeyValue]]:
         """Return some of the next items, at most ``limit`` unless that is 0. The list is empty only at the end."""
         history = self._history
-        limit = min(limit or STEP_RECORDS, STEP_RECORDS)
+        limit = min(limit or history.meter.step_records, history.meter.step_records)
         items: list[KeyValue] = []
         while self._spans and not items:
             keys = yield from self._candidates(limit)

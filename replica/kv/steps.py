@@ -44,11 +44,13 @@ def finish(steps: Steps[T]) -> T:
 class CostMeter:
     """The work that the parts of one history have done since the last yield."""
 
-    __slots__ = ("bytes", "records")
+    __slots__ = ("bytes", "records", "step_records")
 
     def __init__(self) -> None:
         self.records = 0
         self.bytes = 0
+        self.step_records = STEP_RECORDS
+        """The cost of a step. The simulator lowers it, so that its small requests pause too."""
 
     @property
     def cost(self) -> int:
@@ -58,7 +60,7 @@ class CostMeter:
     @property
     def step_due(self) -> bool:
         """Whether enough work has been done to yield."""
-        return self.records + self.bytes // COST_BYTES >= STEP_RECORDS
+        return self.records + self.bytes // COST_BYTES >= self.step_records
 
     def take(self) -> int:
         """Return the cost so far, and start again from zero."""

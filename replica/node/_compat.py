@@ -14,14 +14,15 @@ MOVED = {
         "transitions.commits": "persistence.checkpoints",
         "transitions.transitions": "persistence",
         "turns": "mainloop",
-        "turns.grants": "mainloop.read_grants",
-        "turns.inbox": "mainloop.inbox",
         "turns.loop": "mainloop.loop",
         "turns.outcomes": "mainloop.applier",
-        "turns.timers": "mainloop.timers",
+        "turns.timers": "mainloop.loop",
         "upkeep": "maintenance",
         "upkeep.gauges": "maintenance.gauges",
     }.items()
+} | {
+    "replica.node.turns.grants": "replica.driver.read_grants",
+    "replica.node.turns.inbox": "replica.driver.inbox",
 }
 
 RENAMED = {

@@ -46,7 +46,6 @@ from .leader.duties import LeaderDuties
 from .mainloop.applier import ResultCallback
 from .mainloop.interfaces import LoopHooks, Network, Writer
 from .mainloop.loop import MainLoop
-from .mainloop.per_key import PerKeyLoop
 from .peers.features import FeatureGate
 from .peers.learners import Learners
 from .peers.protocols import InstalledProtocols
@@ -193,7 +192,7 @@ class Engine:
                 session_ids=session_ids,
             )
         self._links = links
-        self.loop = (MainLoop if self._total_order else PerKeyLoop)(
+        self.loop = MainLoop(
             driver=self.driver,
             writer=writer,
             network=links,

@@ -55,3 +55,7 @@ class Controls(msgspec.Struct, frozen=True, kw_only=True):
     """False: a session treats every sequence number below the highest executed one as executed."""
     last_use_replicated: bool = True
     """False: a restart forgets when each session was last used, which determines eviction."""
+    replies_wait_for_sync: bool = True
+    """False: the scheduler treats a write group as durable once the writer thread has accepted it."""
+    reads_wait_for_applies: bool = True
+    """False: the scheduler answers a granted read ahead of the decisions whose applying it has deferred."""

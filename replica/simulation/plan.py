@@ -167,6 +167,7 @@ def draw_plan(
     timeout = election_timeout_of(spec, chosen)
     chaos = timeout * draw.uniform(8.0, 18.0)
     clients = _clients(draw, timeout, chaos, operations)
+    scheduling = random.Random(f"{seed}/scheduling")
     reliable = not (faults.disks or faults.network)
     plan = Plan(
         seed=seed,
@@ -179,7 +180,7 @@ def draw_plan(
             jitter_s=log_uniform(draw, 0.0001, 0.01) * timeout,
             loss=0.0 if reliable else draw.choice((0.0, 0.0, 0.02)),
         ),
-        hosts=tuple(_host(draw, timeout, faults) for _ in range(replicas)),
+        hosts=tuple(_with_scheduling(scheduling, _host(draw, timeout, faults), timeout) for _ in range(replicas)),
         clock_rates=tuple(
             draw.choice((1.0, 1.0, draw.uniform(0.9, 1.1), draw.uniform(0.6, 1.6))) if faults.clocks else 1.0
             for _ in range(replicas)
@@ -270,6 +271,21 @@ def _host(draw: random.Random, timeout: float, faults: FaultProfile) -> HostProf
         handshake_s=0.1 * timeout,
         fetch_timeout_s=1.0 * timeout,
         check_every=4,
+    )
+
+
+def _with_scheduling(draw: random.Random, host: HostProfile, timeout: float) -> HostProfile:
+    """Draw a host's scheduler settings. Most budgets are tiny, so that the workload's small requests exhaust them."""
+    return msgspec.structs.replace(
+        host,
+        slice_cost=draw.choice((1, 4, 16, 512)),
+        step_records=draw.choice((1, 2, 8, 128)),
+        deferral_s=log_uniform(draw, 0.002, 0.05) * timeout,
+        eager_apply_operations=draw.choice((4, 32, 32)),
+        events_max=draw.choice((8, 256, 256)),
+        operations_max=draw.choice((8, 4096, 4096)),
+        backlog_bytes_max=draw.choice((200, 64 << 20)),
+        pace_s=draw.choice((0.0, 0.0125, 0.05)) * timeout,
     )
 
 

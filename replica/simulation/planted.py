@@ -1,15 +1,19 @@
-"""Planted bugs in the protocol driver and the session table, selected by `Controls`.
+"""Planted bugs in the protocol driver, the scheduler and the session table, selected by `Controls`.
 
 Each bug is a minimal override in a subclass, so no production code path can reach it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from replica.consensus.interface import NO_TICKET, Effects, Write
+from replica.driver.actions import Action
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver, StepResult
+from replica.driver.scheduler import Scheduler
 from replica.kv.sessions import ExecutedBatch, Session, Sessions
 from replica.simulation.controls import Controls
 
@@ -35,6 +39,40 @@ def planted_driver(controls: Controls) -> type[ProtocolDriver]:
     if not controls.gates:
         return UngatedDriver
     return ProtocolDriver if controls.epochs_start_empty else StaleEpochDriver
+
+
+class EarlyReplyScheduler(Scheduler):
+    """Reports a group as durable when it is submitted, so that replies leave before its fsync."""
+
+    _submitted = 0
+
+    def take_writes(self) -> tuple[int, list[Write], list[Callable[[], None]]]:
+        """Remember the group that is being submitted."""
+        self._submitted = self._uncommitted_group
+        return super().take_writes()
+
+    def on_submitted(self, now: float, durable_group: int) -> list[Action]:
+        """Do not wait for the writer thread."""
+        return super().on_submitted(now, durable_group or self._submitted)
+
+
+class EarlyReadScheduler(Scheduler):
+    """Answers granted reads at once, assuming that everything that the protocol has delivered is applied."""
+
+    def _dispatch(self, result: StepResult) -> list[Action]:
+        grants, result.reads = result.reads, []
+        for grant in grants:
+            for read in self._grants.by_token.pop(grant.token, ()):
+                read.prepared = b""
+                self._grants.reads.answer(read)
+        return super()._dispatch(result)
+
+
+def planted_scheduler(controls: Controls) -> type[Scheduler]:
+    """Return the scheduler class that ``controls`` selects."""
+    if not controls.replies_wait_for_sync:
+        return EarlyReplyScheduler
+    return Scheduler if controls.reads_wait_for_applies else EarlyReadScheduler
 
 
 class ForgetfulSessions(Sessions):

@@ -14,6 +14,7 @@ from replica.simulation.runner import Report
 
 _ALWAYS: Final = ("groups merged into one transaction",)
 _EXACTLY_ONCE: Final = ("batches retried", "sessions evicted")
+_SLICES: Final = ("slices that ended inside a position", "slices that ended inside a write", "reads served in slices")
 _NETWORK: Final = ("frames lost", "frames duplicated", "frames reordered")
 _PARTITIONS: Final = (
     "frames lost in a partition",
@@ -61,7 +62,16 @@ _MULTI_REPLICA_PREFIXES: Final = (
 )
 """Prefixes of the counters that require more than one replica."""
 
+_DEFERRALS: Final = (
+    "applies deferred until the timer",
+    "events deferred until the timer",
+    "frames held by pacing",
+    "reads answered speculatively",
+)
+
 PROTOCOL_COVERAGE: Final[Mapping[str, tuple[str, ...]]] = {
+    "multipaxos": _DEFERRALS,
+    "raft": _DEFERRALS,
     "abd": ("abd: reads_in_one_round", "abd: write_backs", "abd: writes", "abd: repeats"),
     "dynamo": ("dynamo: comparisons", "dynamo: differences", "dynamo: hints_sent", "dynamo: writes"),
     "epaxos": (
@@ -106,6 +116,8 @@ def expected(profile: FaultProfile, capabilities: Capabilities, replicas: int, p
         names += _EXACTLY_ONCE
     if not capabilities.registers:
         names.append("snapshots taken")
+    if capabilities.total_order and replicas > 1:
+        names += _SLICES
     if profile.network:
         names += _NETWORK
     if profile.partitions:

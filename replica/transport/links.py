@@ -16,9 +16,9 @@ replies (epoch notices and echoes) are handled as they arrive.
 **Pacing.** A leader decides with its fastest quorum. Non-quorum followers need every command, but not at once, and each
 frame costs a follower a wake-up, an fsync and a reply however small it is. So they get at most one frame per interval.
 Unlike thrifty Paxos, which sends only to a quorum and needs a timeout to find another, every peer gets everything. If
-no peer replies for `SILENCE_S` the quorum may be stuck, and held messages leave early; a failed member therefore delays
-a decision by at most one interval. The first message after a pause is never held, so a lightly loaded cluster is not
-delayed.
+no peer replies for a few milliseconds the quorum may be stuck, and held messages leave early; a failed member therefore
+delays a decision by at most one interval. The first message after a pause is never held, so a lightly loaded cluster is
+not delayed. `replica.driver.pacing` has the rule.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from math import inf
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 from google.protobuf.message import DecodeError
 
 from replica.consensus.interface import ReplicaId
+from replica.driver.pacing import Pacer
 from replica.kv.features import BASE_LEVEL
 from replica.rpc import Call, Metadata, Status
 from replica.wire.hot import encode_messages
@@ -66,12 +66,6 @@ from .host import (
 )
 from .timers import FineTimers
 
-HELD_BYTES_MAX: Final = 256 << 10
-"""A frame of this size is never held: its cost depends on its bytes, so pacing would save nothing."""
-
-SILENCE_S: Final = 0.004
-"""Longer than the gap between two votes of a healthy quorum under closed-loop load."""
-
 _LOG = logging.getLogger(__name__)
 
 _CONNECT = method_path(PEER, "Connect")
@@ -95,36 +89,6 @@ class LinkCounters(msgspec.Struct):
     """Still queued when a later epoch began."""
     dropped_fault: int = 0
     """Lost to an injected fault."""
-
-
-class Pacer:
-    """Limits a link to one frame per interval while its peer is outside the quorum."""
-
-    __slots__ = ("_events", "_flush", "_flushed_at", "_frames_received", "_holding")
-
-    def __init__(self, flush: Callable[[], None], frames_received: Callable[[], int]) -> None:
-        """``frames_received`` counts the frames that have come from all peers."""
-        self._events = asyncio.get_running_loop()
-        self._flush = flush
-        self._frames_received = frames_received
-        self._flushed_at = -inf
-        self._holding = False
-
-    def offer(self, size: int, interval_s: float) -> None:
-        """Flush ``size`` queued bytes now, or once the interval since the last frame has passed."""
-        if size >= HELD_BYTES_MAX:
-            self._flush()
-        elif not self._holding:
-            self._flush_or_hold(self._flushed_at + interval_s, None)
-
-    def _flush_or_hold(self, due: float, received_before: int | None) -> None:
-        now, frames_received = self._events.time(), self._frames_received()
-        self._holding = now < due and frames_received != received_before
-        if self._holding:
-            self._events.call_later(min(SILENCE_S, due - now), self._flush_or_hold, due, frames_received)
-        else:
-            self._flushed_at = now
-            self._flush()
 
 
 class PeerLink:
@@ -177,7 +141,7 @@ class PeerLink:
         """The stream, while the link is up."""
         self._fault = NO_FAULT
         self._pump: DelayPump[_Shaped] | None = None
-        self._pacer = Pacer(self.flush, frames_received)
+        self._pacer = Pacer(self.flush, frames_received, asyncio.get_running_loop())
         self._reconnect = asyncio.Event()
         self.asked = asyncio.Event()
         """Set once the peer has answered a handshake, or could not be reached."""

@@ -1,19 +1,30 @@
-"""Applies the protocol's decisions to the state machine, in order and in time slices, and delivers the results."""
+"""Applies the protocol's decisions to the node's state machine, and delivers the results to its clients."""
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Sequence
 from time import perf_counter
 from typing import TypeAlias
 
-from replica.consensus.interface import Answer, Command, Deliver, Footprint, Install, Reject
-from replica.driver.protocol_driver import StepResult
+from replica.consensus.interface import (
+    Answer,
+    Command,
+    Deliver,
+    Footprint,
+    Frontier,
+    Install,
+    Reject,
+    Sealed,
+    SnapshotWish,
+)
+from replica.driver.apply_queue import ApplyQueue
+from replica.driver.read_grants import ReadGrants
 from replica.kv.machine import StateMachine
 from replica.kv.outcomes import Outcome
 from replica.kv.steps import Steps
 from replica.node.clients.descriptions import describe_command
 from replica.node.clients.sessions import Sessions
+from replica.node.clients.stream import PendingRead
 from replica.node.peers.learners import Learners
 from replica.node.slices import SLICE_COST
 from replica.node.state import ReplicatedState
@@ -21,7 +32,6 @@ from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.stages import StageTracer
 
 from .interfaces import LoopHooks
-from .read_grants import ReadGrants
 
 __all__ = ["ResultCallback", "Applier"]
 
@@ -30,7 +40,7 @@ ResultCallback: TypeAlias = Callable[[bytes | Reject], None]
 
 
 class Applier:
-    """Processes the results of protocol steps, in order."""
+    """The node's `replica.driver.apply_queue.ApplyTarget` for a total order."""
 
     def __init__(
         self,
@@ -39,20 +49,13 @@ class Applier:
         learners: Learners,
         hooks: LoopHooks,
         sessions: Sessions,
-        grants: ReadGrants,
         stages: StageTracer,
         lag: LagMonitor,
         detached_base: int,
     ) -> None:
         self.state = state
-        self.waiting: deque[StepResult] = deque()
-        """Step results that are not fully processed yet."""
-        self.paused = False
-        """The slice's budget ran out: the first of `waiting` is partly applied, and another slice is needed."""
-        self.holds = 0
-        """While this is positive, no new position is started."""
-        self.backlog_bytes = 0
-        """Size of the payloads that are queued behind a paused apply."""
+        self.grants = self._make_grants(sessions)
+        self.queue = ApplyQueue(self, self.grants, total_order=state.ordered is not None, slice_cost=SLICE_COST)
         self.detached: dict[int, ResultCallback] = {}
         """Callbacks of commands outside any session, by sequence."""
         self.marks: dict[bytes, Callable[[], None]] = {}
@@ -61,22 +64,24 @@ class Applier:
         self._hooks = hooks
         self._sessions = sessions
         self._writes = sessions.writes
-        self._grants = grants
         self._stages = stages
         self._lag = lag
-        self._budget = 0
-        self._delivered = 0
-        """Number of applied deliveries in the first of `waiting`."""
-        self._steps: Steps[None] | None = None
-        """The position that is partly applied."""
+        self._began = 0.0
+        self._applied = 0
+        """Number of operations applied in this slice."""
         self._outcomes: list[Outcome] = []
-        self._backlog: dict[int, int] = {}
         self._commands: Sequence[Command] = ()
         """The commands of the last position, for the lag monitor."""
         self._detached_base = detached_base
         self._detached_count = 0
         self._traced = False
         """The traced command was applied in this slice."""
+
+    def _make_grants(self, sessions: Sessions) -> ReadGrants[PendingRead]:
+        return ReadGrants(sessions.reads, self._is_applied)
+
+    def _is_applied(self, frontier: Frontier) -> bool:
+        return self.state.covers(frontier)
 
     def detach(self, payload: bytes, count: int, done: ResultCallback, footprint: Footprint | None) -> Command:
         """Create a command outside any session, whose results go to ``done``."""
@@ -85,99 +90,66 @@ class Applier:
         self.detached[token] = done
         return Command(payload, 0, token, count, footprint)
 
-    @property
-    def inside_position(self) -> bool:
-        """Whether a position is partly applied: the state may be read, but not checkpointed."""
-        return self._steps is not None
-
-    def add_to_backlog(self, result: StepResult) -> None:
-        """Count the payloads of a step result that is queued behind a paused apply."""
-        size = sum([len(command.payload) for deliver in result.deliveries for command in deliver.commands])
-        self._backlog[id(result)] = size
-        self.backlog_bytes += size
-
     def apply_slice(self) -> int:
         """Process waiting step results for one slice. Return the number of operations applied."""
-        waiting = self.waiting
-        grants = self._grants
-        applied = 0
-        stages = self._stages
-        began = perf_counter()
-        self._budget, self.paused = SLICE_COST, False
-        while waiting:
-            result = waiting.popleft()
-            if result.installs:
-                self._install(result.installs)
-                applied += len(result.installs)
-            if result.deliveries:
-                applied += self._apply(result.deliveries)
-                if self.paused:
-                    waiting.appendleft(result)
-                    break
-            if self._backlog:
-                self.backlog_bytes -= self._backlog.pop(id(result), 0)
-            if result.answers:
-                applied += self._deliver_answers(result.answers)
-            for refused in result.rejections:
-                self.reject(refused)
-            for refused_read in result.refused_reads:
-                grants.refuse(refused_read)
-            for grant in result.reads:
-                grants.granted.append((grant.frontier, grant.token))
-            if result.snapshot_request is not None:
-                self._hooks.on_snapshot_request(result.snapshot_request)
-            if result.sealed is not None:
-                self._hooks.on_sealed(result.sealed)
-        if self._commands:
-            self._lag.slice_ended(SLICE_COST - self._budget, perf_counter() - began, self._describe)
-            self._commands = ()
-        if grants.granted:
-            grants.answer(self.state)
+        self._began, self._applied = perf_counter(), 0
+        if (machine := self.state.ordered) is not None:
+            machine.history.meter.take()  # discard cost from outside this slice
+        self.queue.run_slice()
         self._sessions.flush()
         if self._traced:
             self._traced = False
-            stages.answered(began, perf_counter())
-        return applied
+            self._stages.answered(self._began, perf_counter())
+        return self._applied
 
-    def _install(self, installs: list[Install]) -> None:
-        """Replace objects with the images that peers have exported."""
+    def begin_position(self, deliver: Deliver) -> Steps[None]:
+        """Forward a position to the learners, and return the steps that apply it."""
+        if self._learners.feeds:
+            self._learners.delivered((deliver,))
+        self._commands = deliver.commands
+        machine: StateMachine = self.state.machine  # type: ignore[assignment]  # see `replica.node.engine`
+        return machine.apply_steps(deliver.position, deliver.commands, self._outcomes)
+
+    def end_position(self, deliver: Deliver) -> int:
+        """Answer the position's clients, and return the cost of its last step."""
+        machine: StateMachine = self.state.machine  # type: ignore[assignment]
+        cost = machine.history.meter.take()
+        self._answer(self._outcomes)
+        if self.marks:
+            self._fire_marks(deliver)
+        return cost
+
+    def end_slice(self, cost: int) -> None:
+        """Answer the completed commands of a partly applied position, and report the slice to the lag monitor."""
+        if self._outcomes:
+            self._answer(self._outcomes)
+        if cost and self._commands:
+            self._lag.slice_ended(cost, perf_counter() - self._began, self._describe)
+        if not self.queue.paused:
+            self._commands = ()
+
+    def apply_objects(self, deliveries: list[Deliver]) -> None:
+        """See `PerKeyApplier`."""
         raise AssertionError("a protocol with one order for all commands has no objects")
 
-    def _deliver_answers(self, answers: list[Answer]) -> int:
-        """Deliver results that the protocol computed itself. Return the number of operations."""
+    def install(self, installs: list[Install]) -> None:
+        """See `PerKeyApplier`."""
+        raise AssertionError("a protocol with one order for all commands has no objects")
+
+    def deliver_answers(self, answers: list[Answer]) -> None:
+        """See `PerKeyApplier`."""
         raise AssertionError("a protocol with an order of commands does not answer them itself")
 
-    def _apply(self, deliveries: list[Deliver]) -> int:
-        """Apply the remaining deliveries, or set `paused` when the budget runs out."""
-        machine: StateMachine = self.state.machine  # type: ignore[assignment]  # see `replica.node.engine`
-        meter, outcomes = machine.history.meter, self._outcomes
-        meter.take()  # discard cost from outside this slice
-        applied = 0
-        for index in range(self._delivered, len(deliveries)):
-            deliver, steps = deliveries[index], self._steps
-            if steps is None:
-                if self._budget <= 0 or self.holds:
-                    self._delivered, self.paused = index, True
-                    return applied
-                if self._learners.feeds:
-                    self._learners.delivered((deliver,))
-                steps = machine.apply_steps(deliver.position, deliver.commands, outcomes)
-            self._commands = deliver.commands
-            for cost in steps:
-                self._budget -= cost
-                if self._budget <= 0:
-                    self._delivered, self._steps, self.paused = index, steps, True
-                    return applied + self._answer(outcomes)
-            self._steps = None
-            self._budget -= meter.take() + 1
-            applied += self._answer(outcomes)
-            if self.marks:
-                self._fire_marks(deliver)
-        self._delivered = 0
-        return applied
+    def on_snapshot_request(self, request: SnapshotWish) -> None:
+        """Pass the request to the replica."""
+        self._hooks.on_snapshot_request(request)
 
-    def _answer(self, outcomes: list[Outcome]) -> int:
-        """Deliver the outcomes to local clients, and clear the list. Return the number of operations."""
+    def on_sealed(self, sealed: Sealed) -> None:
+        """Pass the seal to the replica."""
+        self._hooks.on_sealed(sealed)
+
+    def _answer(self, outcomes: list[Outcome]) -> None:
+        """Deliver the outcomes to local clients, and clear the list."""
         attached, detached, stages = self._sessions.by_session, self.detached, self._stages
         applied = 0
         for outcome in outcomes:
@@ -193,7 +165,7 @@ class Applier:
                 if done is not None:
                     done(outcome.encoded())
         outcomes.clear()
-        return applied
+        self._applied += applied
 
     def _describe(self) -> str:
         return describe_command(max((command.payload for command in self._commands), key=len))

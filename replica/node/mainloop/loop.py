@@ -1,7 +1,4 @@
-"""Scheduler of the main loop: decides when to step the protocol, commit its writes and apply its decisions.
-
-`replica.node.mainloop` describes the phases of an iteration.
-"""
+"""The main loop: drives the scheduler (`replica.driver.scheduler`) with asyncio, and executes its actions."""
 
 from __future__ import annotations
 
@@ -12,9 +9,11 @@ from functools import partial
 from time import perf_counter
 from typing import Any, Final
 
-from replica.consensus.interface import Admitted, Command, Event, Footprint, Reason, Reject, RejectRead, Write
+from replica.consensus.interface import Command, Event, Footprint, Reason, Reject, RejectRead, Write
+from replica.driver.actions import Action
 from replica.driver.manifest import SnapshotManifest
-from replica.driver.protocol_driver import ProtocolDriver, StepResult
+from replica.driver.protocol_driver import ProtocolDriver
+from replica.driver.scheduler import DEFERRAL_S, Probes, Scheduler, SchedulerLimits
 from replica.kv.batches import pack_payload
 from replica.node.clients.sessions import Sessions
 from replica.node.clients.stream import PendingRead
@@ -26,39 +25,22 @@ from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.metrics import NodeMetrics
 
 from .applier import Applier, ResultCallback
-from .inbox import Inbox
 from .interfaces import LoopHooks, Network, Writer
-from .read_grants import ReadGrants
-from .timers import DeferralTimer, ProtocolTimer
+from .per_key import PerKeyApplier
 
 __all__ = ["MainLoop"]
-
-ITERATION_TARGET_S: Final = 0.02
-"""A longer iteration (excluding syncs) shrinks the next ones, because heartbeats go out between iterations."""
-
-ITERATION_OPERATIONS_MIN: Final = 256
-"""Lower bound on the adaptive limit of operations per iteration."""
 
 FOLD_ITERATIONS: Final = 512
 """Iterations between two folds of the histograms' buffers."""
 
-DEFERRAL_S: Final = 0.005
-"""Maximum delay of work that no client waits for, which is then batched: applying other replicas' commands, and
-processing surplus votes. Followers learn of decisions while the next votes are in flight, and on few cores applying
-them at once would take the CPU from the leader that counts those votes.
-"""
-
-EAGER_APPLY_OPERATIONS: Final = 32
-"""A batch of this size is applied right after the vote is sent, while the response travels. Deferring it would delay a
-later vote.
+TIMER_GRAIN_S: Final = 0.0005
+"""uvloop rounds delays to whole milliseconds. This margin keeps a timer from firing early, which would make the loop
+spin on the remaining fraction.
 """
 
 
 class MainLoop:
-    """Drives one `ProtocolDriver`. Call all methods on the event loop's thread."""
-
-    grants_type = ReadGrants
-    applier_type = Applier
+    """Hosts one `Scheduler`. Call all methods on the event loop's thread."""
 
     def __init__(
         self,
@@ -86,75 +68,82 @@ class MainLoop:
         so that a replica recognizes its own commands when it applies them.
         """
         self._driver = driver
-        self._network = network
         self._clock = clock
-        self._limits = limits
         self._metrics = metrics
         self._stages = metrics.stages
-        self._lag = lag
         self._fail = fail
         self._events = asyncio.get_running_loop()
         self.sessions = sessions
-        self._writes = sessions.writes
         self._watches = watches
         self._on_applied = hooks.on_applied
         self._on_leases = on_leases
-        self.inbox = Inbox()
-        self.grants = self.grants_type(sessions.reads)
-        self.applier = self.applier_type(
+        self._writer = writer
+        self.applier = applier = (PerKeyApplier if state.ordered is None else Applier)(
             state=state,
             learners=learners,
             hooks=hooks,
             sessions=sessions,
-            grants=self.grants,
             stages=self._stages,
             lag=lag,
             detached_base=detached_base,
         )
-        self._writer = writer
-        self._groups: list[tuple[int, Sequence[Write]]] = []
-        """The protocol's write groups that wait to be committed, with their numbers."""
-        self._extra_writes: list[tuple[Sequence[Write], asyncio.Future[None]]] = []
-        """Writes outside those groups, each with a future that completes when they are durable."""
-        self._iteration_scheduled = False
-        self._commit_scheduled = False
-        self._apply_due = False
-        self._apply_scheduled = False
-        self._apply_overdue = False
-        self._flush_scheduled = False
-        self._protocol_timer = ProtocolTimer(driver.next_deadline, clock, self._on_protocol_timer)
-        self._deferral_timer = DeferralTimer(self._run_deferred)
-        self._iterated = False
-        """Whether an iteration has run since the deferral timer was set."""
+        self.grants = applier.grants
+        self._waiters: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
+        writes = sessions.writes
+        self.scheduler = scheduler = Scheduler(
+            driver,
+            applier.queue,
+            SchedulerLimits(limits.turn_events_max, limits.turn_operations_max, limits.queued_bytes_max),
+            Probes(
+                has_local_writes=lambda: writes.in_flight_operations,
+                has_observers=lambda: self._waiters or applier.detached or watches.count,
+                commits_inline=lambda: writer.mode == "inline",
+            ),
+        )
+        self.inbox = scheduler.inbox
         self.halted = False
         """The loop has stopped permanently. Set only by `halt`."""
-        self._paused = False
-        self._suspended = False
+        self._protocol_timer: asyncio.Handle | None = None
+        self._deferral_timer: asyncio.Handle | None = None
+        self._drained: asyncio.Future[None] | None = None
+        self._commits: list[asyncio.Future[None]] = []
+        """The futures of `commit` whose writes are not submitted yet."""
         self._idle: asyncio.Future[None] | None = None
         self._idle_needs_applies = True
-        self._waiters: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
-        self._operations_budget = limits.turn_operations_max
+        soon = partial(partial, self._events.call_soon, self._handle)
+        handlers: dict[Action, Callable[[], object]] = {
+            Action.STEP: self._step,
+            Action.STEP_PERSISTED: lambda: self._execute(scheduler.step_persisted(clock())),
+            Action.SEND: lambda: network.send(scheduler.take_sends()),
+            Action.COMMIT: self._commit,
+            Action.APPLY: self._apply,
+            Action.FLUSH: self._flush,
+            Action.SCHEDULE_ITERATION: soon(scheduler.on_iteration_due),
+            Action.SCHEDULE_COMMIT: soon(scheduler.on_commit_due),
+            Action.SCHEDULE_APPLY: soon(scheduler.on_apply_due),
+            Action.SCHEDULE_SLICE: soon(scheduler.on_slice_due),
+            Action.SCHEDULE_FLUSH: soon(lambda: scheduler.on_flush_due(applier.state.machine.deferred_done)),
+            Action.SCHEDULE_PREPARE: soon(self._prepare_reads),
+            Action.SET_PROTOCOL_TIMER: self._set_protocol_timer,
+            Action.SET_DEFERRAL_TIMER: self._set_deferral_timer,
+        }
+        self._handlers = [handlers[action] for action in Action]
 
     # ------------------------------------------------------------------------------------------------------------ input
 
     def received(self, sender: int, messages: list[Any]) -> None:
         """Queue a peer's messages of the current epoch, in sending order."""
-        if self._suspended or self.halted:
-            return  # dropped, as if the link were down
-        inbox = self.inbox
-        inbox.received.append((sender, messages))
-        inbox.received_count += len(messages)
-        if self._iteration_scheduled:
-            return
-        if self._driver.can_wait(messages) and not self._is_apply_awaited():
-            self._defer(DEFERRAL_S)
-        else:
-            self.wake()
+        for action in self.scheduler.on_messages(sender, messages):
+            self._handlers[action]()
 
     async def drained(self) -> None:
         """Wait until the queued peer messages have been processed."""
-        if not self.halted:
-            await self.inbox.drained()
+        if self.halted or not self.inbox.received_count:
+            return
+        if self._drained is None or self._drained.done():
+            self._drained = self._events.create_future()
+            self.inbox.on_drained = partial(self._drained.set_result, None)
+        await asyncio.shield(self._drained)
 
     def propose(self, *commands: Command) -> None:
         """Queue commands for the next iteration."""
@@ -204,8 +193,8 @@ class MainLoop:
     def commit(self, writes: Sequence[Write]) -> asyncio.Future[None]:
         """Commit writes in order with the protocol's groups. The future completes when they are durable."""
         future: asyncio.Future[None] = self._events.create_future()
-        self._extra_writes.append((writes, future))
-        self._schedule_commit()
+        self._commits.append(future)
+        self._handle(partial(self.scheduler.on_host_writes, writes, partial(_complete, future)))
         return future
 
     async def until(self, condition: Callable[[], bool]) -> None:
@@ -237,268 +226,96 @@ class MainLoop:
 
     def wake(self) -> None:
         """Schedule an iteration."""
-        if not self._iteration_scheduled:
-            self._iteration_scheduled = True
-            self._events.call_soon(self._guarded_iterate)
-
-    # ------------------------------------------------------------------------------------------------------- iterations
+        for action in self.scheduler.wake():
+            self._handlers[action]()
 
     def start(self) -> None:
         """Start the protocol."""
-        self._guard(lambda: self._dispatch(self._driver.start(self._clock())))
+        self._handle(lambda: self.scheduler.start(self._clock()))
 
     def switch(self, manifest: SnapshotManifest, *, installed: bool) -> None:
         """Pass a durable manifest to the protocol, or start the next epoch's protocol. The loop must be quiesced."""
-        self._guard(lambda: self._dispatch(self._driver.switch(self._clock(), manifest, installed=installed)))
-
-    def _guard(self, function: Callable[[], None]) -> None:
-        """Call ``function`` unless the loop has halted. Any exception is fatal to the replica."""
-        if self.halted:
-            return
-        try:
-            function()
-        except Exception as error:  # noqa: BLE001 - the replica's outermost frame
-            self._stop(error)
-
-    def _stop(self, error: Exception) -> None:
-        self.halt()
-        self._fail(error)
-
-    def _guarded_iterate(self) -> None:
-        self._iteration_scheduled = False
-        if self.halted or self._paused or self._suspended:
-            return
-        if self.applier.backlog_bytes > self._limits.queued_bytes_max:
-            return  # backpressure: the next slice of applying wakes the loop
-        if self._commit_scheduled:
-            # The previous group is about to be committed inline. Input that arrives meanwhile shares the next one.
-            self._events.call_soon(self._guarded_iterate)
-            self._iteration_scheduled = True
-            return
-        try:
-            self._iterate()
-        except Exception as error:  # noqa: BLE001 - as in `_guard`
-            self._stop(error)
-
-    def _iterate(self) -> None:
-        began = perf_counter()
-        self._iterated = True
-        inbox, grants = self.inbox, self.grants
-        if inbox.control and any(isinstance(event, Admitted) for event in inbox.control):
-            # Later protocol instances must vote, even if a seal hides the event from the current one.
-            self._driver.voting = True
-        events, operations = inbox.take(self._limits.turn_events_max, self._operations_budget)
-        if grants.incoming and (token := grants.request(events)):
-            # Runs after this iteration has sent the confirmation requests.
-            self._events.call_soon(self._guarded_prepare, token)
-        result = self._driver.step(self._clock(), events)
-        stages = self._stages
-        if stages.sequence >= 0:
-            # A command that is no longer in the inbox was taken by this iteration.
-            if stages.waiting and not any(command is stages.command for command in inbox.commands):
-                stages.stepped(began, perf_counter(), result.group)
-            stages.expire(began)
-        self._dispatch(result)
-        seconds = perf_counter() - began
-        metrics = self._metrics
-        metrics.iterations += 1
-        metrics.events += len(events)
-        metrics.iteration_seconds.observe(seconds)
-        if not metrics.iterations % FOLD_ITERATIONS:
-            metrics.fold()
-        if operations:
-            metrics.operations_proposed += operations
-            metrics.proposed_per_iteration.observe(operations)
-        if seconds > ITERATION_TARGET_S:
-            self._operations_budget = max(ITERATION_OPERATIONS_MIN, self._operations_budget // 2)
-        elif self._operations_budget < self._limits.turn_operations_max:
-            self._operations_budget = min(self._operations_budget * 2, self._limits.turn_operations_max)
-        if inbox.received or inbox.commands or grants.incoming or inbox.control:
-            self.wake()
-
-    def _guarded_prepare(self, token: int) -> None:
-        self._guard(lambda: self.grants.prepare(token, self.applier.state))
-
-    def _dispatch(self, result: StepResult) -> None:
-        """Send a step's messages and queue its writes, then apply its decisions now or later."""
-        if result.sends:
-            self._network.send(result.sends)
-        groups, waiting = self._groups, self.applier.waiting
-        if result.group:
-            groups.append((result.group, result.writes))
-        if (
-            result.deliveries
-            or result.reads
-            or result.rejections
-            or result.refused_reads
-            or result.sealed
-            or result.snapshot_request
-            or result.answers
-            or result.installs
-        ):
-            waiting.append(result)
-            if self.applier.paused:
-                self.applier.add_to_backlog(result)
-        if waiting and not self.applier.paused:
-            if self._writes.in_flight_operations or not (result.sends or groups):
-                self._apply()
-            else:
-                # No local client waits for the results, but a peer waits for the messages or the commit.
-                self._apply_due = True
-        if self._groups:
-            self._schedule_commit()
-        if self._apply_due and not self._commit_scheduled:
-            self._schedule_apply()
-        if self._waiters:
-            self._check_waiters()
-        if (deadline := self._driver.next_deadline()) is not None and deadline < self._protocol_timer.at:
-            self._protocol_timer.set()
-
-    # ------------------------------------------------------------------------------------------------ commits
-
-    def _schedule_commit(self) -> None:
-        if self._commit_scheduled or self.halted:
-            return
-        if self._writer.mode == "inline":
-            # Let the event loop write this iteration's frames to the sockets first.
-            self._commit_scheduled = True
-            self._events.call_soon(self._guarded_commit)
-        else:
-            self._guard(self._commit)
-
-    def _guarded_commit(self) -> None:
-        self._commit_scheduled = False
-        if self.halted:
-            return
-        try:
-            self._commit()
-        except Exception as error:  # noqa: BLE001 - as in `_guard`
-            self._stop(error)
-
-    def _commit(self) -> None:
-        """Commit all pending writes as one group."""
-        groups, extra = self._groups, self._extra_writes
-        if not (groups or extra):
-            return
-        self._groups, self._extra_writes = [], []
-        last = groups[-1][0] if groups else 0
-        writes = groups[0][1] if len(groups) == 1 else [write for _, part in groups for write in part]
-        if extra:
-            writes = [*writes, *(write for part, _ in extra for write in part)]
-        durable = self._writer.submit(last, writes, partial(self._extra_durable, extra) if extra else None)
-        if durable:
-            self._durable(durable)
-        if self._apply_due and not self._commit_scheduled:
-            self._schedule_apply()
-        if self._idle is not None:
-            self._notify_if_idle()
-
-    def _extra_durable(self, extra: list[tuple[Sequence[Write], asyncio.Future[None]]]) -> None:
-        for _, future in extra:
-            if not future.done():
-                future.set_result(None)
-        self._notify_if_idle()  # a commit without a protocol group is not reported otherwise
+        self._handle(lambda: self.scheduler.switch(self._clock(), manifest, installed=installed))
 
     def durable(self, group: int) -> None:
         """Handle the writer thread's report that ``group`` is durable."""
-        self._guard(lambda: self._durable(group))
-
-    def _durable(self, group: int) -> None:
         if 0 < self._stages.group <= group:
             self._stages.durable(perf_counter())
-        result = self._driver.durable(self._clock(), group, defer=True)
-        if self._driver.has_deferred_events:
-            # The protocol has not stepped; only the messages that waited for the disk are released.
-            if result.sends:
-                self._network.send(result.sends)
-            self._defer(DEFERRAL_S)
-        else:
-            self._dispatch(result)
-        if self._idle is not None:
-            self._notify_if_idle()
+        self._handle(lambda: self.scheduler.on_durable(self._clock(), group))
 
-    # --------------------------------------------------------------------------------------------------------- applying
+    # ---------------------------------------------------------------------------------------------------------- actions
 
-    def _schedule_apply(self) -> None:
-        if self._apply_scheduled or self.applier.paused:
-            return
-        if (
-            self._apply_overdue
-            or self._is_apply_awaited()
-            or _operations_in(self.applier.waiting[-1]) >= EAGER_APPLY_OPERATIONS
-        ):
-            self._apply_scheduled = True
-            self._events.call_soon(self._guarded_apply)
-        else:
-            self._defer(DEFERRAL_S)
-
-    def _defer(self, seconds: float) -> None:
-        """Run the deferred work within ``seconds``."""
-        if self._deferral_timer.fire_within(seconds):
-            self._iterated = False
-
-    def _run_deferred(self) -> None:
+    def _handle(self, event: Callable[[], list[Action]]) -> None:
+        """Report an event and execute its actions, unless the loop has halted. An exception stops the replica."""
         if self.halted:
             return
-        pending = bool(self.inbox.received) or self._driver.has_deferred_events
-        if pending and not self._iterated:
-            self.wake()  # the iteration also applies what is due
+        try:
+            for action in event():
+                self._handlers[action]()
+            if self._waiters:
+                self._check_waiters()
+            if self._idle is not None:
+                self._notify_if_idle()
+        except Exception as error:  # noqa: BLE001 - the replica's outermost frame
+            self.halt()
+            self._fail(error)
+
+    def _execute(self, actions: list[Action]) -> None:
+        for action in actions:
+            self._handlers[action]()
+
+    def _step(self) -> None:
+        began = perf_counter()
+        scheduler, stages, handlers = self.scheduler, self._stages, self._handlers
+        actions = scheduler.step(self._clock())
+        if stages.sequence >= 0:
+            # A command that is no longer in the inbox was taken by this iteration.
+            if stages.waiting and not any(command is stages.command for command in self.inbox.commands):
+                stages.stepped(began, perf_counter(), scheduler.group)
+            stages.expire(began)
+        for action in actions:
+            handlers[action]()
+        seconds = perf_counter() - began
+        metrics = self._metrics
+        metrics.iterations += 1
+        metrics.events += scheduler.events
+        metrics.iteration_seconds.observe(seconds)
+        if not metrics.iterations % FOLD_ITERATIONS:
+            metrics.fold()
+        if operations := scheduler.operations:
+            metrics.operations_proposed += operations
+            metrics.proposed_per_iteration.observe(operations)
+        for action in scheduler.on_stepped(seconds):
+            handlers[action]()
+
+    def _prepare_reads(self) -> list[Action]:
+        self.grants.prepare(self.applier.state.machine.applied)
+        return []
+
+    def _commit(self) -> None:
+        group, writes, callbacks = self.scheduler.take_writes()
+        if self.halted or not (group or callbacks):
             return
-        if self._apply_due and self.busy:
-            self._apply_overdue = True  # a pending vote goes first
-        elif self._apply_due:
-            self._guard(self._apply)
-        if pending or self._apply_due:
-            self._defer(DEFERRAL_S)  # iterations are running; the next may be imminent
+        if callbacks:
+            self._commits.clear()
+        durable = self._writer.submit(group, writes, partial(self._call_back, callbacks) if callbacks else None)
+        if 0 < self._stages.group <= durable:
+            self._stages.durable(perf_counter())
+        for action in self.scheduler.on_submitted(self._clock(), durable):
+            self._handlers[action]()
 
-    def _is_apply_awaited(self) -> bool:
-        """Return True if anything waits for decided commands to be applied."""
-        grants, applier = self.grants, self.applier
-        return bool(
-            self._paused
-            or self._waiters
-            or grants.granted
-            or grants.by_token
-            or grants.callbacks
-            or applier.detached
-            or self._writes.in_flight_operations
-            or self._watches.count
-            or any(
-                result.reads
-                or result.rejections
-                or result.refused_reads
-                or result.sealed
-                or result.snapshot_request
-                or result.answers
-                or result.installs
-                for result in applier.waiting
-            )
-        )
-
-    def _guarded_apply(self) -> None:
-        self._apply_scheduled = False
-        self._guard(self._apply)
+    def _call_back(self, callbacks: list[Callable[[], None]]) -> None:
+        for callback in callbacks:
+            callback()
+        self._notify_if_idle()  # a commit without a protocol group is not reported otherwise
 
     def _apply(self) -> None:
-        """Apply decided commands, unless the next slice is already scheduled."""
-        self._apply_due = self._apply_overdue = False
-        if not self.applier.paused:
-            self._apply_slice()
-
-    def _apply_slice(self) -> None:
-        throttled = self.applier.backlog_bytes > self._limits.queued_bytes_max
         applied = self.applier.apply_slice()
-        if self.applier.paused:
-            self._events.call_soon(self._guard, self._apply_slice)
-        if throttled:
-            self.wake()
         machine = self.applier.state.machine
         if self._waiters:
-            self._check_waiters()
-        if not (self._flush_scheduled or machine.deferred_done):
-            # Runs after the tasks that were just woken to send the responses.
-            self._flush_scheduled = True
-            self._events.call_soon(self._guarded_flush)
+            self._check_waiters()  # before the next slice is scheduled, so that they resume between the two
+        for action in self.scheduler.on_applied(machine.deferred_done):
+            self._handlers[action]()
         if applied:
             self._metrics.operations_applied += applied
             self._metrics.applied_per_iteration.observe(applied)
@@ -507,37 +324,35 @@ class MainLoop:
             if self._watches.count:
                 self._watches.applied()
             self._on_applied(applied)
-        if self._idle is not None:
-            self._notify_if_idle()
 
-    def _guarded_flush(self) -> None:
-        """Flush the state machine's deferred work in pieces, yielding to I/O and pending iterations."""
+    def _flush(self) -> None:
         machine = self.applier.state.machine
-        if not self.busy:
-            self._guard(machine.run_deferred)
-        self._flush_scheduled = not (self.halted or machine.deferred_done)
-        if self._flush_scheduled:
-            self._events.call_soon(self._guarded_flush)
+        machine.run_deferred()
+        self._execute(self.scheduler.on_flushed(machine.deferred_done))
+
+    def _set_protocol_timer(self) -> None:
+        if self._protocol_timer is not None:
+            self._protocol_timer.cancel()
+        remaining = self.scheduler.timer_at - self._clock()
+        self._protocol_timer = self._events.call_later(
+            remaining + TIMER_GRAIN_S if remaining > 0 else 0,
+            self._handle,
+            lambda: self.scheduler.on_protocol_timer(self._clock()),
+        )
+
+    def _set_deferral_timer(self) -> None:
+        self._deferral_timer = self._events.call_later(DEFERRAL_S, self._handle, self.scheduler.on_deferral_timer)
+
+    # ---------------------------------------------------------------------------------------------------------- pausing
 
     def fail_reads(self, reason: str) -> None:
         """Reject the reads that wait for a grant, because the protocol instance will not answer them."""
         self.grants.fail_all(reason)
         self.sessions.flush()
 
-    # ----------------------------------------------------------------------------------------------- timers and pausing
-
-    def _on_protocol_timer(self) -> None:
-        if self.halted or self._paused or self._suspended:
-            return
-        if self._protocol_timer.is_due:
-            self.wake()
-        else:
-            self._protocol_timer.set()
-
     @property
     def _is_idle(self) -> bool:
-        applying = self._idle_needs_applies and self.applier.waiting
-        return not (self._groups or self._extra_writes or self._writer.in_flight or applying)
+        return self.scheduler.is_drained(applies=self._idle_needs_applies) and not self._writer.in_flight
 
     def _notify_if_idle(self) -> None:
         if self._idle is not None and self._is_idle and not self._idle.done():
@@ -545,22 +360,21 @@ class MainLoop:
 
     async def position_boundary(self) -> None:
         """Wait until no position is partly applied. That holds until the caller's next ``await``."""
-        applier = self.applier
-        if applier.inside_position:
-            applier.holds += 1
+        queue = self.applier.queue
+        if queue.inside_position:
+            queue.holds += 1
             try:
-                await self.until(lambda: not applier.inside_position)
+                await self.until(lambda: not queue.inside_position)
             finally:
-                applier.holds -= 1
+                queue.holds -= 1
 
     async def quiesce(self, *, applies: bool = True) -> None:
         """Stop stepping until `resume`, and wait for in-flight writes and, with ``applies``, for pending applies.
 
         That can take as long as a large delete, and no heartbeats are sent meanwhile.
         """
-        self._paused, self._idle_needs_applies = True, applies
-        if self._apply_due and not self._commit_scheduled:
-            self._schedule_apply()
+        self._idle_needs_applies = applies
+        self._handle(self.scheduler.quiesce)
         while not self._is_idle and not self.halted:
             self._idle = self._events.create_future()
             await self._idle
@@ -568,10 +382,7 @@ class MainLoop:
 
     def resume(self) -> None:
         """Continue after `quiesce`."""
-        self._paused = False
-        if not self.halted:
-            self._protocol_timer.set()
-            self.wake()
+        self._handle(self.scheduler.resume)
 
     @contextlib.asynccontextmanager
     async def quiesced(self, *, applies: bool = True) -> AsyncIterator[None]:
@@ -587,9 +398,8 @@ class MainLoop:
 
         Queued requests are rejected definitely. Those already proposed stay pending.
         """
-        self._suspended = True
+        self._handle(self.scheduler.suspend)
         inbox, grants = self.inbox, self.grants
-        inbox.drop_received()
         commands, inbox.commands = inbox.commands, []
         for command in commands:
             self.applier.reject(Reject(command, Reason.OVERLOADED, True))
@@ -600,18 +410,18 @@ class MainLoop:
 
     def unsuspend(self) -> None:
         """Continue after `suspend`."""
-        self._suspended = False
-        if not self._paused:
-            self.resume()
+        self._handle(self.scheduler.unsuspend)
 
     def halt(self) -> None:
         """Stop permanently."""
         self.halted = True
-        self._protocol_timer.cancel()
-        self._deferral_timer.cancel()
+        self.scheduler.halt()
+        for timer in (self._protocol_timer, self._deferral_timer):
+            if timer is not None:
+                timer.cancel()
         if self._idle is not None and not self._idle.done():
             self._idle.set_result(None)
-        for _, future in self._extra_writes:
+        for future in self._commits:
             future.cancel()
         self._check_waiters()
 
@@ -623,8 +433,9 @@ class MainLoop:
     @property
     def busy(self) -> bool:
         """Whether an iteration or a commit is scheduled."""
-        return self._iteration_scheduled or self._commit_scheduled
+        return self.scheduler.busy
 
 
-def _operations_in(result: StepResult) -> int:
-    return sum([command.count for deliver in result.deliveries for command in deliver.commands])
+def _complete(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

@@ -1,59 +1,53 @@
-"""Variants of the main loop, read grants and applier for per-key and register protocols.
-
-Copied key states (`Install`) are applied before decided commands, and both before the protocol's next step, which may
-read the state (`replica.consensus.interface.Objects`). `replica.node.clients.per_key` is the client-facing part.
-"""
+"""The applier for per-key and register protocols. `replica.node.clients.per_key` is the client-facing part."""
 
 from __future__ import annotations
 
 from operator import attrgetter
 
-from replica.consensus.interface import Answer, Deliver, Event, Footprint, Install, ReadRequested
+from replica.consensus.interface import Answer, Deliver, Footprint, Install
+from replica.driver.read_grants import ReadGrants
 from replica.kv import batches
 from replica.kv.objects import ObjectMachine
 from replica.kv.operations import AnyResult
 from replica.kv.outcomes import Outcome
 from replica.node.clients.per_key import PerKeyWrites
 from replica.node.clients.rejections import error_code
+from replica.node.clients.sessions import Sessions
+from replica.node.clients.stream import PendingRead
 
 from .applier import Applier
-from .loop import MainLoop
-from .read_grants import ReadGrants
 
-__all__ = ["PerKeyLoop"]
+__all__ = ["PerKeyApplier"]
 
 _count = attrgetter("count")
-
-
-class PerKeyReadGrants(ReadGrants):
-    """Requests a grant for the keys of each read."""
-
-    def request(self, events: list[Event]) -> int:
-        """Append one read request per incoming read to ``events``."""
-        reads, self.incoming = self.incoming, []
-        for read in reads:
-            try:
-                touched = batches.footprint(batches.validate_reads(read.operations, read.count))
-            except batches.MalformedOperation as error:
-                self.reads.refuse_pending(read, error_code(error), str(error))
-                continue
-            events.append(ReadRequested(self._token_for([read]), Footprint(*touched)))
-        return 0
 
 
 class PerKeyApplier(Applier):
     """Applies positions that are counted per object, and delivers a register protocol's own results."""
 
-    def _install(self, installs: list[Install]) -> None:
+    def _make_grants(self, sessions: Sessions) -> ReadGrants[PendingRead]:
+        return ReadGrants(sessions.reads, self._is_applied, self._footprint_of)
+
+    def _footprint_of(self, read: PendingRead) -> Footprint | None:
+        try:
+            return Footprint(*batches.footprint(batches.validate_reads(read.operations, read.count)))
+        except batches.MalformedOperation as error:
+            self._sessions.reads.refuse_pending(read, error_code(error), str(error))
+            return None
+
+    def install(self, installs: list[Install]) -> None:
+        """Replace objects with the images that peers have exported."""
         machine: ObjectMachine = self.state.machine  # type: ignore[assignment]  # registers install nothing
         for install in installs:
             machine.install(install.object, install.position, install.image)
+        self._applied += len(installs)
 
-    def _apply(self, deliveries: list[Deliver]) -> int:
+    def apply_objects(self, deliveries: list[Deliver]) -> None:
+        """Apply one step's positions, and answer their clients."""
         machine: ObjectMachine = self.state.machine  # type: ignore[assignment]  # registers deliver nothing
         commands = machine.admit(deliveries)
         self._deliver(machine.execute(commands, self._sessions.by_session))
-        return sum(map(_count, commands))
+        self._applied += sum(map(_count, commands))
 
     def _deliver(self, outcomes: list[Outcome]) -> None:
         """Deliver outcomes to local clients."""
@@ -69,7 +63,8 @@ class PerKeyApplier(Applier):
                 if not outcome.session and (done := self.detached.pop(outcome.sequence, None)) is not None:
                     done(outcome.encoded())
 
-    def _deliver_answers(self, answers: list[Answer]) -> int:
+    def deliver_answers(self, answers: list[Answer]) -> None:
+        """Deliver results that the protocol computed itself."""
         outcomes = []
         encoded = b""
         results: list[AnyResult] = []
@@ -81,25 +76,4 @@ class PerKeyApplier(Applier):
                 Outcome(session=command.session, sequence=command.sequence, count=command.count, answers=results)
             )
         self._deliver(outcomes)
-        return sum(map(_count, outcomes))
-
-
-class PerKeyLoop(MainLoop):
-    """A main loop that applies all decisions before each protocol step."""
-
-    grants_type = PerKeyReadGrants
-    applier_type = PerKeyApplier
-
-    def _iterate(self) -> None:
-        if self.applier.waiting:
-            self._apply()
-        super()._iterate()
-
-    def _durable(self, group: int) -> None:
-        if not self._driver.protocol.patient:
-            # The protocol is about to step. Its votes need not wait for that, or for earlier decisions to be applied.
-            if sends := self._driver.release(group):
-                self._network.send(sends)
-            if self.applier.waiting:
-                self._apply()
-        super()._durable(group)
+        self._applied += sum(map(_count, outcomes))

@@ -127,7 +127,7 @@ class Housekeeper:
         engine, now = self._engine, time.monotonic()
         if now - self._progress_at >= PROGRESS_S:
             self._progress_at = now
-            engine.sessions.report_progress(now, applying=engine.loop.applier.paused)
+            engine.sessions.report_progress(now, applying=engine.loop.applier.queue.paused)
 
     def _check_disk_space(self) -> None:
         """Pause the replica before a commit can fail for lack of space, and resume it when there is space again."""

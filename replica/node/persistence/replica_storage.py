@@ -137,7 +137,7 @@ class ReplicaStorage:
         engine.slicer.interrupt(close=True)
         self.writer.close()
         failed = self.writer.failure is not None or engine.failed.done() or Condition.DAMAGED in engine.availability
-        if engine.started and not failed and not engine.loop.applier.inside_position:
+        if engine.started and not failed and not engine.loop.applier.queue.inside_position:
             engine.state.machine.commit()
         else:
             # The open transaction may hold a partly applied position; the last checkpoint is consistent.

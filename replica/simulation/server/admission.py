@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.interface import PeerReset, ReplicaId
+from replica.consensus.interface import Admitted, PeerReset, ReplicaId
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE
 from replica.simulation.environment import frames
 from replica.simulation.server.component import Component
 from replica.simulation.server.host import Host
 from replica.simulation.server.process_interface import ProcessInterface
-from replica.simulation.server.profile import HOST_GROUP
 from replica.simulation.server.rollback_detector import ROLLED_BACK, STALE_START, RollbackDetector
 from replica.simulation.server.snapshots import SnapshotManager
 from replica.simulation.server.state_transfer import StateTransfer
@@ -32,7 +31,7 @@ class Admission(Component):
         self.acknowledged_by: set[ReplicaId] = set()
         self.rollback_detector = RollbackDetector(
             self.disk,
-            lambda writes, done: self.process.submit(HOST_GROUP, writes, done),
+            self.process.commit,
             notices=self.host.controls.rollback_noticed,
         )
         self._admitting = False
@@ -98,8 +97,7 @@ class Admission(Component):
             sender, handshake.past
         ):
             self.peer_incarnations[sender] = handshake.incarnation
-            self.process.inbox.append(PeerReset(sender))
-            self.process.schedule_iteration()
+            self.process.post(PeerReset(sender))
         if handshake.epoch < driver.epoch:
             self.process.send(sender, frames.EpochNotice(driver.epoch))
         ack = frames.HandshakeAck(handshake.disk, handshake.past.starts[-1].token)
@@ -132,13 +130,12 @@ class Admission(Component):
         if len(self.acknowledged_by.intersection(members)) < needed or self._admitting:
             return
         self._admitting = True
-        self.process.submit(HOST_GROUP, [], self._admitted)
+        self.process.commit([], self._admitted)
 
     def _admitted(self) -> None:
         self.disk.admitted = True
         self.world.count("admissions")
-        if self.process.driver is not None:
-            self.process.execute(self.process.driver.admit(self.process.now()))
+        self.process.post(Admitted())
 
     def on_epoch_notice(self, sender: ReplicaId, epoch: int) -> None:
         """Fetch a snapshot from a peer that announces a later epoch."""
@@ -164,8 +161,7 @@ class Admission(Component):
         """Notify the protocol and repeat the handshake after the streams to a peer have reconnected."""
         driver = self.process.driver
         if driver is not None and driver.configuration.member(peer) is not None:
-            self.process.inbox.append(PeerReset(peer))
+            self.process.post(PeerReset(peer))
             self.process.send(
                 peer, frames.Handshake(driver.epoch, self.incarnation, self.disk.identity, self.disk.past)
             )
-            self.process.schedule_iteration()

@@ -1,14 +1,14 @@
 """Simulated machine that runs one replica: its disk, state and clock, and the process life cycle (start, pause, crash).
 
 A `Host` lives for the whole simulation. A `Process` lives from one start to the next crash, and its memory dies with
-it. The process runs the same `ProtocolDriver`, protocol and state machine as a real node. Between any two effects lies
+it. The process runs the same scheduler, protocol and state machine as a real node. Between any two effects lies
 a *crash point* (`Host.boundary`), at which a pending crash may fire.
 
 The host's profile selects among the orderings that a real node can produce, so that all of them are tested:
 
 - ``sync_mode``: with *inline*, the process blocks during a commit and input queues up. With *thread*, iterations
   continue, and the accumulated groups are merged into the next transaction.
-- ``apply_first``: an iteration's deliveries are applied before its write group is durable, or after.
+- ``apply_first``: some local client always waits, so the scheduler applies decisions at once and defers none.
 - ``frames``: an iteration's messages to one peer travel in one frame, or one frame each.
 """
 
@@ -32,7 +32,7 @@ from replica.simulation.oracles.base import Oracle
 from replica.simulation.server.process_interface import ProcessInterface
 from replica.simulation.server.profile import HOST_GROUP, HostProfile, InjectedCrash, PendingCrash, ProtocolCatalog
 from replica.simulation.server.rollback_detector import start_token
-from replica.simulation.server.state import create_state
+from replica.simulation.server.state import HostState, create_state
 
 
 class Host:
@@ -84,7 +84,7 @@ class Host:
         self._sessions_max = sessions_max
         spec = protocols.find(configuration.protocol)
         self._capabilities = spec.offers(parse_options(spec, configuration.options))
-        self.state = create_state(self._capabilities, sessions_max=sessions_max, controls=self.controls)
+        self.state = self._empty_state()
         if not joining:
             self._write_initial_manifest()
         self.process: ProcessInterface | None = None
@@ -104,7 +104,17 @@ class Host:
         self._power_lost = False
         self.sync_factor = 1.0
         self.fail_next_sync = False
+        self.healed = False
+        """True once the faults have ended. Stalls of the disk and of the event loop end with them."""
         network.register(replica, self._receive)
+
+    def _empty_state(self) -> HostState:
+        return create_state(
+            self._capabilities,
+            sessions_max=self._sessions_max,
+            controls=self.controls,
+            step_records=self.profile.step_records,
+        )
 
     def _write_initial_manifest(self) -> None:
         manifest = msgspec.msgpack.encode(SnapshotManifest(configuration=self.initial_configuration))
@@ -207,7 +217,7 @@ class Host:
             self.disk.starts = before.starts
             self.disk.commits = before.commits
         self._write_initial_manifest()
-        self.state = create_state(self._capabilities, sessions_max=self._sessions_max, controls=self.controls)
+        self.state = self._empty_state()
 
     def roll_back(self, copy: Disk) -> None:
         """Replace the disk with an earlier copy of it, and discard the state."""
@@ -215,7 +225,7 @@ class Host:
             self.crash(power=True, why="disk rolled back")
         self.disk = copy
         self.rolled_back = True
-        self.state = create_state(self._capabilities, sessions_max=self._sessions_max, controls=self.controls)
+        self.state = self._empty_state()
 
     def pause(self, seconds: float, *, timers_last: bool = False) -> None:
         """Suspend the process while its clock keeps running.
@@ -252,6 +262,7 @@ class Host:
         self.armed_pause = None
         self.fail_next_sync = False
         self.sync_factor = 1.0
+        self.healed = True
         self.clock.set_rate(self.world.now, 1.0)
 
         if self.process is not None:

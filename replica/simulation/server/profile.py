@@ -8,6 +8,8 @@ import msgspec
 
 from replica.consensus.codec import Codec
 from replica.consensus.interface import ProtocolSpec
+from replica.driver.scheduler import DEFERRAL_S, EAGER_APPLY_OPERATIONS
+from replica.kv.steps import STEP_RECORDS
 
 HOST_GROUP: Final = 0
 """The group number of writes that the host makes itself, not through the protocol driver."""
@@ -44,6 +46,17 @@ class HostProfile(msgspec.Struct, frozen=True, kw_only=True, rename=_PLAN_FILE_K
     handshake_s: float = 0.05
     fetch_timeout_s: float = 0.5
     check_every: int = 4
+    slice_cost: int = 512
+    """The budget of a slice of applying or reading, in records."""
+    step_records: int = STEP_RECORDS
+    deferral_s: float = DEFERRAL_S
+    eager_apply_operations: int = EAGER_APPLY_OPERATIONS
+    events_max: int = 256
+    """This and the next two are the `replica.driver.scheduler.SchedulerLimits`."""
+    operations_max: int = 4096
+    backlog_bytes_max: int = 64 << 20
+    pace_s: float = 0.0
+    """The interval between two frames to a non-quorum follower; 0 turns pacing off."""
 
 
 class InjectedCrash(Exception):

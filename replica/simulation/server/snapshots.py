@@ -15,7 +15,6 @@ from replica.simulation.environment.world import TraceCode
 from replica.simulation.server.component import Component
 from replica.simulation.server.host import Host
 from replica.simulation.server.process_interface import ProcessInterface
-from replica.simulation.server.profile import HOST_GROUP
 from replica.simulation.server.state import StateImage
 
 _META_ENCODER = msgspec.msgpack.Encoder()
@@ -68,14 +67,13 @@ class SnapshotManager(Component):
         self.fetching = 0
         self.world.count("snapshot transfers failed")
         if self._fetch_requested:
-            self._unavailable(self._fetch_peer)
-
-    def _unavailable(self, peer: ReplicaId) -> None:
-        self.process.inbox.append(SnapshotUnavailable(peer))
-        self.process.schedule_iteration()
+            self.process.post(SnapshotUnavailable(self._fetch_peer))
 
     def on_request(self, sender: ReplicaId, request: frames.SnapshotRequest) -> None:
         """Answer a peer's snapshot request."""
+        self.process.at_position_boundary(lambda: self._offer(sender, request))
+
+    def _offer(self, sender: ReplicaId, request: frames.SnapshotRequest) -> None:
         driver = self.process.driver
         state = self.host.state
         offer = frames.SnapshotOffer(request.number)
@@ -151,6 +149,9 @@ class SnapshotManager(Component):
 
     def take(self) -> None:
         """Take a snapshot of the local state, so that the log can be truncated."""
+        self.process.at_position_boundary(self._take)
+
+    def _take(self) -> None:
         driver = self.process.driver
         if driver is None or driver.sealed is not None or self.staging or self.switches:
             return
@@ -173,8 +174,8 @@ class SnapshotManager(Component):
         self.switch_when_idle()
 
     def switch_when_idle(self) -> None:
-        """Commit the next manifest once no write group is pending. No iteration runs until it is durable."""
-        if self.switching or not self.switches or self.disk.busy or self.disk.waiting or self.process.deferred_outputs:
+        """Commit the next manifest once the main loop is quiescent. No iteration runs until it is durable."""
+        if self.switching or not self.switches or not self.process.quiesce(applies=self.switches[0].kind != "taken"):
             return
         switch = self.switches.popleft()
         driver = self.process.driver
@@ -183,9 +184,9 @@ class SnapshotManager(Component):
             self._end_fetch(switch)
             self.world.count("snapshots overtaken before their switch")
             if switch.requested_from:
-                self._unavailable(switch.requested_from)
+                self.process.post(SnapshotUnavailable(switch.requested_from))
+            self.process.resume()
             self.switch_when_idle()
-            self.process.schedule_iteration()
             return
         self.switching = True
         if driver is None:
@@ -197,7 +198,7 @@ class SnapshotManager(Component):
                 frozenset((META_TABLE, *driver.spec.tables)),
             )
         self.host.boundary("before the anchor is committed")
-        self.process.submit(HOST_GROUP, encoded, lambda: self._switched(switch))
+        self.process.commit(encoded, lambda: self._switched(switch))
 
     def _is_ahead(self, switch: PendingSwitch) -> bool:
         """Return True if the pending manifest is still ahead of the replica."""
@@ -239,9 +240,8 @@ class SnapshotManager(Component):
             self.trace.log(self.world.now, host.name, f"snapshot {switch.kind}: {manifest.snapshot}")
         self.world.count(f"snapshots {switch.kind}")
         if switch.kind != "taken":
-            host.state.load(switch.image)
+            self.process.load_state(switch.image)
             self.process.freeze_commits = False
-            host.oracle.state_replaced(self.replica, host.state)
         host.boundary("after the state is switched")
         self.switching = False
         self._end_fetch(switch)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
@@ -30,7 +30,9 @@ from replica.kv.objects import AtomicRegisters, ObjectMachine, PlainRegisters, S
 from replica.kv.objects.machine import KEYS
 from replica.kv.objects.record import decode_record, encode_record
 from replica.kv.operations import BATCH_OPERATIONS_MAX, OpenSession
+from replica.kv.outcomes import Outcome
 from replica.kv.sessions import SESSIONS_MAX
+from replica.kv.steps import STEP_RECORDS, Steps, finish
 from replica.simulation.controls import Controls
 from replica.simulation.environment import frames
 from replica.simulation.environment.corruptible_store import CorruptibleStore
@@ -178,9 +180,22 @@ class HostState(ABC):
         """Implement `replica.consensus.interface.Objects.export`."""
         raise AssertionError("the protocol does not order by object")
 
-    @abstractmethod
     def read(self, operations: bytes) -> bytes:
         """Evaluate read-only operations on the applied state and return the encoded results."""
+        return finish(self.read_steps(operations))
+
+    @abstractmethod
+    def read_steps(self, operations: bytes) -> Steps[bytes]:
+        """Run `read` in steps."""
+
+    @property
+    def flushed(self) -> bool:
+        """Whether the state machine has no deferred work."""
+        return True
+
+    def flush(self) -> None:
+        """Do one piece of the state machine's deferred work."""
+        raise AssertionError("the state machine defers nothing")
 
     def footprint(self, operations: bytes) -> Footprint | None:
         """Return the footprint of reads, for protocols that need it."""
@@ -213,12 +228,16 @@ class TotalOrderState(HostState):
 
     machine: StateMachine
 
-    def __init__(self, *, sessions_max: int = SESSIONS_MAX, controls: Controls | None = None) -> None:
+    def __init__(
+        self, *, sessions_max: int = SESSIONS_MAX, controls: Controls | None = None, step_records: int = STEP_RECORDS
+    ) -> None:
         self._sessions_max = sessions_max
+        self._step_records = step_records
         super().__init__(controls)
 
     def _open(self, store: CorruptibleStore) -> None:
         self.machine = self._build(store)
+        self.machine.history.meter.step_records = self._step_records
 
     def _build(self, store: CorruptibleStore) -> StateMachine:
         machine = StateMachine(store, sessions_max=self._sessions_max)
@@ -253,15 +272,28 @@ class TotalOrderState(HostState):
         return self.machine.revision
 
     def apply(self, delivery: Deliver) -> list[Reply]:
-        answers: list[Reply] = []
-        for outcome in self.machine.apply(delivery.position, delivery.commands):
-            answers.extend(Reply(nonce=opened.nonce, opened=opened.session) for opened in outcome.opened)
-            if outcome.session:
-                answers.append(Reply(outcome.session, outcome.sequence, outcome.count, outcome.encoded()))
-        return answers
+        return _replies(self.machine.apply(delivery.position, delivery.commands))
 
-    def read(self, operations: bytes) -> bytes:
-        return encode_results(self.machine.query(validate_reads(operations, operations[0] & 0x0F)))
+    def apply_steps(self, delivery: Deliver, replies: list[Reply]) -> Iterator[int]:
+        """Run `apply` in steps, appending to ``replies`` as the position's commands complete."""
+        meter = self.machine.history.meter
+        meter.take()  # discard the cost of reads and checks
+        outcomes: list[Outcome] = []
+        for cost in self.machine.apply_steps(delivery.position, delivery.commands, outcomes):
+            replies += _replies(outcomes)
+            outcomes.clear()
+            yield cost
+        replies += _replies(outcomes)
+
+    @property
+    def flushed(self) -> bool:
+        return self.machine.deferred_done
+
+    def flush(self) -> None:
+        self.machine.run_deferred()
+
+    def read_steps(self, operations: bytes) -> Steps[bytes]:
+        return encode_results((yield from self.machine.query_steps(validate_reads(operations, operations[0] & 0x0F))))
 
     def digest(self) -> Digest:
         """Return the state's digest."""
@@ -321,8 +353,8 @@ class ObjectState(HostState):
     def export(self, name: str) -> tuple[int, bytes]:
         return self.machine.export(name)
 
-    def read(self, operations: bytes) -> bytes:
-        return encode_results(self.machine.query(validate_reads(operations, operations[0] & 0x0F)))
+    def read_steps(self, operations: bytes) -> Steps[bytes]:
+        return encode_results((yield from self.machine.query_steps(validate_reads(operations, operations[0] & 0x0F))))
 
     def footprint(self, operations: bytes) -> Footprint | None:
         return Footprint(*footprint(validate_reads(operations, operations[0] & 0x0F)))
@@ -358,11 +390,20 @@ class RegisterState(HostState):
     def apply(self, delivery: Deliver) -> list[Reply]:
         raise AssertionError("a register protocol answers by itself")
 
-    def read(self, operations: bytes) -> bytes:
+    def read_steps(self, operations: bytes) -> Steps[bytes]:
         raise AssertionError("registers are read through the protocol")
 
     def commands(self, batch: frames.Batch) -> list[Command]:
         return _split_by_key(batch)
+
+
+def _replies(outcomes: list[Outcome]) -> list[Reply]:
+    replies: list[Reply] = []
+    for outcome in outcomes:
+        replies.extend(Reply(nonce=opened.nonce, opened=opened.session) for opened in outcome.opened)
+        if outcome.session:
+            replies.append(Reply(outcome.session, outcome.sequence, outcome.count, outcome.encoded()))
+    return replies
 
 
 def _split_by_key(batch: frames.Batch, shared_puts_max: int = 1) -> list[Command]:
@@ -380,13 +421,15 @@ def _split_by_key(batch: frames.Batch, shared_puts_max: int = 1) -> list[Command
     ]
 
 
-def create_state(capabilities: Capabilities, *, sessions_max: int, controls: Controls) -> HostState:
+def create_state(
+    capabilities: Capabilities, *, sessions_max: int, controls: Controls, step_records: int = STEP_RECORDS
+) -> HostState:
     """Create the state for a protocol with these capabilities."""
     abilities = abilities_of(capabilities)
     if capabilities.registers:
         return RegisterState(abilities, sessions_max=sessions_max, controls=controls)
     if capabilities.total_order:
-        return TotalOrderState(sessions_max=sessions_max, controls=controls)
+        return TotalOrderState(sessions_max=sessions_max, controls=controls, step_records=step_records)
     return ObjectState(
         abilities, sessions_max=sessions_max, controls=controls, shared_puts_max=capabilities.shared_puts_max
     )

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from replica.consensus.interface import ReplicaId
+from replica.consensus.interface import Deliver, ReplicaId, Sealed
 from replica.driver.catch_up import CatchUpAborted, CatchUpSender, Learner
-from replica.driver.protocol_driver import StepResult
 from replica.simulation.environment import frames
 from replica.simulation.environment.world import TraceCode
 from replica.simulation.server.component import Component
@@ -75,6 +74,13 @@ class StateTransfer(Component):
             return
         if transfer is not None and transfer.sender.acknowledged < 0 and not self.has_timed_out(transfer.started_at):
             return  # the snapshot is in flight
+        self.process.at_position_boundary(lambda: self._start(learner, transfer))
+
+    def _start(self, learner: ReplicaId, replaced: _OutgoingTransfer | None) -> None:
+        driver = self.process.driver
+        assert driver is not None
+        if self.outgoing.get(learner) is not replaced:
+            return  # an earlier poll has started one
         member = driver.configuration.member(learner) is not None
         if learner not in self._expected or member or driver.sealed is not None:
             return
@@ -92,12 +98,19 @@ class StateTransfer(Component):
             always = False
             self.process.send(learner, frames.TransferUpdate(transfer.name, transfer.sender.take()))
 
-    def forward_decisions(self, result: StepResult) -> None:
-        """Send a step's decisions to the learners."""
+    def add_delivery(self, delivery: Deliver) -> None:
+        """Queue a position for the learners."""
+        for transfer in self.outgoing.values():
+            transfer.sender.add_deliveries([delivery])
+
+    def add_seal(self, sealed: Sealed) -> None:
+        """Queue the epoch's seal for the learners."""
+        for transfer in self.outgoing.values():
+            transfer.sender.add_seal(sealed)
+
+    def send_updates(self) -> None:
+        """Send the learners what is queued for them."""
         for learner, transfer in self.outgoing.items():
-            transfer.sender.add_deliveries(result.deliveries)
-            if result.sealed is not None:
-                transfer.sender.add_seal(result.sealed)
             if not transfer.sender.problem and transfer.sender.acknowledged >= 0:
                 self._send_updates(learner, transfer)
 
@@ -149,8 +162,7 @@ class StateTransfer(Component):
         assert isinstance(start.image, StateImage)
         # Discard the progress of any earlier transfer.
         host.oracle.stopped(self.replica)
-        host.state.load(start.image)
-        host.oracle.state_replaced(self.replica, host.state)
+        self.process.load_state(start.image)
         applied = host.state.applied
         assert isinstance(applied, int)
         self.incoming = _IncomingTransfer(start.transfer, Learner(self.replica, applied), self.world.now)

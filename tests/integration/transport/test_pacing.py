@@ -3,7 +3,7 @@
 import asyncio
 from itertools import count
 
-from replica.transport.links import HELD_BYTES_MAX, Pacer
+from replica.driver.pacing import HELD_BYTES_MAX, Pacer
 from tests.support.transports import Peer, eventually, running
 
 LONG_S = 3600.0
@@ -26,7 +26,7 @@ async def test_a_paced_peer_gets_the_first_message_at_once_and_the_rest_when_no_
 
 async def test_messages_are_held_for_the_interval_while_other_peers_respond():
     clock, flushed = asyncio.get_running_loop().time, []
-    pacer = Pacer(lambda: flushed.append(clock()), count().__next__)
+    pacer = Pacer(lambda: flushed.append(clock()), count().__next__, asyncio.get_running_loop())
     began = clock()
     pacer.offer(1, 0.05)
     pacer.offer(1, 0.05)

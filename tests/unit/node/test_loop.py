@@ -40,6 +40,7 @@ from replica.consensus.interface import (
 )
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver
+from replica.driver.scheduler import EAGER_APPLY_OPERATIONS
 from replica.kv import batches, history
 from replica.kv import operations as kv
 from replica.kv.layout import HISTORY
@@ -328,7 +329,7 @@ async def test_a_large_foreign_command_is_applied_sooner_than_a_small_one(monkey
     put = kv.Put(b"key", b"value")
     delivered = [
         Deliver(position, (Command(batches.pack_payload(0, batches.encode_operations([put] * count)), count=count),))
-        for position, count in enumerate((1, replica.node.mainloop.loop.EAGER_APPLY_OPERATIONS), 1)
+        for position, count in enumerate((1, EAGER_APPLY_OPERATIONS), 1)
     ]
 
     def vote(_event: Received, effects: Effects) -> None:
@@ -729,7 +730,7 @@ async def test_no_timer_is_called_before_it_is_due(remaining):
     fixture = LoopFixture()
     asked: list[float] = []
 
-    def call_later(delay: float, _callback: Callable[[], None]) -> asyncio.TimerHandle:
+    def call_later(delay: float, *_callback: Any) -> asyncio.TimerHandle:
         asked.append(round(delay * 1000) / 1000)  # as uvloop rounds
         return asyncio.get_running_loop().call_later(3600, lambda: None)
 
@@ -737,20 +738,9 @@ async def test_no_timer_is_called_before_it_is_due(remaining):
         effects.timers["alarm"] = fixture.now + remaining
 
     fixture.protocol.on[Received] = arm
-    fixture.loop._protocol_timer.events = type("Events", (), {"call_later": staticmethod(call_later)})()
+    fixture.loop._events = type("Events", (), {"call_later": staticmethod(call_later)})()
     fixture.loop.inbox.received.append((2, [Say("set the alarm")]))
-    fixture.loop._guarded_iterate()
+    fixture.loop._step()
     assert asked
     assert asked[-1] >= remaining
     fixture.loop.halt()
-
-
-async def test_a_deferral_timer_that_is_due_at_once_does_not_fail_the_replica(monkeypatch):
-    """For a very short delay, uvloop returns a handle without ``when()``."""
-    fixture = LoopFixture()
-    events = asyncio.get_running_loop()
-    monkeypatch.setattr(events, "call_at", lambda _due, call: events.call_soon(call))
-    fixture.loop._defer(0.001)
-    fixture.loop._defer(0.0005)
-    await run_callbacks()
-    assert fixture.loop._deferral_timer.handle is None

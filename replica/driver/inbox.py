@@ -1,9 +1,9 @@
-"""The main loop's input queue: peer messages, client commands and control events."""
+"""The scheduler's input queue: peer messages, client commands and control events."""
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
+from collections.abc import Callable
 from itertools import repeat
 from typing import Any
 
@@ -15,7 +15,7 @@ __all__ = ["Inbox"]
 class Inbox:
     """Input for the next iteration, by kind. Producers enforce the limits on commands and reads."""
 
-    __slots__ = ("_drained", "commands", "control", "received", "received_count")
+    __slots__ = ("commands", "control", "on_drained", "received", "received_count")
 
     def __init__(self) -> None:
         self.received: deque[tuple[int, list[Any]]] = deque()
@@ -24,7 +24,8 @@ class Inbox:
         self.commands: list[Command] = []
         self.control: list[Event] = []
         """Events that are neither messages nor commands."""
-        self._drained: asyncio.Future[None] | None = None
+        self.on_drained: Callable[[], None] | None = None
+        """Called once, when no peer message is left."""
 
     def take(self, events_max: int, operations_max: int) -> tuple[list[Event], int]:
         """Remove the next iteration's events, up to the limits. Return them and their number of operations."""
@@ -38,7 +39,7 @@ class Inbox:
             events.extend(map(Received, repeat(sender), messages))
             events_max -= len(messages)
             self.received_count -= len(messages)
-        if self._drained is not None:
+        if self.on_drained is not None:
             self._notify_if_drained()
         operations = 0
         commands = self.commands
@@ -57,16 +58,10 @@ class Inbox:
             events.append(Proposed(tuple(commands)))
         return events, operations
 
-    async def drained(self) -> None:
-        """Wait until all queued peer messages have been taken."""
-        if self.received_count:
-            self._drained = self._drained or asyncio.get_running_loop().create_future()
-            await asyncio.shield(self._drained)
-
     def _notify_if_drained(self) -> None:
-        if self._drained is not None and not self.received_count:
-            self._drained.set_result(None)
-            self._drained = None
+        if self.on_drained is not None and not self.received_count:
+            notify, self.on_drained = self.on_drained, None
+            notify()
 
     def drop_received(self) -> None:
         """Discard all queued peer messages."""

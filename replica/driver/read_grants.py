@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Generic, Protocol, TypeVar
 
 from replica.consensus.frontiers import covers
-from replica.consensus.interface import Event, Frontier, ReadRequested, RejectRead
-from replica.node.clients.reads import Reads
-from replica.node.clients.stream import PendingRead
-from replica.node.state import ReplicatedState
+from replica.consensus.interface import Event, Footprint, Frontier, ReadRequested, RejectRead
 
-__all__ = ["ReadGrants"]
+__all__ = ["Read", "ReadGrants", "ReadServer"]
 
 PREPARED_TOKENS_MAX: Final = 4
 """With more tokens outstanding, responses are not computed ahead: the quorum may be unreachable."""
@@ -20,18 +18,57 @@ PREPARED_BYTES_MAX: Final = 1 << 20
 """An iteration stops computing responses ahead once they reach this size."""
 
 
-class ReadGrants:
+class Read(Protocol):
+    """A linearizable read that waits for its grant."""
+
+    by_lease: bool
+    prepared: bytes
+    """The response, computed speculatively before the grant; empty if there is none."""
+    prepared_at: int
+    """The applied position at which ``prepared`` was computed."""
+
+
+R = TypeVar("R", bound=Read)
+R_contra = TypeVar("R_contra", bound=Read, contravariant=True)
+
+
+class ReadServer(Protocol[R_contra]):
+    """The host's side of reads: executes them and responds to their clients."""
+
+    def prepare(self, read: R_contra, applied: int, /) -> None:
+        """Set ``prepared`` and ``prepared_at``, if the read is cheap."""
+
+    def answer(self, read: R_contra, /) -> None:
+        """Answer a granted read, from its prepared response or the applied state."""
+
+    def reject(self, read: R_contra, refused: RejectRead, /) -> None:
+        """Report that the protocol rejected a read."""
+
+
+class ReadGrants(Generic[R]):
     """The outstanding requests to the protocol, by token."""
 
-    def __init__(self, reads: Reads) -> None:
+    def __init__(
+        self,
+        reads: ReadServer[R],
+        is_applied: Callable[[Frontier], bool],
+        footprint_of: Callable[[R], Footprint | None] | None = None,
+    ) -> None:
+        """``is_applied`` tests whether the state covers a frontier.
+
+        Protocols without a total order need ``footprint_of``. It returns None for a read that it has rejected.
+        """
         self.reads = reads
-        self.incoming: list[PendingRead] = []
+        self.incoming: list[R] = []
         """Reads that have arrived since the last iteration."""
         self.granted: list[tuple[Frontier, int]] = []
         """Granted tokens that wait for the state to reach their frontier, in request order."""
-        self.by_token: dict[int, list[PendingRead]] = {}
+        self.by_token: dict[int, list[R]] = {}
         self.callbacks: dict[int, Callable[[RejectRead | None], None]] = {}
+        self._is_applied = is_applied
+        self._footprint_of = footprint_of
         self._next_token = 1
+        self._unprepared: deque[int] = deque()
 
     def take_token(self) -> int:
         """Return an unused token."""
@@ -39,34 +76,42 @@ class ReadGrants:
         self._next_token += 1
         return token
 
-    def request(self, events: list[Event]) -> int:
-        """Append read requests for the incoming reads to ``events``, with one token per kind of read.
+    def request(self, events: list[Event]) -> bool:
+        """Append read requests for the incoming reads to ``events``, with a token per kind of read or footprint.
 
-        Return the token of the reads whose responses can be computed ahead, or 0.
+        Return True if responses can be computed ahead. Then `prepare` must be called once.
         """
         reads, self.incoming = self.incoming, []
+        if self._footprint_of is not None:
+            events += [
+                ReadRequested(self._token_for([read]), footprint)
+                for read in reads
+                if (footprint := self._footprint_of(read)) is not None
+            ]
+            return False
         by_lease = [read for read in reads if read.by_lease]
         if by_lease:
             reads = [read for read in reads if not read.by_lease]
             events.append(ReadRequested(self._token_for(by_lease), by_lease=True))
         if not reads:
-            return 0
+            return False
         token = self._token_for(reads)
         events.append(ReadRequested(token))
-        return token
+        self._unprepared.append(token)
+        return True
 
-    def _token_for(self, reads: list[PendingRead]) -> int:
+    def _token_for(self, reads: list[R]) -> int:
         token = self.take_token()
         self.by_token[token] = reads
         return token
 
-    def prepare(self, token: int, state: ReplicatedState) -> None:
+    def prepare(self, applied: Frontier) -> None:
         """Compute responses speculatively, while the protocol confirms the reads with a quorum.
 
         A read may observe the state at any time after its arrival, provided that everything decided before its arrival
         had been applied. So the response is valid if the read is granted at a position that the state had reached.
         """
-        applied = state.machine.applied
+        token = self._unprepared.popleft()
         if not isinstance(applied, int) or len(self.by_token) > PREPARED_TOKENS_MAX:
             return
         capacity = PREPARED_BYTES_MAX
@@ -76,11 +121,11 @@ class ReadGrants:
             self.reads.prepare(read, applied)
             capacity -= len(read.prepared)
 
-    def answer(self, state: ReplicatedState) -> None:
+    def answer(self) -> None:
         """Answer the granted reads whose frontier has been applied."""
         waiting: list[tuple[Frontier, int]] = []
         for frontier, token in self.granted:
-            if not state.covers(frontier):
+            if not self._is_applied(frontier):
                 waiting.append((frontier, token))
                 continue
             callback = self.callbacks.pop(token, None)
