@@ -225,13 +225,14 @@ def defrag(target: ClusterTarget, *, replicas: tuple[int, ...]) -> None:
 
     Replicas do this automatically when disk space is low. Only data that was deleted and compacted is freed.
     """
-    addresses = {member.replica: member.client_address for member in target.members().current().members}
+    members = target.members()
+    addresses = {member.replica: member.client_address for member in members.current().members}
     if unknown := [str(replica) for replica in replicas if replica not in addresses]:
         raise click.ClickException(f"replica {', '.join(unknown)} is not a member; nothing was done")
     failed = False
     for replica in replicas or sorted(addresses):
         try:
-            reply = admin.defragment(addresses[replica], access=target.credentials())
+            reply = admin.defragment(_reachable(members, replica, addresses[replica]), access=target.credentials())
         except admin.AdminError as error:
             click.echo(printable(f"Error: replica {replica}: {error}"), err=True)
             failed = True
@@ -244,6 +245,13 @@ def defrag(target: ClusterTarget, *, replicas: tuple[int, ...]) -> None:
 # ------------------------------------------------------------------------------------------------------------ internal
 
 
+def _reachable(members: Members, replica: int, advertised: str) -> str:
+    """Return the address at which a member responds. Raises `AdminError`."""
+    if address := members.address_of(replica, ""):
+        return address
+    raise admin.AdminError(f"replica at {advertised} does not answer", unreachable=True)
+
+
 def _request(
     target: ClusterTarget, client: str, peer: str, new: int | None, options: dict[str, int | float | str | bool]
 ) -> admin_pb2.ReplaceMemberRequest:
@@ -252,7 +260,8 @@ def _request(
         raise click.UsageError("--endpoints needs --client and --peer: the addresses of the new replica")
     present = target.members().current()
     try:
-        newcomer = admin.status(client, access=target.access)
+        # Behind NAT the address to advertise is not reachable: the replica may be among the endpoints instead.
+        newcomer = admin.status(target.members().address_of(new, client) if new else client, access=target.access)
     except admin.AdminError as error:
         raise click.ClickException(f"{error}; {_how_to_start(present, client, peer, new)}") from None
     if newcomer.cluster != present.cluster:
@@ -284,7 +293,7 @@ def _change(target: ClusterTarget, request: admin_pb2.ReplaceMemberRequest, time
     try:
         members.change(request, timeout_s)
         if request.add:
-            members.wait_ready(request.client_address, timeout_s)
+            members.wait_ready(members.address_of(request.add, request.client_address), timeout_s)
     except ChangeRejected as rejection:
         raise click.ClickException(str(rejection)) from None
     except ChangeInDoubt as error:

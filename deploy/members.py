@@ -51,14 +51,22 @@ class ProtocolSwitch(msgspec.Struct, frozen=True, kw_only=True):
 def crawl(
     endpoints: Sequence[str], fetch: Callable[[str], admin_pb2.StatusReply | None]
 ) -> dict[str, admin_pb2.StatusReply | None]:
-    """Call ``fetch`` concurrently for ``endpoints`` and for every member that the replies name."""
+    """Call ``fetch`` concurrently for ``endpoints``, and then for the members that are missing from the replies.
+
+    Behind NAT an advertised address may lead nowhere or to another cluster. It is therefore not used for a replica that
+    has answered elsewhere, and a reply from another cluster counts as none.
+    """
     found: dict[str, admin_pb2.StatusReply | None] = {}
+    replies: list[admin_pb2.StatusReply] = []
     with ThreadPoolExecutor(max_workers=REPLICAS_MAX) as pool:
         pending = list(dict.fromkeys(endpoints))
         while pending:
-            replies = list(pool.map(fetch, pending))
-            found.update(zip(pending, replies, strict=True))
-            named = [member.client_address for reply in replies if reply is not None for member in reply.members]
+            clusters = {reply.cluster for reply in replies}
+            for endpoint, reply in zip(pending, pool.map(fetch, pending), strict=True):
+                found[endpoint] = reply if reply is not None and (not clusters or reply.cluster in clusters) else None
+            replies = [reply for reply in found.values() if reply is not None]
+            reached = {reply.replica for reply in replies}
+            named = [each.client_address for reply in replies for each in reply.members if each.replica not in reached]
             pending = [each for each in dict.fromkeys(named) if each and each not in found][: REPLICAS_MAX - len(found)]
     return found
 
@@ -89,6 +97,10 @@ class Members:
         if not known:
             raise admin.AdminError(f"no member answers at {', '.join(self._endpoints)}", unreachable=True)
         return max(known, key=lambda reply: reply.epoch)
+
+    def address_of(self, replica: int, advertised: str) -> str:
+        """Return the address at which ``replica`` responds; ``advertised`` if it does not."""
+        return next((at for at, reply in self.statuses().items() if reply.replica == replica), advertised)
 
     def has(self, replica: int) -> bool:
         """Return True if ``replica`` is a member in the latest known epoch."""
@@ -146,7 +158,8 @@ class Members:
                 if not reply.unfinished:
                     return
                 # With replicas down, the old member is needed for a quorum until the new one votes.
-                self.wait_ready(request.client_address, max(1.0, deadline - time.monotonic()))
+                address = self.address_of(request.add, request.client_address)
+                self.wait_ready(address, max(1.0, deadline - time.monotonic()))
                 continue
             except admin.AdminError as error:
                 problem = str(error)

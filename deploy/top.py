@@ -84,7 +84,11 @@ class Sampler:
             found[endpoint], reply = self._fetch(endpoint)
             return reply
 
-        replies = crawl(self._endpoints, fetch).values()
+        crawled = crawl(self._endpoints, fetch)
+        for endpoint, sample in found.items():
+            if sample.replica and crawled[endpoint] is None:
+                found[endpoint] = ReplicaSample(endpoint=endpoint, problem="another cluster answers")
+        replies = crawled.values()
         decided = max((reply.decided for reply in replies if reply is not None), default=0)
         for sample in found.values():
             if sample.replica:

@@ -56,23 +56,32 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def collect_status(port: Port, timeout_s: float, discovered: Sequence[str] = ()) -> list[ReplicaStatus]:
-    """Query the seed and ``discovered`` endpoints, then the members they report. Sorted by id, unreachable last."""
+    """Query the seeds, then the ``discovered`` and reported members that are missing. Sorted by id, unreachable last.
+
+    Behind NAT an advertised address may lead nowhere or to another cluster, so it is not used for a replica that has
+    answered at a seed.
+    """
     answers: dict[str, ReplicaStatus] = {}
     alarms: dict[str, str] = {}  # by address: what the other replicas report about that one
-    pending = {*port.endpoints, *discovered}
+    replies: list[StatusReply] = []
+    pending = set(port.endpoints)
     while pending:
         endpoints = sorted(pending)
-        named: set[str] = set()
+        clusters = {reply.cluster for reply in replies}
         for endpoint, answer in zip(
             endpoints, await asyncio.gather(*(_fetch(port, endpoint, timeout_s) for endpoint in endpoints)), strict=True
         ):
-            if isinstance(answer, StatusReply):
+            if isinstance(answer, StatusReply) and (not clusters or answer.cluster in clusters):
                 answers[endpoint] = _from_reply(endpoint, answer)
-                named.update(member.client_address for member in answer.members if member.client_address)
+                replies.append(answer)
                 alarms.update({member.client_address: member.alarm for member in answer.members if member.alarm})
             else:
-                answers[endpoint] = ReplicaStatus(endpoint=endpoint, reachable=False, problem=answer)
-        pending = named - answers.keys()
+                problem = answer if isinstance(answer, str) else f"another cluster answers: {answer.cluster}"
+                answers[endpoint] = ReplicaStatus(endpoint=endpoint, reachable=False, problem=problem)
+        members = [member for reply in replies for member in reply.members if member.client_address]
+        reached = {reply.replica for reply in replies}
+        pending = {*discovered, *(member.client_address for member in members)} - answers.keys()
+        pending -= {member.client_address for member in members if member.replica in reached}
     for endpoint in alarms.keys() & answers.keys():
         if not answers[endpoint].reachable:
             answers[endpoint] = msgspec.structs.replace(answers[endpoint], problem=alarms[endpoint])

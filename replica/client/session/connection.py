@@ -337,7 +337,7 @@ class Connection:
 
     async def _find_nearest(self) -> None:
         """Measure the round trip to each replica once, and switch to the nearest if it is clearly nearer."""
-        endpoints = list(dict.fromkeys((self._endpoint, *self.engine.endpoints)))
+        endpoints = list(dict.fromkeys((self._endpoint, *self._connector.discovery.known)))
         seconds = dict(zip(endpoints, await asyncio.gather(*map(self._round_trip, endpoints)), strict=True))
         nearest = min(endpoints, key=seconds.__getitem__)
         logger.debug("round trips: %s", seconds)

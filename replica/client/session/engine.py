@@ -327,7 +327,7 @@ class SessionEngine(Generic[T]):
         """Request a reconnect to a nearer replica. Return False if that is not safe now; try again later."""
         if not self.attached or self._leaving or (self.writes.batches and not self.writes.exactly_once):
             return False
-        self._request_reconnect(Reconnect("another replica is nearer", address))
+        self._request_reconnect(Reconnect("another replica is nearer", address, nearer=True))
         return True
 
     def _prefer_nearby(self, welcome: ServerFrame.Welcome) -> None:
@@ -335,7 +335,7 @@ class SessionEngine(Generic[T]):
         nearer = nearer_endpoint(welcome, self._region, self._zone, self._tried_nearby)
         if nearer:
             self._tried_nearby.add(nearer)
-            self._request_reconnect(Reconnect("another replica is nearer", nearer))
+            self._request_reconnect(Reconnect("another replica is nearer", nearer, nearer=True))
 
     def _rejected(self, rejection: Rejection, now: float) -> None:
         code, reason = rejection.code, reason_of(rejection.code, rejection.message)

@@ -50,6 +50,8 @@ class Connector:
         reason = reconnect.describe(endpoint)
         if reconnect.stay:
             self.discovery.stay()
+        elif reconnect.nearer:
+            self.discovery.visit(reconnect.hint)
         else:
             self.discovery.failed(endpoint, reason)
             self.discovery.hint(reconnect.hint)

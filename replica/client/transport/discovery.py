@@ -3,6 +3,9 @@
 A leader hint is followed at once. Otherwise endpoints are tried round-robin. The first round has no delay; later rounds
 back off exponentially, with jitter so that clients of a failed replica do not retry in step. A response resets the
 backoff. Consecutive hints are limited, so replicas that point at each other cannot cause a busy loop.
+
+Hints and member lists hold the addresses that replicas *advertise*. Behind NAT or port forwarding those lead nowhere,
+or to something else. So until they are known to work, all seeds are tried before each one.
 """
 
 from __future__ import annotations
@@ -36,6 +39,8 @@ class ClusterView:
         """Id of the first cluster found, to which the client stays bound: a later cluster at the same addresses may
         have been restored from a backup that lacks the client's writes.
         """
+        self.direct = False
+        """True once advertised addresses are known to work: one is a seed, or has served the client."""
 
 
 class MismatchTracker:
@@ -73,6 +78,10 @@ class Discovery:
         self._view = view or ClusterView()
         self._learned: tuple[str, ...] = ()
         self._position = -1
+        self._current = ""
+        self._visit = ""
+        self._tried: set[str] = set()
+        """The seeds tried since the last response or the last attempt at another address."""
         self._hint = ""
         self._hints_in_a_row = 0
         self._attempts = 0
@@ -93,32 +102,56 @@ class Discovery:
         """Return the endpoint to try and the seconds to wait first."""
         if self._view.endpoints != self._learned:
             self.learn(self._view.endpoints)
+        self._current, delay = self._choose()
+        if self._current in self._seeds:
+            self._tried.add(self._current)
+        else:
+            self._tried.clear()
+        return self._current, delay
+
+    def _choose(self) -> tuple[str, float]:
+        if self._visit:
+            endpoint, self._visit = self._visit, ""
+            return endpoint, 0.0
         if self._hint:
+            if seed := self._seed_before(self._hint):
+                return seed, 0.0
             endpoint, self._hint = self._hint, ""
-            if endpoint in self._known:
-                self._position = self._known.index(endpoint)
+            self._hints_in_a_row += 1
             return endpoint, 0.0
         delay = self._delay()
         self._attempts += 1
         # After a backoff the replica may know the leader, so allow one more hint.
         self._hints_in_a_row = min(self._hints_in_a_row, HINTS_IN_A_ROW_MAX - 1)
-        self._position = (self._position + 1) % len(self._known)
-        return self._known[self._position], delay
+        position = (self._position + 1) % len(self._known)
+        if len(self._seeds) >= len(self._learned) and (seed := self._seed_before(self._known[position])):
+            return seed, delay  # the seeds may be all the members, under other addresses
+        self._position = position
+        return self._known[position], delay
+
+    def _seed_before(self, endpoint: str) -> str:
+        """Return a seed to try before ``endpoint``, which may not be reachable from here; empty if there is none."""
+        if self._view.direct or endpoint in self._seeds:
+            return ""
+        return next((seed for seed in self._seeds if seed not in self._tried), "")
 
     def hint(self, endpoint: str) -> None:
         """Try ``endpoint`` next, as a replica suggested. An empty hint is ignored."""
         if endpoint and self._hints_in_a_row < HINTS_IN_A_ROW_MAX:
-            self._hints_in_a_row += 1
             self._hint = endpoint
+
+    def visit(self, endpoint: str) -> None:
+        """Try ``endpoint`` next, before any hint or seed."""
+        self._visit = endpoint
 
     def stay(self) -> None:
         """Try the last endpoint again before the others."""
-        if self._position >= 0:
-            self._hint = self._known[self._position]
+        self.visit(self._current)
 
     def learn(self, endpoints: Iterable[str]) -> None:
         """Record the members that the cluster announced. Seeds are kept: one may be a load balancer."""
         self._view.endpoints = self._learned = tuple(filter(None, endpoints))
+        self._view.direct |= not set(self._seeds).isdisjoint(self._learned)
         self._known = list(dict.fromkeys([*self._seeds, *self._learned]))
         self._position = min(self._position, len(self._known) - 1)
 
@@ -131,7 +164,13 @@ class Discovery:
         """Reset the backoff and the failures after a response."""
         self._attempts = 0
         self._hints_in_a_row = 0
+        self._hint = ""
+        self._tried = {self._current}
         self._failures.clear()
+        self._view.direct |= self._current in self._learned
+        # Only a response moves the rotation: hints that lead back to one replica must not make it skip the others.
+        if self._current in self._known:
+            self._position = self._known.index(self._current)
 
     def diagnosis(self) -> str:
         """Return the last failure of each endpoint, as one line."""

@@ -22,6 +22,8 @@ class Reconnect(msgspec.Struct, frozen=True):
     """Reconnect to the same replica."""
     mismatch: type[NotCommitted] | None = None
     """The error class if the replica rejects the client permanently: wrong cluster, wire version or credentials."""
+    nearer: bool = False
+    """``hint`` is a nearer replica, not the leader."""
 
     def describe(self, endpoint: str) -> str:
         """Return the reason, prefixed with the endpoint."""

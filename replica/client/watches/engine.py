@@ -268,7 +268,7 @@ class WatchEngine:
         nearer = nearer_endpoint(welcome, self._region, self._zone, self._tried_nearby)
         if nearer:
             self._tried_nearby.add(nearer)
-            self._reconnect = Reconnect("another replica is nearer", nearer)
+            self._reconnect = Reconnect("another replica is nearer", nearer, nearer=True)
 
     def _on_message(self, message: wire.WatchNews, now: float) -> None:
         watches = [watch for id_ in message.ids if (watch := self._by_id.get(id_)) is not None]

@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from replica.client.transport.discovery import BACKOFF_MAX_S, HINTS_IN_A_ROW_MAX, Discovery
 
 
@@ -30,8 +32,49 @@ def test_the_backoff_has_jitter():
 def test_a_hint_is_followed_at_once_even_to_an_unknown_endpoint():
     found = discovery("a", "b")
     found.next()
+    found.learn(["a", "b"])
     found.hint("z")
     assert found.next() == ("z", 0.0)
+
+
+def test_seeds_come_before_an_advertised_address_until_one_has_served():
+    found = discovery("a", "b")
+    found.next()
+    found.hint("z")
+    assert [found.next(), found.next()] == [("b", 0.0), ("z", 0.0)]
+    found.learn(["y", "z"])
+    found.progress()
+    found.hint("y")
+    assert found.next() == ("y", 0.0)
+
+
+def test_a_nearer_replica_is_tried_before_the_seeds():
+    found = discovery("a", "b")
+    found.next()
+    found.visit("z")
+    assert found.next() == ("z", 0.0)
+
+
+@pytest.mark.parametrize("advertised", ["xyz", "abc", "bca", "cab", "ccc", "xcy"])
+@pytest.mark.parametrize("leader", range(3))
+@pytest.mark.parametrize("welcomed", [False, True])
+def test_the_leader_is_found_among_the_seeds_whatever_the_replicas_advertise(advertised, leader, welcomed):
+    found, tried = discovery(*"abc"), []
+    while (endpoint := found.next()[0]) != "abc"[leader]:
+        tried.append(endpoint)
+        assert len(tried) < 3 * HINTS_IN_A_ROW_MAX, tried
+        if endpoint in "abc":
+            if welcomed:
+                found.learn(advertised)
+            found.hint(advertised[leader])
+    if advertised == "xyz":
+        assert set(tried) <= set("abc")
+
+
+def test_during_an_election_all_seeds_come_before_each_advertised_address():
+    found = discovery(*"abc")
+    found.learn("xyz")
+    assert "".join(found.next()[0] for _ in range(12)) == "abcxabcyabcz"
 
 
 def test_a_hint_is_followed_however_long_the_endpoints_were_down_before():

@@ -1,0 +1,73 @@
+"""Tests of clients and commands that cannot reach the addresses which the replicas advertise, as behind NAT."""
+
+from __future__ import annotations
+
+import json
+import socket
+
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from deploy import Cluster, node_config
+from deploy.drivers import process
+from replica.cli import main
+from replica.client import connect
+
+
+@pytest.fixture(scope="module")
+def trap():
+    """Return a listener that stands for every advertised address. It accepts connections and never answers."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        yield listener
+
+
+@pytest.fixture(scope="module")
+def cluster(trap, tmp_path_factory):
+    def render(layout, replica, **options):
+        advertised = f"127.0.0.1:{trap.getsockname()[1]}"
+        members = [msgspec.structs.replace(each, client=advertised) for each in layout.replicas]
+        listen = {"peer": replica.peer, "client": replica.client}
+        outside = msgspec.structs.replace(layout, replicas=members)
+        return node_config.render(outside, outside.replica(replica.replica), listen=listen, **options)
+
+    options = {"election_timeout_min_s": 3.0, "election_timeout_max_s": 4.0}  # no election under load
+    made = Cluster.create(tmp_path_factory.mktemp("nat") / "cluster", base_port=0, options=options)
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(process, "render", render)
+            made.up()
+        yield made
+    finally:
+        made.down(timeout_s=0.0)
+
+
+def leader_last(cluster):
+    leader = cluster.leader()
+    return ",".join(each.client for each in sorted(cluster.layout.replicas, key=lambda each: each.replica == leader))
+
+
+def synod(cluster, *arguments):
+    result = CliRunner().invoke(main, [*arguments, "--endpoints", leader_last(cluster)])
+    assert result.exit_code == 0, result.output
+    return result.stdout
+
+
+def test_reads_writes_and_commands_use_only_the_given_endpoints(cluster, trap):
+    synod(cluster, "put", "key", "value", "--timeout", "60")
+    assert "value" in synod(cluster, "get", "key", "--timeout", "60")
+    assert [each["endpoint"] for each in json.loads(synod(cluster, "status", "--json"))] == cluster.endpoints
+    assert synod(cluster, "defrag").count("MiB freed") == 3
+    assert "hold the same" in synod(cluster, "verify")
+    assert synod(cluster, "top", "--count", "1").count("127.0.0.1:") == 3
+    with pytest.raises(BlockingIOError):
+        trap.accept()
+
+
+def test_a_session_follows_the_leader(cluster):
+    with connect(leader_last(cluster), timeout_s=60.0) as store:
+        store.put("before", "1")
+        synod(cluster, "leader", "move")
+        store.put("after", "2")
+        assert store.get("after").value == b"2"
