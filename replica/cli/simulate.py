@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from replica.consensus.interface import ProtocolSpec
     from replica.simulation import Controls, InvariantChecker, Plan, Report
 
-FAULT_PROFILES: Final = ("all", "recoverable", "crashes", "network", "none")
+FAULT_PROFILES: Final = ("all", "switches", "recoverable", "crashes", "network", "none")
 
 COVERAGE_RUNS: Final = 200
 """With at least this many runs, a scenario that was never covered fails the command."""

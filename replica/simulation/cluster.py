@@ -1,4 +1,4 @@
-"""Simulated cluster: its hosts and clients, and an operator that replaces members."""
+"""Simulated cluster: its hosts and clients, and an operator that replaces members and switches protocols."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ import random
 from collections.abc import Mapping
 from typing import Final
 
-from replica.consensus.interface import Configuration, Member, ProtocolSpec, ReplicaId
+from replica.consensus.interface import Configuration, ConfigurationError, Member, Options, ProtocolSpec, ReplicaId
 from replica.consensus.registry import find_protocol
+from replica.consensus.switching import require_quorum, switched_configuration, with_first_leaders
 from replica.simulation.controls import Controls
 from replica.simulation.environment.network import Network
 from replica.simulation.environment.world import World
+from replica.simulation.faults.switches import decode_switch
 from replica.simulation.invariants.base import InvariantChecker
+from replica.simulation.invariants.by_epoch import EpochCheckers
 from replica.simulation.invariants.registry import create_checker, default_checker_name
 from replica.simulation.oracles.base import Oracle
 from replica.simulation.oracles.convergence import ConvergenceOracle
@@ -29,6 +32,10 @@ from replica.simulation.workload.history import ClientOperation
 
 SKIP_CATCH_UP_SHARE: Final = 0.3
 """Share of reconfigurations that are requested before the new member has caught up."""
+
+
+def _has_read_index(spec: ProtocolSpec) -> bool:
+    return bool(spec.capabilities.reads - {"log"}) and not spec.capabilities.registers
 
 
 class Cluster:
@@ -51,7 +58,8 @@ class Cluster:
         self.plan = plan
         self.world = World(plan.seed, readable=readable)
         self.network = Network(self.world, plan.links, plan.client_links, spread=plan.spread)
-        further = {name: find_protocol(name) for name in plan.protocols if name != spec.name}
+        switched = [decode_switch(fault.detail)[0] for fault in plan.faults if fault.kind == "switch"]
+        further = {name: find_protocol(name) for name in (*plan.protocols, *switched) if name != spec.name}
         self.protocols = ProtocolCatalog({**further, **(others or {}), spec.name: spec})
         self.spec = spec
         self.controls = controls or Controls()
@@ -87,7 +95,7 @@ class Cluster:
                 profile=profile,
                 directory=self._directory,
                 history=self.history,
-                read_index=bool(spec.capabilities.reads - {"log"}) and not spec.capabilities.registers,
+                read_index=_has_read_index(spec),
                 abilities=abilities_of(spec.capabilities),
                 exactly_once=spec.capabilities.exactly_once,
                 stale=not spec.capabilities.registers,
@@ -106,7 +114,8 @@ class Cluster:
         if capabilities.registers:
             return RegisterOracle(self.world, self.configuration, self.witness)
         if capabilities.total_order:
-            return TotalOrderOracle(self.world, self.configuration, self.witness, sessions_max=self.plan.sessions_max)
+            checkers = EpochCheckers(self.spec.name, self.witness, self.protocols.find)
+            return TotalOrderOracle(self.world, self.configuration, checkers, sessions_max=self.plan.sessions_max)
         return ObjectOracle(self.world, self.configuration, self.witness, sessions_max=self.plan.sessions_max)
 
     def _add_host(self, replica: ReplicaId, *, joining: bool) -> Host:
@@ -136,6 +145,11 @@ class Cluster:
             if not (self.hosts[replica].retired or (self.healed and self.hosts[replica].stopped))
         ]
 
+    @property
+    def current_spec(self) -> ProtocolSpec:
+        """The protocol of the latest epoch that the operator knows of."""
+        return self.protocols.find(self.configuration.protocol)
+
     def members(self) -> list[Host]:
         """Return the members that may still run."""
         return [host for host in self.all_members() if host.usable]
@@ -153,7 +167,7 @@ class Cluster:
         self._track_configuration()
         leader = self.find_leader()
         if leader is not None:
-            if self._leader and leader.replica != self._leader and self.spec.capabilities.routing == "leader":
+            if self._leader and leader.replica != self._leader and self.current_spec.capabilities.routing == "leader":
                 self.world.count("leader changes")
                 if any(client.outstanding for client in self.clients):
                     self.world.count("leader changes with proposals in flight")
@@ -190,7 +204,12 @@ class Cluster:
                 gone |= wanted - set(decision.replicas)
                 self.world.count("rival changes")
             self._leaving.extend(sorted(gone - set(self._leaving)))
+            if decision.first_leaders:
+                self.world.count("protocol switches")
+                self.world.count(f"switches: {self.configuration.protocol} to {decision.protocol}")
             self.configuration = decision
+            for client in self.clients:
+                client.read_index = _has_read_index(self.current_spec)
             self.change = self.rival = None
         self._decided = len(self.oracle.configurations)
 
@@ -226,7 +245,7 @@ class Cluster:
         left = [
             member for member in self.members() if member is not host and member.disk.admitted and not member.doomed
         ]
-        return self.witness.suffices(self.configuration, {member.replica for member in left})
+        return self.oracle.checker.suffices(self.configuration, {member.replica for member in left})
 
     def lost(self, host: Host) -> None:
         """Mark a replica as permanently lost, and schedule its replacement if the protocol supports that."""
@@ -247,6 +266,29 @@ class Cluster:
             other = self.draw.choice(self.members() or [host])
             if self._has_quorum_without(other):
                 self.rival = self._successor(other)
+        return True
+
+    def switch_protocol(self, name: str, options: Options) -> bool:
+        """Request a switch, as the rival of a pending change if there is one. Return False if a node would refuse."""
+        self._track_configuration()
+        proposer = self.find_leader() or next((host for host in self.members() if host.up), None)
+        if proposer is None or self.rival is not None or self.healed:
+            return False
+        spec = self.protocols.find(name)
+        voters = {host.replica for host in self.members() if host.up and host.disk.admitted and not host.doomed}
+        try:
+            following = switched_configuration(self.configuration, name, spec, options)
+            require_quorum(spec, following, voters)
+        except ConfigurationError:
+            self.world.count("switches refused")
+            return False
+        following = with_first_leaders(following, proposer.replica, voters)
+        if self.change is None:
+            self.change = following
+        else:
+            self.rival = following
+        if proposer.process is not None and not proposer.paused:
+            proposer.process.enter(proposer.process.reconfigure, following)
         return True
 
     def _successor(self, host: Host) -> Configuration:

@@ -13,9 +13,12 @@ from typing import Any, Final
 import msgspec
 
 from replica.consensus.interface import Options, ProtocolSpec
+from replica.consensus.registry import find_protocol
+from replica.consensus.switching import why_not_switchable
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.environment.network import LinkProfile
 from replica.simulation.faults.scenarios import ANY, LEADER, SCENARIOS, Fault, draw_fault, expired_lease, log_uniform
+from replica.simulation.faults.switches import SWITCHABLE, draw_specific_options, draw_switches
 from replica.simulation.server.profile import HostProfile
 from replica.simulation.workload.client import ClientProfile
 
@@ -25,7 +28,7 @@ leader.
 """
 
 VARIANTS: Final = {"multipaxos": ("fpaxos", "multipaxos"), "raft": ("multipaxos", "raft", "raft")}
-"""For each protocol, the protocols that a reconfiguration may switch to under the same invariant checker."""
+"""For each protocol, the protocols that the replacement of a member may also switch to."""
 
 FAULTS_MIN: Final = 6
 """Minimum number of faults in a plan. Some may find no target."""
@@ -79,6 +82,8 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     """Lasting partitions under which the healed cluster must make progress. Requires a replaceable leader."""
     changes: bool = True
     """Member replacement, forced snapshots and leadership transfer."""
+    switches: float = 0.25
+    """Share of the plans with protocol switches, if the protocol can switch. Requires ``changes``."""
 
 
 PROFILES: Final = {
@@ -99,6 +104,7 @@ PROFILES: Final = {
     # Everything but lost disks and lasting partitions, which a protocol with one fixed leader cannot survive.
     "recoverable": FaultProfile(losses=False, endurance=False),
     "all": FaultProfile(),
+    "switches": FaultProfile(switches=1.0),
 }
 
 _OPTION_SWARM: Final[dict[str, tuple[Any, ...]]] = {
@@ -206,7 +212,31 @@ def draw_plan(
     if chosen.get("lease_s") and faults.partitions and faults.crashes:
         own = random.Random(f"{seed}/leases")
         extra += [fault for _ in range(2) for fault in expired_lease(own, timeout, own.uniform(0.1, 0.8) * chaos)]
+    if faults.changes and not why_not_switchable(spec):
+        extra += _draw_switches(random.Random(f"{seed}/switches"), plan, spec, faults, options or {})
     return msgspec.structs.replace(plan, faults=tuple(sorted((*plan.faults, *extra), key=lambda fault: fault.at)))
+
+
+def _draw_switches(
+    draw: random.Random, plan: Plan, spec: ProtocolSpec, faults: FaultProfile, fixed: Options
+) -> list[Fault]:
+    """Add switches among the built-in protocols and ``spec``, which keeps its ``fixed`` options, to some plans."""
+    if draw.random() >= faults.switches:
+        return []
+    others = [find_protocol(name) for name in SWITCHABLE if name != spec.name]
+    # The liveness check allows no protocol longer timeouts than the one under test has.
+    targets = [spec, *(each for each in others if election_timeout_of(each, fixed) <= plan.unit_s)]
+    true_clocks = set(plan.clock_rates) == {1.0} and not any(each.kind.startswith("clock") for each in plan.faults)
+
+    def draw_options(target: ProtocolSpec) -> Options:
+        swarm = _OPTION_SWARM | _PROTOCOL_SWARM.get(target.name, {})
+        known = target.options.__struct_fields__
+        drawn: Options = {name: draw.choice(values) for name, values in swarm.items() if name in known}
+        if target.name in SWITCHABLE:
+            drawn |= draw_specific_options(draw, target, len(plan.hosts), leases=true_clocks)
+        return drawn | fixed if target is spec else drawn
+
+    return draw_switches(draw, targets, draw_options, timeout=plan.unit_s, chaos=plan.chaos_s, crashes=faults.crashes)
 
 
 def _draw_flips(draw: random.Random, timeout: float, chaos: float) -> list[Fault]:

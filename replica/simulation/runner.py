@@ -211,7 +211,7 @@ class Simulation(Cluster):
                     f"{shape} around {center.name}: {self._describe_stall(LIVENESS_UNITS)}",
                 )
             self.world.run(self.world.now + timeout / 4)
-        if self.spec.capabilities.routing != "leader":
+        if self.current_spec.capabilities.routing != "leader":
             self.network.unblock(pairs)
             return
         self.world.run(max(self.world.now, began + STABLE_AFTER_UNITS * timeout))
@@ -234,7 +234,7 @@ class Simulation(Cluster):
         blocked = set(pairs)
         members = [host.replica for host in self.members() if host.disk.admitted or not admitted]
         return any(
-            self.witness.suffices(
+            self.oracle.checker.suffices(
                 self.configuration,
                 {one} | {other for other in members if not {(one, other), (other, one)} & blocked},
             )

@@ -9,6 +9,7 @@ import msgspec
 
 from replica.consensus.interface import Capabilities
 from replica.simulation._compat import COUNTER_ALIASES
+from replica.simulation.faults.switches import SWITCHABLE
 from replica.simulation.plan import FaultProfile
 from replica.simulation.runner import Report
 
@@ -142,6 +143,8 @@ def expected(profile: FaultProfile, capabilities: Capabilities, replicas: int, p
         names += _CHANGES
         if capabilities.reconfiguration:
             names += _MEMBERS
+        if profile.switches and protocol in SWITCHABLE:
+            names.append("protocol switches")
     if profile.crashes and profile.partitions and replicas > 2:
         names += PROTOCOL_COVERAGE.get(protocol, ())
     if replicas == 1:

@@ -9,6 +9,7 @@ from replica.simulation.cluster import Cluster
 from replica.simulation.environment.network import LinkProfile
 from replica.simulation.faults.disk_rollback import DiskRollback
 from replica.simulation.faults.scenarios import CRASH_POINTS, LEADER, OTHER, SAME, TIMERS_LAST, Fault
+from replica.simulation.faults.switches import decode_switch
 from replica.simulation.server.host import Host
 from replica.simulation.server.profile import PendingCrash
 from replica.simulation.server.rollback_detector import is_detectable
@@ -276,6 +277,9 @@ class FaultInjector:
             return ""
         return host.name
 
+    def _switch(self, fault: Fault) -> str:
+        return "the cluster" if self._cluster.switch_protocol(*decode_switch(fault.detail)) else ""
+
     def _snapshot(self, fault: Fault) -> str:
         host = self._target(fault)
         if host is None or host.process is None:
@@ -345,6 +349,7 @@ _INJECTORS: Final = {
     "wipe": FaultInjector._wipe,
     "go back": FaultInjector._roll_back,
     "replace": FaultInjector._replace,
+    "switch": FaultInjector._switch,
     "snapshot": FaultInjector._snapshot,
     "yield": FaultInjector._yield,
     "client crash": FaultInjector._client_crash,

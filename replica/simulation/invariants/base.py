@@ -51,7 +51,7 @@ class InvariantChecker:
         return len(replicas) > len(configuration.members) // 2
 
     def entered(self, configuration: Configuration) -> None:
-        """Called for the first epoch and, in protocols without a total order, when any replica starts a later one."""
+        """Called for the first epoch, and when a later one is decided."""
 
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
         """Called when a replica in ``epoch`` sends a message."""

@@ -110,6 +110,7 @@ class TotalOrderOracle(Oracle):
         if isinstance(decision, Configuration):
             self.configuration = decision
             self.configurations.append(decision)
+            self.checker.entered(decision)
         else:
             self.checker.decided(position, decision, self.configuration, self.ledgers)
             self._note_decided(decision)

@@ -28,6 +28,7 @@ class Admission(Component):
         self.transfers = transfers
         self.snapshots = snapshots
         self.peer_incarnations: dict[ReplicaId, int] = {}
+        self._peer_epochs: dict[ReplicaId, int] = {}
         self.acknowledged_by: set[ReplicaId] = set()
         self.rollback_detector = RollbackDetector(
             self.disk,
@@ -98,6 +99,9 @@ class Admission(Component):
         ):
             self.peer_incarnations[sender] = handshake.incarnation
             self.process.post(PeerReset(sender))
+        elif self._peer_epochs.get(sender, 0) < handshake.epoch and driver.configuration.first_leaders:
+            self.process.post(PeerReset(sender))  # it has dropped what was sent before it entered the epoch
+        self._peer_epochs[sender] = handshake.epoch
         if handshake.epoch < driver.epoch:
             self.process.send(sender, frames.EpochNotice(driver.epoch))
         ack = frames.HandshakeAck(handshake.disk, handshake.past.starts[-1].token)

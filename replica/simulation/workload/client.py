@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.consensus.interface import ReplicaId
+from replica.consensus.interface import Reason, ReplicaId
 from replica.kv import operations as kv
 from replica.kv.batches import decode_results, encode_operations
 from replica.kv.objects.supported_operations import ALL_OPERATIONS, SupportedOperations
@@ -124,7 +124,8 @@ class Client:
         self.profile = profile
         self._directory = directory
         self._history = history
-        self._read_index = read_index
+        self.read_index = read_index
+        """Whether the protocol has linearizable reads that bypass the log. A switch may change it."""
         self._abilities = abilities
         self._exactly_once = exactly_once
         self._stale = stale
@@ -349,7 +350,7 @@ class Client:
         draw = self._draw
         kind = draw.random()
         if kind < self.profile.read_index + self.profile.stale and self._stale:
-            consistency = "stale" if kind < self.profile.stale or not self._read_index else "read-index"
+            consistency = "stale" if kind < self.profile.stale or not self.read_index else "read-index"
             operation = self._draw_read()
             call = self._invoke(operation, consistency)
             number = self._next_read
@@ -490,6 +491,10 @@ class Client:
         elif isinstance(frame, frames.Rejection):
             self._rejected(sender, frame)
         elif isinstance(frame, frames.ReadRejection) and frame.id in self._reads:
+            if frame.reason == Reason.UNSUPPORTED and not self.read_index:
+                self._close(self._reads.pop(frame.id)[0], UNKNOWN)  # it was issued before a switch
+                self._pump_later()
+                return
             if sender == self._target:
                 self._choose_target(frame.hint)
             self._resend_soon()
