@@ -206,7 +206,7 @@ class Cluster:
             self._leaving.extend(sorted(gone - set(self._leaving)))
             if decision.first_leaders:
                 self.world.count("protocol switches")
-                self.world.count(f"switches: {self.configuration.protocol} to {decision.protocol}")
+                self.world.count(f"protocol switches to {decision.protocol}")
             self.configuration = decision
             for client in self.clients:
                 client.read_index = _has_read_index(self.current_spec)
