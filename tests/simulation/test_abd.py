@@ -104,6 +104,7 @@ def test_the_independent_checker_agrees():
 
 def test_an_exhausted_search_is_reported_as_undecided(monkeypatch):
     monkeypatch.setattr(registers, "STATES_MAX", 1)
+    monkeypatch.setattr("replica.verification.checker.is_surely_linearizable", lambda _part: False)
     survey = surveyed(range(2), 3, operations=100)
     assert survey.undecided == 2
     assert survey.checked == 0

@@ -67,6 +67,7 @@ def test_a_failing_seed_is_shrunk_to_a_plan_that_fails_the_same_way(synod, tmp_p
 
 def test_undecided_histories_are_reported_and_fail_the_command(synod, monkeypatch):
     monkeypatch.setattr("replica.simulation.oracles.registers.STATES_MAX", 1)
+    monkeypatch.setattr("replica.verification.checker.is_surely_linearizable", lambda _part: False)
     arguments = ("--protocol", "abd", "--seeds", "0:2", "--operations", "60")
     result = synod(*arguments)
     assert result.exit_code == 1

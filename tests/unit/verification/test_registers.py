@@ -164,7 +164,8 @@ def test_a_path_that_used_fewer_unknown_operations_is_still_tried():
     assert check(recorder.history()).verdict is Verdict.OK
 
 
-def test_distinct_writes_are_checked_without_a_search():
+@pytest.mark.parametrize("deletes", [0.0, 0.5])
+def test_distinct_writes_and_deletes_are_checked_without_a_search(deletes):
     quick = searched = 0
     for seed in range(1500):
         draw = random.Random(seed)
@@ -175,9 +176,10 @@ def test_distinct_writes_are_checked_without_a_search():
                 identifier, name = under_way.pop(draw.randrange(len(under_way)))
                 if draw.random() < 0.85:
                     seen = draw.choice([None, *range(time + 1)]) if draw.random() < 0.3 else draw.randrange(time + 1)
+                    seen = None if draw.random() < deletes else seen
                     recorder.ok(identifier, time, {"value": seen} if name == "read" else {})
             elif draw.random() < 0.5:
-                arguments = {"value": time}
+                arguments = {"value": None if draw.random() < deletes else time}
                 under_way.append((recorder.invoke(time, "write", time, arguments=arguments), "write"))
             else:
                 under_way.append((recorder.invoke(time, "read", time), "read"))
