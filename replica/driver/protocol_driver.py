@@ -1,7 +1,7 @@
 """The protocol driver: steps a consensus protocol and turns its effects into writes, messages and timers.
 
 A `ProtocolDriver` owns one protocol object at a time and enforces the contract of `replica.consensus.interface`. Its
-*host*, the node or the simulator, performs the I/O.
+*host*, the node or the simulator, performs the I/O, in the order that `replica.driver.scheduler` decides.
 
 - **Write groups.** All writes of one step form one *group*, which is committed atomically. Groups are numbered from 1,
   committed in order and reported through `durable`. A host may commit several groups in one transaction and report only
@@ -33,6 +33,7 @@ from itertools import takewhile
 
 import msgspec
 
+from replica.consensus.frontiers import covers
 from replica.consensus.interface import (
     NO_TICKET,
     Admitted,
@@ -278,6 +279,15 @@ class ProtocolDriver:
     def manifest_inheriting(self, configuration: Configuration, frontier: Frontier) -> SnapshotManifest:
         """Return a later epoch's manifest for a local snapshot, for protocols that keep their records across epochs."""
         return SnapshotManifest(configuration=configuration, frontier=frontier, base=frontier)
+
+    def is_behind(self, manifest: SnapshotManifest, applied: Frontier) -> bool:
+        """Return True if installing a peer's snapshot would advance this replica, whose state is at ``applied``."""
+        if manifest.configuration.epoch != self.epoch:
+            return manifest.configuration.epoch > self.epoch
+        # With per-key ordering, a snapshot may be ahead for one object and behind for another. It must cover the local
+        # snapshot, whose entries may be gone from the log.
+        ahead = not covers(applied, manifest.frontier)
+        return self.sealed is None and ahead and covers(manifest.frontier, self.manifest.frontier)
 
     def manifest_writes(self, manifest: SnapshotManifest) -> list[Write]:
         """Return the writes that make ``manifest`` current. They must be committed atomically.

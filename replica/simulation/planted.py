@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from replica.consensus.interface import NO_TICKET, Effects, Write
+from replica.consensus.interface import NO_TICKET, Effects, Frontier, Write
 from replica.driver.actions import Action
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver, StepResult
@@ -34,10 +34,22 @@ class StaleEpochDriver(ProtocolDriver):
         return super().manifest_writes(manifest)[:1]
 
 
+class RewindingDriver(ProtocolDriver):
+    """Installs any snapshot of its epoch, even if the state has advanced past it."""
+
+    def is_behind(self, manifest: SnapshotManifest, applied: Frontier) -> bool:
+        """Compare only the epochs."""
+        if manifest.configuration.epoch == self.epoch:
+            return self.sealed is None
+        return super().is_behind(manifest, applied)
+
+
 def planted_driver(controls: Controls) -> type[ProtocolDriver]:
     """Return the driver class that ``controls`` selects."""
     if not controls.gates:
         return UngatedDriver
+    if not controls.snapshots_compared:
+        return RewindingDriver
     return ProtocolDriver if controls.epochs_start_empty else StaleEpochDriver
 
 

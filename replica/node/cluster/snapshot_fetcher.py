@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from replica.consensus.frontiers import covers, joined
+from replica.consensus.frontiers import joined
 from replica.consensus.interface import Frontier, Put, ReplicaId, SnapshotUnavailable, SnapshotWish
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.layout import CorruptState
@@ -147,10 +147,4 @@ class SnapshotFetcher:
         engine = self._engine
         if self._disk.storage.manifest is None:
             return manifest.configuration.member(engine.config.replica) is not None
-        epoch = engine.driver.epoch
-        if manifest.configuration.epoch != epoch:
-            return manifest.configuration.epoch > epoch
-        # With per-key ordering, a snapshot may be ahead for one object and behind for another. It must cover the local
-        # snapshot, whose entries may be gone from the log.
-        current = engine.driver.manifest.frontier
-        return not covers(engine.state.machine.applied, manifest.frontier) and covers(manifest.frontier, current)
+        return engine.driver.is_behind(manifest, engine.state.machine.applied)

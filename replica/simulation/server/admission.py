@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replica.consensus.interface import Admitted, PeerReset, ReplicaId
+from replica.consensus.membership import admissions_needed
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE
 from replica.simulation.environment import frames
 from replica.simulation.server.component import Component
@@ -130,8 +131,7 @@ class Admission(Component):
         driver = self.process.driver
         assert driver is not None
         members = driver.configuration.replicas
-        needed = min(len(members) - (len(members) // 2 + 1) + 1, len(members) - 1)
-        if len(self.acknowledged_by.intersection(members)) < needed or self._admitting:
+        if len(self.acknowledged_by.intersection(members)) < admissions_needed(len(members)) or self._admitting:
             return
         self._admitting = True
         self.process.commit([], self._admitted)

@@ -217,14 +217,7 @@ class SnapshotManager(Component):
             # A peer's snapshot may have been installed meanwhile. It can be ahead on one object and behind on another,
             # and what it covers must not be lost.
             return covers(frontier, current) and not covers(current, frontier)
-        if epoch != driver.epoch:
-            return epoch > driver.epoch
-        # A snapshot can be ahead on one object and behind on another. What the local snapshot covers must not be lost,
-        # because the log may no longer hold it.
-        if not self.host.controls.snapshots_compared:
-            return driver.sealed is None
-        ahead = not covers(self.host.state.applied, frontier)
-        return driver.sealed is None and ahead and covers(frontier, current)
+        return driver.is_behind(switch.manifest, self.host.state.applied)
 
     def _end_fetch(self, switch: PendingSwitch) -> None:
         if switch.kind == "installed":
