@@ -47,9 +47,16 @@ class WriterSummary(msgspec.Struct, frozen=True, array_like=True):
     min_step: int = 0
     max: float | None = None
     max_step: int = 0
+    time_ms: int = 0
+    """The timestamp of the last point; 0 if an earlier release wrote it."""
+    latest: Point | None = None
+    """Kept only by MLflow's API: the greatest point by step, timestamp and value, whatever the commit order."""
+    time_max_ms: int = 0
+    """Kept only by MLflow's API: the greatest timestamp."""
 
 
 _summaries = msgspec.msgpack.Decoder(WriterSummary)
+decode_summary: Final = _summaries.decode
 
 
 def summarize(name: str, points: Sequence[Point]) -> WriterSummary:
@@ -57,10 +64,10 @@ def summarize(name: str, points: Sequence[Point]) -> WriterSummary:
     last = points[-1]
     values = [(each.value, each.step) for each in points if not math.isnan(each.value)]
     if not values:
-        return WriterSummary(name, last.step, last.value)
+        return WriterSummary(name, last.step, last.value, time_ms=last.time_ms)
     low, low_step = min(values)
     high, high_step = min(values, key=lambda each: (-each[0], each[1]))
-    return WriterSummary(name, last.step, last.value, 0, low, low_step, high, high_step)
+    return WriterSummary(name, last.step, last.value, 0, low, low_step, high, high_step, last.time_ms)
 
 
 def merge_summaries(first: WriterSummary, second: WriterSummary) -> WriterSummary:
@@ -69,7 +76,7 @@ def merge_summaries(first: WriterSummary, second: WriterSummary) -> WriterSummar
     lows = [(each.min, each.min_step) for each in (first, second) if each.min is not None]
     highs = [(each.max, each.max_step) for each in (first, second) if each.max is not None]
     low, high = min(lows, default=(None, 0)), min(highs, key=lambda each: (-each[0], each[1]), default=(None, 0))
-    return WriterSummary(first.name, latest.step, latest.last, latest.revision, *low, *high)
+    return WriterSummary(first.name, latest.step, latest.last, latest.revision, *low, *high, latest.time_ms)
 
 
 def statistic_index(statistic: str, name: str) -> str:
@@ -88,10 +95,12 @@ class SummaryStore:
         """Return the index keys of one writer's summary."""
         if of is None:
             return {}
-        values = {"last": of.last, "min": of.min, "max": of.max}
+        values = [("last", of.last), ("min", of.min), ("max", of.max)]
+        if of.latest is not None:
+            values.append(("last", of.latest.value))
         return {
             self._keys.value_entry(statistic_index(each, of.name), value, owner, writer): None
-            for each, value in values.items()
+            for each, value in values
             if value is not None and not math.isnan(value)
         }
 

@@ -20,18 +20,24 @@ There is one copy of everything, in the existing key layout, so both APIs, the c
 
 from __future__ import annotations
 
+import hashlib
+import json
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from replica.metadata.mlflow.entities import ACTIVE, DELETED, Experiment, RunInfo, Status, to_pairs
+import msgspec
+
+from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment, Pair, RunInfo, Status, to_pairs
 from replica.metadata.model import (
     CANCELED,
     COMPLETE,
+    DATASET_REFERENCE_TYPE,
     FAILED,
     LEASE_ENDED,
     RUNNING,
+    Artifact,
     Context,
     Execution,
     Object,
@@ -41,6 +47,9 @@ DEFAULT_EXPERIMENT_ID: Final = "0"
 DEFAULT_EXPERIMENT_NAME: Final = "Default"
 EXPERIMENT_PREFIX: Final = "mlflow:experiment:"
 """The prefix of the external id of an experiment with a given MLflow id."""
+
+MODEL_PREFIX: Final = "mlflow:"
+"""The prefix of the external id of a logged model."""
 
 PROXY: Final = "mlflow-artifacts:/"
 
@@ -57,6 +66,7 @@ DELETED_FILTER: Final = f"custom.{DELETED_TIME} IS NOT NULL"
 
 RUN_NAME_TAG: Final = "mlflow.runName"
 PARENT_TAG: Final = "mlflow.parentRunId"
+CONTEXT_TAG: Final = "mlflow.data.context"
 SPELLING: Final = "synod.param."
 
 STATES: Final[Mapping[Status, str]] = {
@@ -103,6 +113,23 @@ def to_experiment(experiment: Context, tags: dict[str, str]) -> Experiment:
         creation_time=experiment.create_time_ms,
         tags=to_pairs(tags),
     )
+
+
+def experiment_fields(experiment: Experiment) -> dict[str, Any]:
+    """Return the fields of the context that stores an experiment. An empty id leaves the choice to the store."""
+    given = experiment.experiment_id
+    custom: dict[str, Any] = {}
+    if experiment.artifact_location not in {"", PROXY + given}:
+        custom[ARTIFACT_URI] = experiment.artifact_location
+    if experiment.lifecycle_stage == DELETED:
+        custom[DELETED_TIME] = experiment.last_update_time
+    return {
+        "name": experiment.name,
+        "external_id": EXPERIMENT_PREFIX + given if given else None,
+        "custom": custom,
+        "create_time_ms": experiment.creation_time,
+        "update_time_ms": experiment.last_update_time,
+    }
 
 
 def run_id_of(run: Execution) -> str:
@@ -153,6 +180,84 @@ def to_run_info(run: Execution, experiment_id: str) -> RunInfo:
         artifact_uri=_text(run.custom.get(ARTIFACT_URI)) or default_artifact_uri(experiment_id, run_id),
         lifecycle_stage=DELETED if is_deleted(run) else ACTIVE,
     )
+
+
+def run_fields(info: RunInfo, deleted_time: int = 0) -> dict[str, Any]:
+    """Return the fields of the ``synod.run`` that stores a run: the inverse of `to_run_info`."""
+    state = STATES[info.status]
+    end_time = info.end_time or 0
+    properties: dict[str, Any] = {"user": info.user_id} if info.user_id else {}
+    custom: dict[str, Any] = {}
+    if state != RUNNING and end_time >= info.start_time > 0:
+        properties["duration_s"] = (end_time - info.start_time) / 1000
+    if (state == RUNNING) == bool(end_time):
+        custom[END_TIME] = end_time
+    if info.status == "SCHEDULED":
+        custom[SCHEDULED] = True
+    if info.artifact_uri != default_artifact_uri(info.experiment_id, info.run_id):
+        custom[ARTIFACT_URI] = info.artifact_uri
+    if info.lifecycle_stage == DELETED:
+        custom[DELETED_TIME] = deleted_time
+    return {
+        "name": info.run_name or None,
+        "external_id": info.run_id,
+        "properties": properties,
+        "custom": custom,
+        "state": state,
+        "create_time_ms": info.start_time,
+        "update_time_ms": end_time or info.start_time,
+    }
+
+
+def dataset_fields(experiment_id: str, dataset: Dataset) -> dict[str, Any]:
+    """Return the fields of the artifact that stores a data set, which its experiment, name and digest identify."""
+    identity = hashlib.sha256(json.dumps([dataset.name, dataset.digest]).encode()).hexdigest()[:32]
+    details = {name: getattr(dataset, name) for name in ("source_type", "source", "schema", "profile")}
+    return {
+        "name": dataset.name or None,
+        "external_id": f"mlflow:dataset:{experiment_id}:{identity}",
+        "digest": dataset.digest,
+        "custom": {name: value for name, value in details.items() if value is not None},
+    }
+
+
+def to_dataset(artifact: Artifact) -> Dataset:
+    """Return MLflow's view of an input. A native artifact has the source type ``synod``."""
+    if artifact.type != DATASET_REFERENCE_TYPE:
+        source = json.dumps({"id": artifact.id, "uri": artifact.uri})
+        return Dataset(artifact.name or artifact.label, artifact.digest, "synod", source)
+    source_type, source, schema, profile = (
+        _text(artifact.custom.get(name)) for name in ("source_type", "source", "schema", "profile")
+    )
+    return Dataset(artifact.name or "", artifact.digest, source_type, source, schema or None, profile or None)
+
+
+def input_role(tags: Sequence[Pair]) -> str:
+    """Return the role of an input edge: the context if that is the only tag, and otherwise the tags as JSON."""
+    values = {each.key: each.value or "" for each in tags}
+    context = values.get(CONTEXT_TAG, "")
+    if not values or (len(values) == 1 and context and not context.startswith("{")):
+        return context
+    return json.dumps(values, ensure_ascii=False)
+
+
+def input_tags(role: str) -> list[Pair]:
+    """Return the tags of an input edge: the inverse of `input_role`."""
+    try:
+        return to_pairs(msgspec.json.decode(role, type=dict[str, str]))
+    except msgspec.MsgspecError:
+        return [Pair(CONTEXT_TAG, role)] if role else []
+
+
+def output_role(step: int) -> str:
+    """Return the role of the edge from a run to a model that it logged at a step."""
+    return f"model at step {step}" if step else "model"
+
+
+def output_step(role: str) -> int:
+    """Return the step of an output edge: the inverse of `output_role`."""
+    match = re.fullmatch(r"model at step (-?[0-9]{1,19})", role)
+    return int(match.group(1)) if match else 0
 
 
 def parse_param(text: str) -> bool | int | float | str:

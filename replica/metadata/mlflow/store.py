@@ -2,6 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from replica.metadata.mlflow.entities import Metric
+from replica.metadata.mlflow.errors import not_found
+from replica.metadata.mlflow.experiments import ExperimentStore
+from replica.metadata.mlflow.history import HistoryReader
+from replica.metadata.mlflow.points import PointLog
+from replica.metadata.mlflow.run_logger import RunLogger
+from replica.metadata.mlflow.run_reader import RunReader
+from replica.metadata.mlflow.run_search import RunSearch
+from replica.metadata.mlflow.runs import RunStore
 from replica.metadata.store import AsyncMetadata
 
 
@@ -15,3 +26,14 @@ class MlflowStore:
     def __init__(self, metadata: AsyncMetadata, artifacts: str) -> None:
         self.metadata = metadata
         self.artifacts = artifacts
+        backend = metadata.backend
+        self.experiments = ExperimentStore(backend)
+        self.runs = RunStore(backend, self.experiments)
+        self.points = PointLog(backend)
+        self.reader = RunReader(backend, self.runs)
+        self.history = HistoryReader(backend, self.runs)
+        self.search = RunSearch(backend, self.experiments, self.reader)
+        self.logger = RunLogger(backend, self.experiments, self.runs, self.points, self._log_model_metrics)
+
+    async def _log_model_metrics(self, run_id: str, metrics: Sequence[Metric]) -> None:
+        raise not_found(f"Logged model with ID {metrics[0].model_id!r} not found.")

@@ -58,6 +58,11 @@ def validate_pairs(what: str, pairs: Iterable[Pair], most: int) -> dict[str, str
     }
 
 
+def truncate_pairs(what: str, pairs: Iterable[Pair], most: int) -> dict[str, str]:
+    """Like `validate_pairs`, but cut long values, as MLflow does for the parameters and tags of a run."""
+    return {validate_key(what, each.key): (each.value or "")[:most] for each in pairs}
+
+
 def validate_count(what: str, count: int, most: int) -> None:
     """Raise `MlflowError` if a request has too many items."""
     if count > most:

@@ -36,6 +36,7 @@ PREVIEW_PARAMS: Final = 100
 """Parameters of each run that a table of runs offers as columns."""
 
 _params = msgspec.msgpack.Decoder(tuple[str, Any])
+decode_param: Final = _params.decode
 
 
 def flatten(config: object) -> tuple[dict[str, Any], list[str]]:

@@ -29,6 +29,7 @@ TAGS_MAX: Final = 64
 """Maximum number of tags in one call."""
 
 _tags = msgspec.msgpack.Decoder(tuple[str, str])
+decode_tag_pair: Final = _tags.decode
 
 
 class TagStore:

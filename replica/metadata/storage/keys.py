@@ -76,6 +76,13 @@ def encode_number(value: float) -> bytes:
     return b"%016x" % bits
 
 
+def decode_number(content: bytes) -> float:
+    """Decode the result of `encode_number`."""
+    bits = int(content, 16)
+    (number,) = struct.unpack(">d", (bits ^ 1 << 63 if bits >> 63 else bits ^ 0xFFFF_FFFF_FFFF_FFFF).to_bytes(8))
+    return float(number)
+
+
 def encode_value(value: Any) -> bytes:
     """Encode a property value for an index, preserving order."""
     if isinstance(value, bool):

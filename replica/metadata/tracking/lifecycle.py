@@ -9,6 +9,7 @@ import msgspec
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound, RunLost
 from replica.metadata.model import (
+    DATASET_REFERENCE_TYPE,
     EXPERIMENT,
     FAILED,
     FILE_TYPE,
@@ -40,6 +41,7 @@ _BUILT_IN: Final[dict[str, tuple[Kind, dict[str, type], str]]] = {
     EXPERIMENT: ("context", {}, "an experiment, as runs name it"),
     RUN_TYPE: ("execution", RUN_PROPERTIES, "a run that start_run created"),
     FILE_TYPE: ("artifact", {}, "a file or directory that a run logged"),
+    DATASET_REFERENCE_TYPE: ("artifact", {}, "a data set that a run logged as an input through MLflow's API"),
 }
 
 

@@ -1,0 +1,332 @@
+"""Experiments: contexts of type ``synod.experiment``, with MLflow's ids, tags, lifecycle and search."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+from urllib.parse import unquote, urlparse
+
+import msgspec
+
+from replica.metadata.backend import Backend
+from replica.metadata.errors import AlreadyExists, UnknownType
+from replica.metadata.mlflow import mapping
+from replica.metadata.mlflow.entities import ACTIVE, Experiment, Pair, ViewType, in_view
+from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
+from replica.metadata.mlflow.filters import (
+    ATTRIBUTE,
+    LISTS,
+    NULLS,
+    NUMERIC,
+    TEXT,
+    Condition,
+    Field,
+    Grammar,
+    Order,
+    compile_condition,
+    parse_filter,
+    parse_order_by,
+)
+from replica.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_ID, DEFAULT_EXPERIMENT_NAME, DELETED_TIME
+from replica.metadata.mlflow.paging import paginate, validate_max_results
+from replica.metadata.mlflow.tags import split_tags, write_tags
+from replica.metadata.mlflow.validation import (
+    EXPERIMENT_NAME_CHARACTERS_MAX,
+    EXPERIMENT_TAG_CHARACTERS_MAX,
+    LOCATION_CHARACTERS_MAX,
+    require,
+    validate_length,
+    validate_pairs,
+)
+from replica.metadata.model import EXPERIMENT, SERIAL_BITS, Context, TypeDef, now_ms
+from replica.metadata.properties import merge_properties, validate_name
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.keys import type_number
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.lifecycle import define_built_in
+
+GRAMMAR: Final = Grammar(
+    operators={
+        "attribute.name": TEXT,
+        "attribute.experiment_id": LISTS | {"=", "!="},
+        "attribute.creation_time": NUMERIC,
+        "attribute.last_update_time": NUMERIC,
+        "tag": TEXT | NULLS,
+    },
+    orders=frozenset(f"attribute.{each}" for each in ("name", "experiment_id", "creation_time", "last_update_time")),
+)
+
+_ATTRIBUTES: Final[Mapping[str, Callable[[Context], Any]]] = {
+    "name": lambda each: each.name,
+    "experiment_id": lambda each: int(mapping.experiment_id_of(each)),
+    "creation_time": lambda each: each.create_time_ms,
+    "last_update_time": lambda each: each.update_time_ms,
+}
+
+_ID: Final = Field(ATTRIBUTE, "experiment_id")
+_DEFAULT_ORDER: Final = (Order(Field(ATTRIBUTE, "creation_time"), descending=True), Order(_ID))
+_DEFAULT_EXTERNAL_ID: Final = mapping.EXPERIMENT_PREFIX + DEFAULT_EXPERIMENT_ID
+
+
+def normalize_id(experiment_id: str) -> str:
+    """Return the canonical form of an experiment id. Raises `MlflowError` unless it is an integer."""
+    if not re.fullmatch(r"\s*[+-]?[0-9]{1,19}\s*", experiment_id):
+        raise invalid(f"Invalid experiment ID {experiment_id[:80]!r}: it must be an integer.")
+    return str(int(experiment_id))
+
+
+def require_active(experiment: Context) -> Context:
+    """Return an experiment unless it is deleted. Raises `MlflowError`."""
+    if mapping.is_deleted(experiment):
+        raise invalid(
+            f"The experiment {mapping.experiment_id_of(experiment)} must be in the 'active' state. "
+            "Current state is deleted: restore it first."
+        )
+    return experiment
+
+
+class ExperimentStore:
+    """Reads and writes experiments. The default experiment is virtual, with the native id 0, until the first write."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend, self._db, self._keys = backend, backend.db, backend.keys
+
+    async def resolve(self, experiment_id: str) -> Context:
+        """Return the context of an experiment, in any lifecycle stage. Raises `MlflowError`."""
+        found = await self.find(experiment_id, await self._db.revision())
+        if found is None:
+            raise not_found(f"No Experiment with id={experiment_id} exists.")
+        return found
+
+    async def find(self, experiment_id: str, revision: int) -> Context | None:
+        """Like `resolve`, at a revision; returns None if there is no such experiment."""
+        wanted = normalize_id(experiment_id or DEFAULT_EXPERIMENT_ID)
+        item = await self._db.get_key(self._keys.external(mapping.EXPERIMENT_PREFIX + wanted), revision)
+        if item is None and wanted == DEFAULT_EXPERIMENT_ID:
+            return await self._virtual_default(revision)
+        (found,) = await self._backend.reader.read_stored([abs(int(item.value if item else wanted))], revision)
+        if isinstance(found, Context) and found.type == EXPERIMENT and mapping.experiment_id_of(found) == wanted:
+            return found
+        return None
+
+    async def ensure(self, experiment_id: str) -> Context:
+        """Like `resolve`, but store the default experiment if it is still virtual."""
+        found = await self.resolve(experiment_id)
+        while not found.id:
+            time_ms = now_ms()
+            fields = {"name": found.name, "external_id": found.external_id}
+            try:
+                found = await self._create({**fields, "create_time_ms": time_ms, "update_time_ms": time_ms}, {})
+            except AlreadyExists:
+                found = await self.resolve(experiment_id)
+        return found
+
+    async def of_run(self, identity: int) -> Context:
+        """Return the experiment of an execution."""
+        revision = await self._db.revision()
+        contexts = await self.among(await self._db.read_ids(self._keys.edges_of(identity, b"mc"), revision), revision)
+        return contexts[min(contexts)] if contexts else await self.resolve(DEFAULT_EXPERIMENT_ID)
+
+    async def among(self, ids: Sequence[int], revision: int) -> dict[int, Context]:
+        """Return those of the objects that are experiments, by native id."""
+        typedef = await self.type() if ids else None
+        wanted = {each for each in ids if typedef is not None and type_number(each) == typedef.number}
+        found = await self._backend.reader.read_stored(wanted, revision)
+        return {each.id: each for each in found if isinstance(each, Context)}
+
+    async def type(self) -> TypeDef | None:
+        """Return the type of experiments, or None if the store has none yet."""
+        types = self._backend.types
+        try:
+            return types.known_type("context", EXPERIMENT) or await types.learn_type("context", EXPERIMENT)
+        except UnknownType:
+            return None
+
+    async def get(self, experiment_id: str) -> Experiment:
+        """Return an experiment by id. Raises `MlflowError`."""
+        found = await self.resolve(require("experiment_id", experiment_id))
+        return (await self._with_tags([found], await self._db.revision()))[0]
+
+    async def get_by_name(self, name: str) -> Experiment:
+        """Return an experiment by name. Raises `MlflowError`."""
+        revision = await self._db.revision()
+        found = await self._by_name(require("experiment_name", name), revision)
+        found = found or await self.find(DEFAULT_EXPERIMENT_ID, revision)
+        if found is None or found.name != name:
+            raise not_found(f"Could not find experiment with name {name!r}.")
+        return (await self._with_tags([found], revision))[0]
+
+    async def create(self, name: str, artifact_location: str = "", tags: Sequence[Pair] = ()) -> str:
+        """Create an experiment and return its id. Raises `MlflowError`."""
+        _validate_name(name)
+        _validate_location(artifact_location)
+        validate_pairs("tag", tags, EXPERIMENT_TAG_CHARACTERS_MAX)
+        await self.ensure(DEFAULT_EXPERIMENT_ID)  # so that it claims its name first
+        time_ms = now_ms()
+        experiment = Experiment(
+            experiment_id="",
+            name=name,
+            artifact_location=artifact_location,
+            lifecycle_stage=ACTIVE,
+            creation_time=time_ms,
+            last_update_time=time_ms,
+            tags=list(tags),
+        )
+        return mapping.experiment_id_of(await self.insert(experiment))
+
+    async def insert(self, experiment: Experiment) -> Context:
+        """Store an experiment with the given id, times and stage. Raises `MlflowError` if its name or id is taken."""
+        tags = {each.key: each.value or "" for each in experiment.tags}
+        try:
+            return await self._create(mapping.experiment_fields(experiment), tags)
+        except AlreadyExists:
+            raise already_exists(f"Experiment(name={experiment.name}) already exists, possibly deleted.") from None
+
+    async def rename(self, experiment_id: str, name: str) -> None:
+        """Rename an active experiment. Raises `MlflowError`."""
+        _validate_name(name)
+        identity = (await self.ensure(require("experiment_id", experiment_id))).id
+
+        async def build(txn: TransactionBuilder) -> None:
+            before = await self.read_for_update(txn, identity)
+            if mapping.is_deleted(before):
+                raise MlflowError("INVALID_STATE", "Cannot rename a non-active experiment: restore it first.")
+            typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
+            if before.name != name:
+                txn.delete(self._keys.name_entry(typedef, before.name or "", identity))
+                await self._backend.writer.claim_name(txn, typedef, name, identity)
+            after = msgspec.structs.replace(before, name=name, update_time_ms=now_ms())
+            self._backend.writer.write(txn, typedef, before, after)
+
+        try:
+            await self._db.transact("rename experiment", build, reading=True)
+        except AlreadyExists:
+            raise already_exists(f"Experiment(name={name}) already exists, possibly deleted.") from None
+
+    async def set_deleted(self, identity: int, *, deleted: bool) -> None:
+        """Set the lifecycle stage of an experiment, but not that of its runs."""
+
+        async def build(txn: TransactionBuilder) -> None:
+            before = await self.read_for_update(txn, identity)
+            custom = merge_properties(before.custom, {DELETED_TIME: now_ms() if deleted else None})
+            after = msgspec.structs.replace(before, custom=custom, update_time_ms=now_ms())
+            typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
+            self._backend.writer.write(txn, typedef, before, after)
+
+        await self._db.transact("delete experiment" if deleted else "restore experiment", build, reading=True)
+
+    async def set_tag(self, experiment_id: str, tag: Pair) -> None:
+        """Set a tag of an active experiment. Raises `MlflowError`."""
+        tags = validate_pairs("tag", [tag], EXPERIMENT_TAG_CHARACTERS_MAX)
+        await self._write_tags(experiment_id, tags)
+
+    async def delete_tag(self, experiment_id: str, key: str) -> None:
+        """Delete a tag of an active experiment. Raises `MlflowError`."""
+        await self._write_tags(experiment_id, {require("key", key): None})
+
+    async def search(
+        self, source: str, order_by: Sequence[str], view: ViewType, max_results: int, token: str | None
+    ) -> tuple[list[Experiment], str | None]:
+        """Return a page of experiments, and the token of the next. Raises `MlflowError`."""
+        validate_max_results(max_results)
+        conditions = [_with_numeric_id(each) for each in parse_filter(source, GRAMMAR)]
+        orders = [*(parse_order_by(order_by, GRAMMAR) or _DEFAULT_ORDER), Order(_ID, descending=True)]
+        revision = await self._db.revision()
+        found = [each for each in await self.all(revision) if in_view(view, deleted=mapping.is_deleted(each))]
+        for condition in sorted(conditions, key=lambda each: each.field.entity != ATTRIBUTE):
+            test, (entity, key) = compile_condition(condition), condition.field
+            if entity == ATTRIBUTE:
+                found = [each for each in found if test(_ATTRIBUTES[key](each))]
+            else:
+                tags = await self._backend.tags.tags_at([each.id for each in found], revision)
+                found = [each for each in found if test(tags[each.id].get(key))]
+        keys = [(_ATTRIBUTES[each.field.key], each.descending) for each in orders]
+        page, token = paginate(found, keys, max_results, token)
+        return await self._with_tags(page, revision), token
+
+    async def all(self, revision: int) -> list[Context]:
+        """Return all experiments."""
+        found: list[Context] = []
+        if (typedef := await self.type()) is not None:
+            async for page in self._db.scan(*self._keys.objects_of(typedef.number), revision):
+                found += [each for each in map(decode_object, page) if isinstance(each, Context)]
+        if not any(each.external_id == _DEFAULT_EXTERNAL_ID for each in found):
+            found.append(await self._virtual_default(revision))
+        return found
+
+    async def read_for_update(self, txn: TransactionBuilder, identity: int) -> Context:
+        """Read an experiment, and require that it is unchanged at commit. Raises `MlflowError`."""
+        item = await txn.get(self._keys.object(identity))
+        found = None if item is None else decode_object(item)
+        if not isinstance(found, Context) or found.type != EXPERIMENT:
+            raise not_found(f"No Experiment with id={identity} exists.")
+        return found
+
+    async def _virtual_default(self, revision: int) -> Context:
+        name = DEFAULT_EXPERIMENT_NAME
+        while await self._by_name(name, revision) is not None:  # a native experiment has the name
+            name += " (MLflow)"
+        return Context(id=0, type=EXPERIMENT, name=name, external_id=_DEFAULT_EXTERNAL_ID)
+
+    async def _by_name(self, name: str, revision: int) -> Context | None:
+        typedef = await self.type()
+        ids = await self._backend.reader.ids_by_name([typedef] if typedef else [], [name], revision)
+        return next(iter((await self.among(list(ids), revision)).values()), None)
+
+    async def _with_tags(self, found: Sequence[Context], revision: int) -> list[Experiment]:
+        tags = await self._backend.tags.tags_at([each.id for each in found], revision)
+        return [mapping.to_experiment(each, tags[each.id]) for each in found]
+
+    async def _create(self, fields: dict[str, Any], tags: Mapping[str, str]) -> Context:
+        await define_built_in(self._backend, EXPERIMENT)
+        serial = await self._db.serial()
+        first, *rest = split_tags(tags)
+
+        async def build(txn: TransactionBuilder) -> Context:
+            typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
+            created = Context(id=typedef.number << SERIAL_BITS | serial, type=EXPERIMENT, **fields)
+            await self._backend.writer.create(txn, typedef, created)
+            await write_tags(self._backend, txn, created.id, first)
+            return created
+
+        created = await self._db.transact("create experiment", build)
+        for batch in rest:
+            await self._backend.tags.tag(created.id, batch)
+        return created
+
+    async def _write_tags(self, experiment_id: str, tags: Mapping[str, str | None]) -> None:
+        identity = (await self.ensure(require("experiment_id", experiment_id))).id
+
+        async def build(txn: TransactionBuilder) -> None:
+            require_active(await self.read_for_update(txn, identity))
+            await write_tags(self._backend, txn, identity, tags)
+
+        await self._db.transact("tag", build)
+
+
+def _validate_name(name: str) -> str:
+    if not require("name", name).strip():
+        raise invalid(f"Invalid experiment name: {name[:80]!r}.")
+    validate_length("The name of an experiment", name, EXPERIMENT_NAME_CHARACTERS_MAX)
+    return validate_name("the name of an experiment", name)
+
+
+def _validate_location(location: str) -> str:
+    validate_length("The artifact location", location, LOCATION_CHARACTERS_MAX)
+    try:
+        parts = urlparse(location)
+    except ValueError as error:
+        raise invalid(f"Invalid artifact location {location!r}: {error}.") from None
+    if parts.fragment or parts.params or parts.scheme == "runs" or ".." in unquote(parts.query):
+        raise invalid(f"Invalid artifact location {location!r}: runs:/ URIs, fragments and params are not allowed.")
+    return location
+
+
+def _with_numeric_id(condition: Condition) -> Condition:
+    """Convert the quoted ids of a condition on ``experiment_id`` to numbers."""
+    if condition.field != _ID:
+        return condition
+    if condition.operator in LISTS:
+        return condition._replace(value=frozenset(int(normalize_id(each)) for each in condition.value))
+    return condition._replace(value=int(normalize_id(condition.value)))

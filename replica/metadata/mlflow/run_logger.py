@@ -1,0 +1,277 @@
+"""The logging calls of a run: metrics, parameters, tags, inputs and outputs.
+
+Each call is idempotent, and each of its transactions requires that the run is active.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from replica.metadata.backend import Backend
+from replica.metadata.metrics.points import STEP_MAX
+from replica.metadata.mlflow import mapping
+from replica.metadata.mlflow.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair
+from replica.metadata.mlflow.errors import invalid, not_found
+from replica.metadata.mlflow.experiments import ExperimentStore
+from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
+from replica.metadata.mlflow.points import PointLog
+from replica.metadata.mlflow.runs import RunStore, active_run, validate_tag_names
+from replica.metadata.mlflow.tags import split_tags, write_tags
+from replica.metadata.mlflow.validation import (
+    BATCH_ENTITIES_MAX,
+    BATCH_PARAMS_MAX,
+    BATCH_TAGS_MAX,
+    PARAM_CHARACTERS_MAX,
+    TAG_CHARACTERS_MAX,
+    require,
+    truncate_pairs,
+    validate_count,
+    validate_key,
+    validate_length,
+    validate_time,
+)
+from replica.metadata.model import DATASET_REFERENCE_TYPE, Artifact, EdgeKind, Execution, Point
+from replica.metadata.objects.params import decode_param, write_params
+from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
+from replica.metadata.objects.writer import new_object
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.lifecycle import define_built_in
+
+MODEL_HISTORY_TAG: Final = "mlflow.log-model.history"
+MODEL_FIELDS: Final = ("run_id", "artifact_path", "utc_time_created", "flavors")
+
+DATASET_CHARACTERS_MAX: Final = {"name": 500, "digest": 36, "source": 65_535}
+INPUT_TAG_KEY_CHARACTERS_MAX: Final = 255
+INPUT_TAG_CHARACTERS_MAX: Final = 500
+
+ModelMetricLogger: TypeAlias = Callable[[str, Sequence[Metric]], Awaitable[None]]
+"""Records the metrics of a run that name a logged model."""
+
+_Write: TypeAlias = Callable[[TransactionBuilder, Execution], Awaitable[None]]
+
+
+class RunLogger:
+    """Writes what a run logs."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        experiments: ExperimentStore,
+        runs: RunStore,
+        points: PointLog,
+        log_model_metrics: ModelMetricLogger,
+    ) -> None:
+        self._backend, self._db, self._keys = backend, backend.db, backend.keys
+        self._experiments = experiments
+        self._runs = runs
+        self._points = points
+        self._log_model_metrics = log_model_metrics
+
+    async def log_batch(
+        self, run_id: str, metrics: Sequence[Metric] = (), params: Sequence[Pair] = (), tags: Sequence[Pair] = ()
+    ) -> None:
+        """Validate a batch, then log its parameters, metrics and tags in that order. Raises `MlflowError`."""
+        validate_count("params", len(params), BATCH_PARAMS_MAX)
+        validate_count("tags", len(tags), BATCH_TAGS_MAX)
+        validate_count("metrics, params and tags", len(metrics) + len(params) + len(tags), BATCH_ENTITIES_MAX)
+        points = _to_points(metrics)
+        param_values = truncate_pairs("param", params, PARAM_CHARACTERS_MAX)
+        if len(param_values) < len(params):
+            raise invalid("Duplicate parameter keys have been submitted: a batch may have one value for each key.")
+        tag_values = truncate_pairs("tag", tags, TAG_CHARACTERS_MAX)
+        validate_tag_names(tag_values)
+        if param_values or not (points or tag_values):
+            await self.log_params(run_id, param_values)
+        if points:
+            await self._points.append(await self._runs.identify(run_id), points, lambda item: active_run(item, run_id))
+        if of_models := [_normalized(each) for each in metrics if each.model_id]:
+            await self._log_model_metrics(run_id, of_models)
+        if tag_values:
+            await self.set_tags(run_id, tag_values)
+
+    async def log_params(self, run_id: str, params: Mapping[str, str]) -> None:
+        """Add any number of validated parameters. If one already has another value, nothing is written."""
+        batches = split_tags(params)
+        if len(batches) > 1:
+            await self._new_params(
+                TransactionBuilder(self._db, reading=False), await self._runs.identify(run_id), params
+            )
+        for batch in batches:
+
+            async def write(txn: TransactionBuilder, run: Execution, batch: dict[str, str] = batch) -> None:
+                new = await self._new_params(txn, run.id, batch)
+                if new:
+                    write_params(self._db, txn, run.id, {name: mapping.parse_param(new[name]) for name in new})
+                spellings = {SPELLING + name: text for name, text in new.items() if mapping.spelling_of(text)}
+                await write_tags(self._backend, txn, run.id, spellings)
+
+            await self._transact("log parameters", run_id, write)
+
+    async def set_tags(self, run_id: str, tags: Mapping[str, str]) -> None:
+        """Set any number of validated tags."""
+        for batch in split_tags(tags):
+
+            async def write(txn: TransactionBuilder, run: Execution, batch: dict[str, str] = batch) -> None:
+                stored = dict(batch)
+                if (name := stored.pop(RUN_NAME_TAG, "")) and name != run.name:
+                    await self._runs.write(txn, run, msgspec.structs.replace(run, name=name))
+                if PARENT_TAG in stored:
+                    await self._runs.write_parent(txn, run.id, stored[PARENT_TAG])
+                await write_tags(self._backend, txn, run.id, stored)
+
+            await self._transact("tag", run_id, write)
+
+    async def delete_tag(self, run_id: str, key: str) -> None:
+        """Delete a tag. The name of a run cannot be deleted, so that request has no effect. Raises `MlflowError`."""
+        validate_tag_names({require("key", key): None})
+
+        async def write(txn: TransactionBuilder, run: Execution) -> None:
+            derived = key == RUN_NAME_TAG or (key == PARENT_TAG and await self._runs.write_parent(txn, run.id, None))
+            if not derived or await txn.get(self._keys.tag(run.id, key)) is not None:
+                await write_tags(self._backend, txn, run.id, {key: None})
+
+        await self._transact("tag", run_id, write)
+
+    async def log_model(self, run_id: str, model_json: str) -> None:
+        """Append the description of a model to the run's history tag, as clients before MLflow 3 do."""
+        entry = _model_history_entry(require("model_json", model_json))
+
+        async def write(txn: TransactionBuilder, run: Execution) -> None:
+            try:
+                history = json.loads(decode_tag(await txn.get(self._keys.tag(run.id, MODEL_HISTORY_TAG))) or "[]")
+            except (ValueError, RecursionError):
+                history = None
+            if not isinstance(history, list):
+                raise invalid(f"The tag {MODEL_HISTORY_TAG} is not a JSON list: delete it first.")
+            if entry not in history:
+                text = validate_length(f"The tag {MODEL_HISTORY_TAG}", json.dumps([*history, entry]), TAG_BYTES_MAX)
+                await write_tags(self._backend, txn, run.id, {MODEL_HISTORY_TAG: text})
+
+        await self._transact("tag", run_id, write)
+
+    async def log_inputs(self, run_id: str, datasets: Sequence[DatasetInput], models: Sequence[ModelInput]) -> None:
+        """Record data sets and logged models as inputs. A data set keeps the tags of its first use by the run."""
+        validate_count("data sets and models", len(datasets) + len(models), BATCH_ENTITIES_MAX)
+        for each in datasets:
+            _validate_input(each)
+        await self._link_models(run_id, "input", {each.model_id: "model" for each in models})
+        if datasets:
+            await define_built_in(self._backend, DATASET_REFERENCE_TYPE)
+            experiment = await self._experiments.of_run(await self._runs.identify(run_id))
+            for each in datasets:
+                await self._link_dataset(run_id, mapping.experiment_id_of(experiment), each)
+
+    async def log_outputs(self, run_id: str, models: Sequence[ModelOutput]) -> None:
+        """Record logged models as outputs."""
+        validate_count("models", len(models), BATCH_ENTITIES_MAX)
+        roles = {each.model_id: mapping.output_role(validate_time("step", each.step)) for each in models}
+        await self._link_models(run_id, "output", roles)
+
+    async def _transact(self, action: str, run_id: str, write: _Write) -> None:
+        identity = await self._runs.identify(run_id)
+
+        async def build(txn: TransactionBuilder) -> None:
+            await write(txn, active_run(await txn.get(self._keys.object(identity)), run_id))
+
+        await self._db.transact(action, build)
+
+    async def _new_params(self, txn: TransactionBuilder, identity: int, params: Mapping[str, str]) -> dict[str, str]:
+        """Return the parameters that the run lacks. Raises `MlflowError` if another one would change."""
+        await txn.prefetch(self._keys.param(identity, name) for name in params)
+        new: dict[str, str] = {}
+        for name, text in params.items():
+            item = await txn.get(self._keys.param(identity, name))
+            if item is None:
+                new[name] = text
+                continue
+            spelling = decode_tag(await txn.peek(self._keys.tag(identity, SPELLING + name)))
+            if (old := mapping.format_param(decode_param(item.value)[1], spelling)) != text:
+                raise invalid(
+                    f"Changing param values is not allowed. Param with key={name!r} was already logged with "
+                    f"value={old[:200]!r}, and the new value is {text[:200]!r}."
+                )
+        return new
+
+    async def _link_dataset(self, run_id: str, experiment_id: str, used: DatasetInput) -> None:
+        fields = mapping.dataset_fields(experiment_id, used.dataset)
+
+        async def write(txn: TransactionBuilder, run: Execution) -> None:
+            item = await txn.get(self._keys.external(fields["external_id"]))
+            if item is None:
+                typedef = await self._backend.types.type_in(txn, "artifact", DATASET_REFERENCE_TYPE)
+                created = new_object(Artifact, typedef, await self._db.serial(), **fields)
+                await self._backend.writer.create(txn, typedef, created)
+                dataset = created.id
+            else:
+                dataset = int(item.value)
+                if await txn.get(self._keys.edge("input", dataset, run.id)[0]) is not None:
+                    return
+            await self._backend.writer.link(txn, "input", dataset, run.id, mapping.input_role(used.tags))
+            txn.touched[run.id] = None
+
+        await self._transact("put input", run_id, write)
+
+    async def _link_models(self, run_id: str, kind: EdgeKind, roles: Mapping[str, str]) -> None:
+        for batch in split_tags(roles):
+
+            async def write(txn: TransactionBuilder, run: Execution, batch: dict[str, str] = batch) -> None:
+                for model_id, role in batch.items():
+                    item = await txn.peek(self._keys.external(mapping.MODEL_PREFIX + require("model_id", model_id)))
+                    if item is None or not model_id.startswith("m-"):
+                        raise not_found(f"Logged model with ID {model_id[:80]!r} not found.")
+                    ends = (int(item.value), run.id) if kind == "input" else (run.id, int(item.value))
+                    await self._backend.writer.link(txn, kind, *ends, role)
+                    txn.touched[run.id] = None
+
+            await self._transact(f"put {kind}", run_id, write)
+
+
+def _to_points(metrics: Sequence[Metric]) -> dict[str, list[Point]]:
+    found: dict[str, list[Point]] = {}
+    for each in metrics:
+        if each.key not in found:
+            found[validate_key("metric", each.key)] = []
+        step = each.step or 0
+        if not -STEP_MAX <= step <= STEP_MAX:
+            raise invalid(f"Invalid step {step} of the metric {each.key!r}: it must be from {-STEP_MAX} to {STEP_MAX}.")
+        try:
+            value = float(each.value)
+        except ValueError:
+            raise invalid(f"Invalid value {str(each.value)[:80]!r} of the metric {each.key!r}: not a number.") from None
+        found[each.key].append(Point(step, value, validate_time("timestamp", each.timestamp, 0)))
+    return found
+
+
+def _normalized(metric: Metric) -> Metric:
+    return msgspec.structs.replace(metric, value=float(metric.value), step=metric.step or 0)
+
+
+def _validate_input(used: DatasetInput) -> None:
+    for name, most in DATASET_CHARACTERS_MAX.items():
+        validate_length(f"The {name} of a data set", getattr(used.dataset, name), most)
+    validate_count("tags of an input", len(used.tags), BATCH_TAGS_MAX)
+    for tag in used.tags:
+        validate_length("The key of an input tag", tag.key, INPUT_TAG_KEY_CHARACTERS_MAX)
+        validate_length(f"The value of the input tag {tag.key!r}", tag.value or "", INPUT_TAG_CHARACTERS_MAX)
+
+
+def _model_history_entry(model_json: str) -> dict[str, Any]:
+    """Return the fields of an ``MLmodel`` file that the history keeps."""
+    try:
+        model = msgspec.json.decode(model_json, type=dict[str, Any])
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise invalid(f"Malformed model info: {error}.") from None
+    if missing := [name for name in MODEL_FIELDS if name not in model]:
+        raise invalid(f"Model json is missing mandatory fields: {', '.join(missing)}.")
+    if not isinstance(model["flavors"], dict):
+        raise invalid("Malformed model info: flavors must be an object.")
+    flavors = {
+        name: {key: value for key, value in flavor.items() if key != "config"} if isinstance(flavor, dict) else flavor
+        for name, flavor in model["flavors"].items()
+    }
+    kept = {name: model[name] for name in (*MODEL_FIELDS[:-1], "model_uuid") if model.get(name) is not None}
+    return {**kept, "flavors": flavors}

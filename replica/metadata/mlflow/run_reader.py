@@ -1,0 +1,128 @@
+"""Reads whole runs, with their latest metrics, parameters, tags, inputs and outputs, at one revision."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from replica.client import KeyValue
+from replica.metadata.backend import Backend
+from replica.metadata.mlflow import mapping
+from replica.metadata.mlflow.entities import (
+    DatasetInput,
+    Metric,
+    ModelInput,
+    ModelOutput,
+    Pair,
+    Run,
+    RunData,
+    RunInputs,
+    RunOutputs,
+    json_number,
+)
+from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
+from replica.metadata.mlflow.points import latest_points
+from replica.metadata.mlflow.runs import RunStore, missing_run
+from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Context, Execution
+from replica.metadata.objects.params import decode_param
+from replica.metadata.objects.tags import decode_tag_pair
+from replica.metadata.storage.keys import trailing_id, type_number
+
+READ_RUNS: Final = 256
+"""Runs that are read concurrently."""
+
+
+class RunReader:
+    """Assembles MLflow's `Run` from native objects."""
+
+    def __init__(self, backend: Backend, runs: RunStore) -> None:
+        self._backend, self._db, self._keys = backend, backend.db, backend.keys
+        self._runs = runs
+
+    async def get(self, run_id: str) -> Run:
+        """Return a run in any lifecycle stage. Raises `MlflowError`."""
+        identity = (await self._runs.resolve(run_id)).id
+        found = await self.read([identity], await self.revision())
+        if identity not in found:
+            raise missing_run(run_id)
+        return found[identity]
+
+    async def revision(self) -> int:
+        """Return the newest revision. A store of layout 1 is first upgraded, because it has no metric summaries."""
+        return await self._backend.summaries.with_summaries(await self._db.revision(), None)
+
+    async def read(self, ids: Sequence[int], revision: int) -> dict[int, Run]:
+        """Return the runs with these native ids that exist."""
+        found: dict[int, Run] = {}
+        neighbours: dict[int, AnyObject | None] = {}
+        keys = self._keys
+        for at in range(0, len(ids), READ_RUNS):
+            batch = ids[at : at + READ_RUNS]
+            prefixes = (keys.summaries_of, keys.params_of, keys.tags_of, keys.edges_of)
+            objects, (summaries, params, tags, edges) = await asyncio.gather(
+                self._backend.reader.objects_at(batch, revision),
+                asyncio.gather(*(self._db.fetch_prefixes(list(map(each, batch)), revision) for each in prefixes)),
+            )
+            links = [await self._links(each, revision) for each in edges]
+            missing = list({other for each in links for _, other, _ in each} - neighbours.keys())
+            neighbours.update(zip(missing, await self._backend.reader.read_stored(missing, revision), strict=True))
+            for run, *parts, linked in zip(objects, summaries, params, tags, links, strict=True):
+                if isinstance(run, Execution):
+                    found[run.id] = _assemble(run, parts, linked, neighbours)
+        return found
+
+    async def _links(self, edges: Sequence[KeyValue], revision: int) -> list[tuple[bytes, int, str]]:
+        """Return the code, the other end and the role of the edges that MLflow shows."""
+        found = []
+        for item in edges:
+            code = item.key[-18:-16]
+            if code in {b"mc", b"rw", b"ui", b"do"}:
+                other = trailing_id(item.key)
+                # A run may have many files, which need not be read.
+                if code != b"do" or await self._is_logged_model(other, revision):
+                    found.append((code, other, item.value.decode()))
+        return found
+
+    async def _is_logged_model(self, identity: int, revision: int) -> bool:
+        return (await self._backend.types.type_named(type_number(identity), revision)).name == LOGGED_MODEL_TYPE
+
+
+def _assemble(
+    run: Execution,
+    parts: Sequence[Sequence[KeyValue]],
+    links: Sequence[tuple[bytes, int, str]],
+    neighbours: Mapping[int, AnyObject | None],
+) -> Run:
+    summaries, params, stored_tags = parts
+    tags = dict([decode_tag_pair(item.value) for item in stored_tags])
+    experiment_id = ""
+    inputs, outputs = RunInputs(), RunOutputs()
+    for code, other, role in links:
+        match neighbours[other]:
+            case Context() as context if context.type == EXPERIMENT:
+                experiment_id = experiment_id or mapping.experiment_id_of(context)
+            case Execution() as parent:
+                tags.setdefault(PARENT_TAG, mapping.run_id_of(parent))
+            case Artifact() as model if model.type == LOGGED_MODEL_TYPE:
+                model_id = (model.external_id or "").removeprefix(mapping.MODEL_PREFIX)
+                if code == b"do":
+                    outputs.model_outputs.append(ModelOutput(model_id, mapping.output_step(role)))
+                else:
+                    inputs.model_inputs.append(ModelInput(model_id))
+            case Artifact() as dataset:
+                inputs.dataset_inputs.append(DatasetInput(mapping.to_dataset(dataset), mapping.input_tags(role)))
+    if run.name:
+        tags[RUN_NAME_TAG] = run.name
+    data = RunData(
+        [
+            Metric(name, json_number(point.value), point.time_ms, point.step)
+            for name, point in latest_points(summaries).items()
+        ],
+        [
+            Pair(name, mapping.format_param(value, tags.get(SPELLING + name)))
+            for name, value in [decode_param(item.value) for item in params]
+        ],
+        [Pair(name, value) for name, value in tags.items() if not name.startswith(SPELLING)],
+    )
+    return Run(mapping.to_run_info(run, experiment_id or mapping.DEFAULT_EXPERIMENT_ID), data, inputs, outputs)

@@ -1,0 +1,355 @@
+"""Runs: their ids, creation, status, name, experiment, parent and lifecycle stage."""
+
+from __future__ import annotations
+
+import posixpath
+import secrets
+import uuid
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import msgspec
+
+from replica.client import KeyValue
+from replica.metadata.backend import Backend
+from replica.metadata.errors import AlreadyExists
+from replica.metadata.mlflow import mapping
+from replica.metadata.mlflow.entities import ACTIVE, Pair, Run, RunData, RunInfo, RunInputs, Status, to_pairs
+from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
+from replica.metadata.mlflow.experiments import ExperimentStore, require_active
+from replica.metadata.mlflow.mapping import DELETED_TIME, END_TIME, PARENT_TAG, RUN_NAME_TAG, SCHEDULED, SPELLING
+from replica.metadata.mlflow.tags import split_tags, write_tags
+from replica.metadata.mlflow.validation import (
+    KEY_CHARACTERS_MAX,
+    TAG_CHARACTERS_MAX,
+    require,
+    validate_length,
+    validate_time,
+)
+from replica.metadata.model import RUN_TYPE, RUNNING, SERIAL_BITS, Context, Execution, now_ms
+from replica.metadata.properties import merge_properties, validate_name
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.lifecycle import define_built_in
+
+IDS_CACHED_MAX: Final = 10_000
+ANCESTORS_MAX: Final = 30
+"""A run with more ancestors gets no edge to its parent, because the check for a cycle reads them all."""
+
+CASCADE_RUNS: Final = 64
+"""Runs whose stage one transaction changes when their experiment is deleted or restored."""
+
+_ADJECTIVES: Final = ("amber", "brisk", "calm", "deft", "eager", "hardy", "keen", "lucid", "nimble", "quiet", "vivid")
+_NOUNS: Final = ("alder", "birch", "cedar", "delta", "fjord", "grove", "heath", "inlet", "larch", "mesa", "reef")
+
+
+def missing_run(run_id: str) -> MlflowError:
+    """Return the error for an id that no run has."""
+    return not_found(f"Run with id={run_id[:80]} not found.")
+
+
+def active_run(item: KeyValue | None, run_id: str) -> Execution:
+    """Decode a run that may be written to. Raises `MlflowError`."""
+    found = None if item is None else decode_object(item)
+    if not isinstance(found, Execution) or mapping.run_id_of(found) != run_id:
+        raise missing_run(run_id)
+    if mapping.is_deleted(found):
+        raise invalid(f"The run {run_id} must be in the 'active' state. Current state is deleted: restore it first.")
+    return found
+
+
+def validate_tag_names(tags: Mapping[str, object]) -> None:
+    """Raise `MlflowError` if a tag has a reserved name."""
+    if any(name.startswith(SPELLING) for name in tags):
+        raise invalid(f"Tag keys that begin with {SPELLING!r} are reserved.")
+
+
+class RunStore:
+    """Creates runs and changes their attributes. ``identity`` is a native id, and ``run_id`` is MLflow's."""
+
+    def __init__(self, backend: Backend, experiments: ExperimentStore) -> None:
+        self._backend, self._db, self._keys = backend, backend.db, backend.keys
+        self._experiments = experiments
+        self._ids: dict[str, int] = {}
+        """Native ids by run id. An entry is stale only if the run was deleted permanently."""
+
+    async def identify(self, run_id: str) -> int:
+        """Return the native id of a run, usually without a read; the caller checks it. Raises `MlflowError`."""
+        await self._db.open()
+        found = self._ids.get(require("run_id", run_id)) or await self._look_up(run_id)
+        if found is None:
+            raise missing_run(run_id)
+        return found
+
+    async def resolve(self, run_id: str) -> Execution:
+        """Return the execution of a run, in any lifecycle stage. Raises `MlflowError`."""
+        cached = run_id in self._ids
+        (found,) = await self._backend.reader.objects_at([await self.identify(run_id)], await self._db.revision())
+        if isinstance(found, Execution) and mapping.run_id_of(found) == run_id:
+            return found
+        self._ids.pop(run_id, None)
+        if cached:
+            return await self.resolve(run_id)
+        raise missing_run(run_id)
+
+    async def info(self, run_id: str) -> RunInfo:
+        """Return the attributes of a run. Raises `MlflowError`."""
+        run = await self.resolve(run_id)
+        return mapping.to_run_info(run, mapping.experiment_id_of(await self._experiments.of_run(run.id)))
+
+    async def create(
+        self, experiment_id: str, *, name: str = "", user: str = "", start_time: int = 0, tags: Sequence[Pair] = ()
+    ) -> Run:
+        """Create a running run in an active experiment. Raises `MlflowError`."""
+        values = {
+            validate_length("The key of a tag", require("key", each.key), KEY_CHARACTERS_MAX): validate_length(
+                f"The value of the tag {each.key!r}", each.value or "", TAG_CHARACTERS_MAX
+            )
+            for each in tags
+        }
+        validate_tag_names(values)
+        experiment = require_active(await self._experiments.ensure(experiment_id))
+        tagged = values.pop(RUN_NAME_TAG, "")
+        if name and tagged and name != tagged:
+            raise invalid(f"run_name is {name!r}, but the tag {RUN_NAME_TAG} is {tagged!r}: give only one of them.")
+        name = name or tagged or f"{secrets.choice(_ADJECTIVES)}-{secrets.choice(_NOUNS)}-{secrets.randbelow(1000)}"
+        run_id = uuid.uuid4().hex
+        info = RunInfo(
+            run_id=run_id,
+            run_uuid=run_id,
+            run_name=validate_name("the name of a run", name),
+            experiment_id=mapping.experiment_id_of(experiment),
+            user_id=user,
+            status="RUNNING",
+            start_time=validate_time("start_time", start_time),
+            artifact_uri=_append_path(mapping.artifact_location_of(experiment), f"{run_id}/artifacts"),
+            lifecycle_stage=ACTIVE,
+        )
+        await self._create(mapping.run_fields(info), experiment, values, active=True)
+        return Run(info, RunData(tags=to_pairs({**values, RUN_NAME_TAG: name})), RunInputs())
+
+    async def insert(self, info: RunInfo, tags: Mapping[str, str], deleted_time: int = 0) -> Execution:
+        """Store a run with the given id, times, status and stage. Raises `MlflowError` if the id is taken."""
+        if not mapping.is_external_run_id(info.run_id):
+            raise invalid(f"Invalid run id {info.run_id[:80]!r}: it must have 32 lowercase hexadecimal digits.")
+        experiment = await self._experiments.ensure(info.experiment_id)
+        values = {name: value for name, value in tags.items() if name != RUN_NAME_TAG}
+        try:
+            return await self._create(mapping.run_fields(info, deleted_time), experiment, values, active=False)
+        except AlreadyExists:
+            raise already_exists(f"Run with id={info.run_id} already exists.") from None
+
+    async def update(self, run_id: str, status: Status | None, end_time: int | None, name: str | None) -> RunInfo:
+        """Change the status, end time or name of an active run. A run that has ended may be reopened."""
+        identity = await self.identify(run_id)
+        validate_time("end_time", end_time or 0)
+
+        async def build(txn: TransactionBuilder) -> Execution:
+            before = active_run(await txn.get(self._keys.object(identity)), run_id)
+            after = _with_status(before, status, end_time)
+            running, liveness = self._keys.run_markers(identity)
+            if status is not None and after.state == RUNNING:
+                txn.put(running)
+                if await txn.get(liveness) is None:
+                    txn.put(liveness)
+            elif status is not None:
+                txn.delete(running)
+                txn.delete(liveness)
+            return await self.write(txn, before, msgspec.structs.replace(after, name=name or before.name))
+
+        updated = await self._db.transact("update run", build)
+        (found,) = await self._backend.reader.apply_liveness([updated], 0)
+        assert isinstance(found, Execution)
+        return mapping.to_run_info(found, mapping.experiment_id_of(await self._experiments.of_run(identity)))
+
+    async def rename(self, identity: int, name: str) -> None:
+        """Rename an execution. Raises `MlflowError`, or `InvalidValue` for an invalid name."""
+
+        async def change(_: TransactionBuilder, before: Execution) -> Execution:
+            return msgspec.structs.replace(before, name=validate_name("the name of a run", name))
+
+        await self._change("rename run", identity, change)
+
+    async def move(self, identity: int, experiment: int) -> None:
+        """Move an execution to the experiment with a native id. Its artifact URI stays. Raises `MlflowError`."""
+
+        async def change(txn: TransactionBuilder, before: Execution) -> Execution:
+            require_active(await self._experiments.read_for_update(txn, experiment))
+            edges = await txn.get_prefix(self._keys.edges_of(identity, b"mc"))
+            old = await self._experiments.among([trailing_id(item.key) for item in edges], txn.revision)
+            for each in old:
+                for key in self._keys.edge("member", identity, each):
+                    txn.delete(key)
+            await self._backend.writer.link(txn, "member", identity, experiment)
+            old_id = mapping.experiment_id_of(old[min(old)]) if old else mapping.DEFAULT_EXPERIMENT_ID
+            uri = mapping.to_run_info(before, old_id).artifact_uri
+            return msgspec.structs.replace(before, custom={**before.custom, mapping.ARTIFACT_URI: uri})
+
+        await self._change("move run", identity, change)
+
+    async def delete(self, identity: int) -> None:
+        """Soft-delete an execution. Raises `MlflowError`."""
+        await self._set_deleted([identity], deleted=True, required=True)
+
+    async def restore(self, identity: int) -> None:
+        """Undo `delete`. Raises `MlflowError`."""
+        await self._set_deleted([identity], deleted=False, required=True)
+
+    async def set_experiment_deleted(self, experiment_id: str, *, deleted: bool) -> None:
+        """Soft-delete or restore an experiment with all its runs. An interrupted call can be repeated."""
+        experiment = await self._experiments.ensure(require("experiment_id", experiment_id))
+        if mapping.is_deleted(experiment) == deleted:
+            raise not_found(f"No {'active' if deleted else 'deleted'} Experiment with id={experiment_id} exists.")
+        members = self._keys.edges_of(experiment.id, b"mm")
+
+        async def cascade(ids: Sequence[int]) -> None:
+            for at in range(0, len(ids), CASCADE_RUNS):
+                await self._set_deleted(ids[at : at + CASCADE_RUNS], deleted=deleted, required=False)
+
+        known = await self._db.read_ids(members, await self._db.revision())
+        await cascade(known)
+        await self._experiments.set_deleted(experiment.id, deleted=deleted)
+        # Runs may have been created until the experiment was deleted.
+        await cascade(sorted(set(await self._db.read_ids(members, await self._db.revision())).difference(known)))
+
+    async def write(self, txn: TransactionBuilder, before: Execution, after: Execution) -> Execution:
+        """Add a changed run to a transaction that has read it. Raises `MlflowError` if its new name is taken."""
+        typedef = await self._backend.types.type_in(txn, "execution", before.type)
+        if after.name is not None and after.name != before.name:
+            key = self._keys.name_entry(typedef, validate_name("the name of a run", after.name), before.id)
+            if await txn.get(key) is not None:
+                raise already_exists(f"The names of type {before.type!r} are unique, and {after.name!r} is taken.")
+            txn.put(key, b"%d" % before.id)
+            if before.name is not None:
+                txn.delete(self._keys.name_entry(typedef, before.name, before.id))
+        after = msgspec.structs.replace(after, revision=0)
+        self._backend.writer.write(txn, typedef, before, after)
+        return after
+
+    async def write_parent(self, txn: TransactionBuilder, identity: int, parent_run_id: str | None) -> bool:
+        """Point the ``part`` edge of a run at its parent, if that exists and is not a descendant.
+
+        Returns True if the run had such an edge.
+        """
+        old = [] if identity in txn.created else await txn.get_prefix(self._keys.edges_of(identity, b"rw"))
+        for edge in old:
+            for key in self._keys.edge("part", identity, trailing_id(edge.key)):
+                txn.delete(key)
+        parent = await self._look_up(parent_run_id or "")
+        item = None if parent is None else await txn.peek(self._keys.object(parent))
+        found = None if item is None else decode_object(item)
+        if isinstance(found, Execution) and (
+            identity in txn.created or await self._is_acyclic(txn, identity, found.id)
+        ):
+            await self._backend.writer.link(txn, "part", identity, found.id)
+        txn.touched[identity] = None
+        return bool(old)
+
+    async def _is_acyclic(self, txn: TransactionBuilder, identity: int, ancestor: int) -> bool:
+        for _ in range(ANCESTORS_MAX):
+            if ancestor == identity:
+                return False
+            edges = await txn.get_prefix(self._keys.edges_of(ancestor, b"rw"))
+            if not edges:
+                return True
+            ancestor = trailing_id(edges[0].key)
+        return False
+
+    async def _look_up(self, run_id: str) -> int | None:
+        if not mapping.is_external_run_id(run_id):
+            return mapping.padded_native_id(run_id)
+        item = await self._db.get_key(self._keys.external(run_id))
+        return None if item is None else self._remember(run_id, int(item.value))
+
+    def _remember(self, run_id: str, identity: int) -> int:
+        if len(self._ids) >= IDS_CACHED_MAX:
+            self._ids.clear()
+        self._ids[run_id] = identity
+        return identity
+
+    async def _create(
+        self, fields: dict[str, Any], experiment: Context, tags: Mapping[str, str], *, active: bool
+    ) -> Execution:
+        await define_built_in(self._backend, RUN_TYPE)
+        serial = await self._db.serial()
+        first, *rest = split_tags(tags)
+
+        async def build(txn: TransactionBuilder) -> Execution:
+            if active and txn.reading:
+                require_active(await self._experiments.read_for_update(txn, experiment.id))
+            elif active:
+                txn.require_unchanged(self._keys.object(experiment.id), experiment.revision)
+            typedef = await self._backend.types.type_in(txn, "execution", RUN_TYPE)
+            created = Execution(id=typedef.number << SERIAL_BITS | serial, type=RUN_TYPE, **fields)
+            await self._backend.writer.create(txn, typedef, created)
+            await self._backend.writer.link(txn, "member", created.id, experiment.id)
+            await write_tags(self._backend, txn, created.id, first)
+            if PARENT_TAG in tags:
+                await self.write_parent(txn, created.id, tags[PARENT_TAG])
+            if created.state == RUNNING:
+                for key in self._keys.run_markers(created.id):
+                    txn.put(key)
+            return created
+
+        created = await self._db.transact("create run", build)
+        self._remember(fields["external_id"], created.id)
+        for batch in rest:
+            await self._backend.tags.tag(created.id, batch)
+        return created
+
+    async def _change(
+        self, action: str, identity: int, change: Callable[[TransactionBuilder, Execution], Awaitable[Execution]]
+    ) -> None:
+        async def build(txn: TransactionBuilder) -> None:
+            item = await txn.get(self._keys.object(identity))
+            before = None if item is None else decode_object(item)
+            if not isinstance(before, Execution):
+                raise missing_run(str(identity))
+            await self.write(txn, before, await change(txn, before))
+
+        await self._db.transact(action, build, reading=True)
+
+    async def _set_deleted(self, ids: Sequence[int], *, deleted: bool, required: bool) -> None:
+        keys = [self._keys.object(each) for each in ids]
+
+        async def build(txn: TransactionBuilder) -> None:
+            await txn.prefetch(keys)
+            for identity, key in zip(ids, keys, strict=True):
+                item = await txn.get(key)
+                before = None if item is None else decode_object(item)
+                if not isinstance(before, Execution):
+                    if required:
+                        raise missing_run(str(identity))
+                elif mapping.is_deleted(before) != deleted:
+                    custom = merge_properties(before.custom, {DELETED_TIME: now_ms() if deleted else None})
+                    await self.write(txn, before, msgspec.structs.replace(before, custom=custom))
+
+        await self._db.transact("delete run" if deleted else "restore run", build)
+
+
+def _with_status(before: Execution, status: Status | None, end_time: int | None) -> Execution:
+    """Return a run with a new status or end time. The update time of a run that has ended is its end time."""
+    if status is None and end_time is None:
+        return before
+    info = mapping.to_run_info(before, "")
+    info = msgspec.structs.replace(
+        info, status=status or info.status, end_time=info.end_time if end_time is None else end_time
+    )
+    fields = mapping.run_fields(info)
+    duration = {"duration_s": fields["properties"].get("duration_s")} if before.type == RUN_TYPE else {}
+    return msgspec.structs.replace(
+        before,
+        state=fields["state"],
+        error=before.error if status is None else "",
+        update_time_ms=info.end_time or now_ms(),
+        properties=merge_properties(before.properties, duration),
+        custom=merge_properties(before.custom, {name: fields["custom"].get(name) for name in (END_TIME, SCHEDULED)}),
+    )
+
+
+def _append_path(location: str, path: str) -> str:
+    """Append to the path of a URI, before its query."""
+    query = urlsplit(location).query
+    return posixpath.join(location.partition("?")[0], path) + (f"?{query}" if query else "")
