@@ -20,17 +20,29 @@ needs_traefik = pytest.mark.skipif(
 
 def nginx(directory: Path, upstream: str) -> contextlib.AbstractAsyncContextManager[str]:
     """nginx with ``grpc_pass`` over upstream connections that it keeps alive, and no retries. Yields its address."""
+    return _nginx(
+        directory, f"server {upstream}; keepalive 4;", "http2", "grpc_pass grpc://synod; grpc_next_upstream off;"
+    )
+
+
+def load_balancer(directory: Path, upstreams: list[str]) -> contextlib.AbstractAsyncContextManager[str]:
+    """nginx, round robin over HTTP servers. It leaves a request that a server has received to the client's retry."""
+    servers = " ".join(f"server {upstream} fail_timeout=1s;" for upstream in upstreams)
+    return _nginx(directory, servers, "", "proxy_pass http://synod; proxy_set_header Host $http_host;")
+
+
+def _nginx(directory: Path, servers: str, protocol: str, location: str) -> contextlib.AbstractAsyncContextManager[str]:
     (port,) = free_ports(1)
     temporary = " ".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (directory / "nginx.conf").write_text(f"""
         daemon off; master_process off; pid nginx.pid; events {{}}
         http {{
             access_log off; {temporary}
-            upstream synod {{ server {upstream}; keepalive 4; }}
+            upstream synod {{ {servers} }}
             server {{
-                listen 127.0.0.1:{port} http2;
+                listen 127.0.0.1:{port} {protocol};
                 client_max_body_size 0;
-                location / {{ grpc_pass grpc://synod; grpc_next_upstream off; }}
+                location / {{ {location} }}
             }}
         }}""")
     return _running(directory, port, "nginx", "-p", str(directory), "-c", "nginx.conf", "-e", "stderr")
