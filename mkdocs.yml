@@ -68,6 +68,7 @@ nav:
           - how-to/kubernetes.md
       - Machine learning:
           - how-to/tracking.md
+          - how-to/mlflow.md
           - how-to/metadata.md
           - how-to/console.md
           - how-to/datasets.md

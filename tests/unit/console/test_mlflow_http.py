@@ -27,9 +27,7 @@ class Batch(msgspec.Struct):
 
 
 def test_every_form_of_the_json_mapping_is_decoded():
-    body = (
-        b'{"runId": "r", "names": null, "values": [{"value": "-Infinity", "timeStamp": "7"}, {"value": NaN}], "x": 1}'
-    )
+    body = b'{"runId": "r", "names": null, "values": [{"value": "-Infinity", "timeStamp": "7"}, {"value": NaN}],"x":1}'
     batch = codec.decode(Batch, body, (), {})
     assert (batch.run_id, batch.names, batch.values[0]) == ("r", None, Value(-math.inf, 7))
     assert math.isnan(batch.values[1].value)
