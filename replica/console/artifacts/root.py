@@ -49,13 +49,13 @@ def check_path(path: str) -> str:
     """Return a relative path in its normal form; empty for the root itself. Raises `UnsafeName`."""
     if len(path.encode(errors="replace")) > PATH_BYTES_MAX:
         raise UnsafeName(f"an artifact path has at most {PATH_BYTES_MAX} bytes")
+    names = [name for name in path.split("/") if name not in {"", "."}]
     # The path is used as it is, but a storage driver or a client may decode it again.
-    decoded = path
+    decoded = "/".join(names)
     while (again := unquote(decoded)) != decoded:
         decoded = again
-    if decoded.startswith(("/", "\\")) or "\0" in decoded or ".." in _SEPARATORS.split(decoded):
+    if path.startswith("/") or decoded.startswith(("/", "\\")) or "\0" in decoded or ".." in _SEPARATORS.split(decoded):
         raise UnsafeName(f"{path!r} is not a relative path inside the artifact root")
-    names = [name for name in path.split("/") if name not in {"", "."}]
     for name in names:
         if name.startswith(RESERVED_PREFIX):
             raise UnsafeName(f"{path!r}: names that begin with {RESERVED_PREFIX} are reserved")
@@ -281,8 +281,13 @@ class _RemoteFiles:
     def delete(self, path: str) -> None:
         system, target = self._resolve(path)
         # Not `rm`, which expands wildcards in a name.
-        for name in self._source.retry(lambda: system.find(target)):
-            system.rm_file(name)
+        contents = self._source.retry(lambda: system.find(target, withdirs=True, detail=True))
+        for name in sorted(contents, reverse=True):
+            if contents[name]["type"] != "directory":
+                system.rm_file(name)
+            elif system.exists(name):  # in an object store, a directory disappears with its last file
+                with suppress(OSError, ValueError):
+                    system.rmdir(name)
 
 
 def _remote_entry(info: dict[str, Any]) -> Entry:

@@ -162,11 +162,12 @@ async def test_an_upload_is_a_native_file_of_its_run(proxy, tmp_path):
 
 
 @either_storage
-async def test_native_files_appear_in_the_artifact_directory_of_their_run(proxy, tmp_path):
+async def test_native_files_appear_in_the_artifact_directory_of_their_run(proxy, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_ARTIFACTS", proxy.location)
     (tmp_path / "checkpoint/layers").mkdir(parents=True)
     (tmp_path / "checkpoint/layers/0.bin").write_bytes(b"weights")
     await proxy.md.define_type("Train", kind="execution")
-    async with proxy.md.execution("Train", artifacts=proxy.location) as run:
+    async with proxy.md.execution("Train") as run:
         await run.log_artifact(b"notes", "text/notes.txt")
         await run.log_artifact(tmp_path / "checkpoint")
     run_id = run_id_of(await proxy.md.get(run.id))
