@@ -36,10 +36,12 @@ COPY synod synod
 COPY replica replica
 COPY deploy deploy
 COPY bench bench
+# A user's protocol is copied or mounted to /opt/protocol.
 RUN rm -rf deploy/wheels \
     && python3 -m venv --without-pip /opt/synod \
     && PYTHONPATH=/backend python3 -m pip --python /opt/synod/bin/python install --no-build-isolation --no-deps . \
-    && cp deploy/health.py /opt/synod/
+    && cp deploy/health.py /opt/synod/ \
+    && echo /opt/protocol/site >"$(echo /opt/synod/lib/python3*/site-packages)/user-protocol.pth"
 
 FROM ${BASE}
 # `tc` and `ip` shape and partition the network. The Docker driver runs them; the replica does not.

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self
 
 from deploy import admin, etcd
+from deploy.claims import Claim, drop_abandoned_claim
 from deploy.directory import (
     BASE_PORT,
     REPLICAS_MAX,
@@ -158,6 +159,13 @@ class Cluster:
         """Return the validated configuration of each replica, as of its first start."""
         return self._directory.configurations()
 
+    def claim(self) -> None:
+        """Make the cluster temporary: if this process dies before it deletes the data, the next benchmark does."""
+        try:
+            self._directory.claim = Claim(self.folder, self.layout)
+        except OSError as error:
+            self.notes.append(f"if this process is killed, its cluster will not be found and removed: {error}")
+
     def formatted(self) -> None:
         """Record that the data directories are formatted, so that the first start does not format them."""
         for replica in self.layout.replicas:
@@ -168,6 +176,7 @@ class Cluster:
 
     def up(self, *, wait: bool = True, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Start every replica that is not running; with ``wait``, return once all are ready."""
+        drop_abandoned_claim(self.layout.cluster)
         with cluster_errors():
             self._driver.check(self.layout)
         for replica in self.layout.replicas:

@@ -1,56 +1,83 @@
-# Three MultiPaxos replicas. Run `docker compose up --build` in this directory (or docker-compose 1.29+), then
+# Three MultiPaxos replicas and the console. Run `docker compose up` in this directory (or docker-compose 1.29+), then
 #
-#     synod put message hello                             # from a checkout
-#     docker compose exec replica-1 synod get message     # or without one
+#     docker compose exec replica-1 synod put message hello
+#     etcdctl --endpoints 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 put greeting hello
+#     MLFLOW_TRACKING_URI=http://127.0.0.1:8400 python train.py      # the console is at that address too
 #
-# with the replicas at 127.0.0.1:7001, 7002 and 7003. Data is in the volumes data-1 to data-3; `docker compose down`
-# keeps them and `docker compose down --volumes` deletes them all. Never delete just one of them: a replica without its
-# data has forgotten what it promised, and its peers refuse it.
+# Data is in the volumes data-1 to data-3, and the files of runs in artifacts. `docker compose down` keeps them and
+# `docker compose down --volumes` deletes them all. Never delete just one data volume: a replica without its data has
+# forgotten what it promised, and its peers refuse it.
 #
 #     docker compose --profile observe up        # Prometheus at 127.0.0.1:9090, Grafana at 127.0.0.1:3000 as well
 #
 # There is neither TLS nor a password: ports are published on the loopback address only.
 
-x-replica: &replica
+x-synod: &synod
   image: ${SYNOD_IMAGE:-synod:local}
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
-    args:
-      BASE: ${SYNOD_BASE:-python:3.11-slim-bookworm}
+  pull_policy: never # replica-1 builds it; a registry's image of that name is not Synod
   command: ["serve"]
   stop_grace_period: 15s
   restart: unless-stopped
   cap_drop: ["ALL"]
   security_opt: ["no-new-privileges:true"]
 
+x-endpoints: &endpoints
+  # For clients inside a container, where the published addresses do not work.
+  SYNOD_ENDPOINTS: "replica-1:7001,replica-2:7001,replica-3:7001"
+
 x-settings: &settings
+  <<: *endpoints
   SYNOD_CLUSTER: compose
   SYNOD_DATA: /data/replica
   SYNOD_BOOTSTRAP: "true" # an empty volume is formatted; existing data is kept
-  SYNOD_MEMBERS: "1=replica-1:7101/127.0.0.1:7001,2=replica-2:7101/127.0.0.1:7002,3=replica-3:7101/127.0.0.1:7003"
+  SYNOD_MEMBERS: "\
+    1=replica-1:7101/127.0.0.1:${REPLICA_1_PORT:-7001},\
+    2=replica-2:7101/127.0.0.1:${REPLICA_2_PORT:-7002},\
+    3=replica-3:7101/127.0.0.1:${REPLICA_3_PORT:-7003}"
   SYNOD_LISTEN_PEER: "0.0.0.0:7101"
   SYNOD_LISTEN_CLIENT: "0.0.0.0:7001"
   SYNOD_LISTEN_METRICS: "0.0.0.0:7201"
-  # For `synod` inside a container: the published addresses above do not work there.
-  SYNOD_ENDPOINTS: "replica-1:7001,replica-2:7001,replica-3:7001"
+  SYNOD_ETCD_ENABLED: "true"
 
 services:
   replica-1:
-    <<: *replica
+    <<: *synod
+    build: # here only: services that build the same tag do so in parallel
+      context: ..
+      dockerfile: deploy/Dockerfile
+      args:
+        BASE: ${SYNOD_BASE:-python:3.11-slim-bookworm}
     environment: {<<: *settings, SYNOD_REPLICA: "1"}
-    ports: ["127.0.0.1:7001:7001"]
+    ports: ["127.0.0.1:${REPLICA_1_PORT:-7001}:7001"]
     volumes: ["data-1:/data"]
   replica-2:
-    <<: *replica
+    <<: *synod
     environment: {<<: *settings, SYNOD_REPLICA: "2"}
-    ports: ["127.0.0.1:7002:7001"]
+    ports: ["127.0.0.1:${REPLICA_2_PORT:-7002}:7001"]
     volumes: ["data-2:/data"]
   replica-3:
-    <<: *replica
+    <<: *synod
     environment: {<<: *settings, SYNOD_REPLICA: "3"}
-    ports: ["127.0.0.1:7003:7001"]
+    ports: ["127.0.0.1:${REPLICA_3_PORT:-7003}:7001"]
     volumes: ["data-3:/data"]
+
+  console:
+    <<: *synod
+    command: ["console", "--host", "0.0.0.0", "--plain", "--allow-host", "console"]
+    environment: {<<: *endpoints, SYNOD_ARTIFACTS: /artifacts}
+    depends_on: ["replica-1", "replica-2", "replica-3"]
+    ports: ["127.0.0.1:${CONSOLE_PORT:-8400}:8400"]
+    volumes: ["artifacts:/artifacts"]
+    healthcheck: # the image's check is for a replica
+      test:
+        - CMD
+        - python3
+        - -c
+        - |
+          from http.client import HTTPConnection
+          console = HTTPConnection("127.0.0.1", 8400)
+          console.request("GET", "/health")
+          assert console.getresponse().status == 200
 
   prometheus:
     image: ${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
@@ -77,3 +104,4 @@ volumes:
   data-1:
   data-2:
   data-3:
+  artifacts:

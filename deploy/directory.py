@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from deploy import admin
+from deploy.claims import Claim
 from deploy.drivers import DriverError, find_driver
 from deploy.drivers.base import HOST
 from deploy.layout import CERTIFICATES, FILE_NAME, ClusterLayout, LayoutError, ReplicaLayout, load, save, save_endpoints
@@ -75,6 +76,8 @@ class ClusterDirectory:
     def __init__(self, path: Path, layout: ClusterLayout) -> None:
         self.path = path
         self.layout = layout
+        self.claim: Claim | None = None
+        """Set while the cluster is temporary."""
 
     def replica(self, replica: int) -> ReplicaLayout:
         """Return the layout of a replica by id."""
@@ -138,6 +141,9 @@ class ClusterDirectory:
         with cluster_errors():
             save(self.path, self.layout)
             save_endpoints(self.path, self.endpoints)
+        if self.claim is not None:
+            with suppress(OSError):  # the previous record still names the cluster
+                self.claim.update(self.layout)
 
     def saved_partition(self) -> list[list[int]]:
         """Return the partition groups as currently saved on disk."""

@@ -80,6 +80,9 @@ class Supervisor:
         """Remove the cluster's containers and networks; with ``wipe``, its volumes too."""
         with cluster_errors():
             self._driver.release(self._directory.path, self._directory.layout, wipe=wipe)
+        if wipe and (claim := self._directory.claim) is not None:
+            self._directory.claim = None
+            claim.release()
         self._directory.layout.groups = []
         self._directory.layout.places = []
         self._directory.save(groups=True)

@@ -15,9 +15,10 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Final
 
-__all__ = ["clock_of", "flush", "flush_data", "forget_cached", "keep_freed_memory", "now"]
+__all__ = ["home", "clock_of", "flush", "flush_data", "forget_cached", "keep_freed_memory", "now"]
 
 _FULL_FLUSH: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 
@@ -95,3 +96,9 @@ def clock_of(platform: str, clocks: object) -> Callable[[], float]:
 
 now: Final = clock_of(sys.platform, time)
 """Monotonic seconds, including time spent asleep."""
+
+
+def home() -> Path:
+    """Return the user's directory for Synod: ``SYNOD_HOME``, by default ``~/.local/share/synod``."""
+    shared = os.environ.get("XDG_DATA_HOME") or "~/.local/share"
+    return Path(os.path.abspath(os.path.expanduser(os.environ.get("SYNOD_HOME") or f"{shared}/synod")))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final, TypeAlias
@@ -14,6 +13,7 @@ from bench.load.measurements import merge
 from bench.results import Ceiling, Manifest, RunResult
 from bench.runs.planning import Plan
 from bench.runs.single_run import generate
+from bench.runs.threads import run_to_completion
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets import find_target
 from bench.workloads.config import parse_workload
@@ -53,12 +53,12 @@ async def measure_ceiling(plan: Plan, directory: Path) -> Ceiling:
     table = {"name": "ceiling", "writes": 1.0, "value": {"bytes": value_bytes}}
     probe = msgspec.structs.replace(plan, load=load, workload=parse_workload(table))
     try:
-        await asyncio.to_thread(target.start, directory)
+        await run_to_completion(target.start, directory)
         async with AsyncExitStack() as stack:
             result, window = await generate(stack, probe, target, None)
         summary, _, _ = merge([("", each.measured) for each in result], window, open_loop=False)
     finally:
-        await asyncio.shield(asyncio.to_thread(target.stop))
+        await run_to_completion(target.stop)
     return Ceiling(
         rpc=rpc,
         in_flight=plan.load.in_flight,

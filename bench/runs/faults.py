@@ -22,6 +22,7 @@ from typing import Any, Final
 import msgspec
 
 from bench.results import FaultEvent
+from bench.runs.threads import run_to_completion
 from bench.suites.faults import ON_LINKS, Fault, FaultError, parse_faults
 from deploy import Cluster, ClusterError, admin
 from replica.wire.v1 import admin_pb2
@@ -97,7 +98,7 @@ class Timeline:
                 await self._task
             self._task = None
         self._due.clear()
-        await asyncio.to_thread(self._heal_all, wait=True)
+        await run_to_completion(lambda: self._heal_all(wait=True))
 
     def events(self) -> list[FaultEvent]:
         """Return the events so far, in order."""

@@ -27,6 +27,7 @@ from typing import Final
 import msgspec
 
 from bench.results import Link, Network
+from bench.runs.threads import run_to_completion
 from bench.shaping import shaped_port, shaped_url
 from deploy import Cluster, ClusterError, admin
 from deploy.layout import ReplicaLayout
@@ -70,7 +71,7 @@ class Shaper:
 
     async def start(self) -> None:
         """Apply the topology to the links between the current replicas."""
-        await asyncio.to_thread(self._cluster.apply_topology)
+        await run_to_completion(self._cluster.apply_topology)
 
     def endpoints(self, region: str, client: int = 0) -> str:
         """Return the URL for a Synod client in ``region``, nearest replica first.

@@ -32,10 +32,12 @@ from bench.runs.ceilings import CEILING_S, ceiling_of, measure_ceiling, missing_
 from bench.runs.planning import Plan, SuitePlan, plan_suite
 from bench.runs.progress import ProgressListener
 from bench.runs.single_run import measure
+from bench.runs.threads import run_to_completion
 from bench.suites.config import Suite, SuiteError
 from bench.suites.faults import FaultError, parse_faults
 from bench.targets import Target, TargetError, find_target
 from deploy import ClusterError, admin
+from deploy.leftovers import remove_leftovers
 from replica.children import python_command
 from replica.client import SynodError
 
@@ -85,6 +87,8 @@ async def run_suite(suite: Suite, settings: Settings, progress: ProgressListener
         SuiteError: The suite is invalid, or the directory holds the results of a different one.
         SuiteInterrupted: The time limit was reached. Completed runs are stored.
     """
+    for message in remove_leftovers():
+        progress.message(message)
     planned = plan_suite(suite)
     _check_plans(planned.plans)
     return await _SuiteRunner(suite, planned, settings, progress).run()
@@ -327,14 +331,14 @@ class _SuiteRunner:
         target = kind(plan.entry, plan.shape)
         target.seed = 1 + plan.repetition
         self._target, self._deployed = target, wanted
-        await asyncio.to_thread(target.start, self._new_data_directory())
+        await run_to_completion(target.start, self._new_data_directory())
         return target
 
     async def _undeploy(self) -> None:
         targets = [*self._idle.values(), *([] if self._target is None else [self._target])]
         self._idle, self._target, self._deployed = {}, None, ""
         if targets:
-            await asyncio.gather(*(asyncio.to_thread(target.stop) for target in targets))
+            await asyncio.gather(*(run_to_completion(target.stop) for target in targets))
             if self._scratch is not None and not self._settings.keep_data:
                 for directory in self._scratch.iterdir():
                     await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)

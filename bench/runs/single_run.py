@@ -22,6 +22,7 @@ from bench.runs.faults import Timeline, make_timeline
 from bench.runs.networks import Shaper
 from bench.runs.planning import Plan
 from bench.runs.process_usage import Meter
+from bench.runs.threads import run_to_completion
 from bench.targets import Target
 from bench.verdicts.linearizability import check_history
 
@@ -86,7 +87,7 @@ async def _set_up_network(plan: Plan, target: Target, run: RunResult) -> Shaper 
         return None
     shaper = Shaper(target.cluster)
     if plan.shape.driver != "process":
-        refused = await asyncio.to_thread(target.cluster.place_clients, plan.regions)
+        refused = await run_to_completion(target.cluster.place_clients, plan.regions)
         if refused:
             run.notes.append(f"load generators ran on this machine: {refused}")
         run.deployment = target.describe()

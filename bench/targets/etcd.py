@@ -112,6 +112,7 @@ class EtcdTarget(Target):
                 image=shape.image,
                 etcd_image=self.image(),
             )
+            self.cluster.claim()
             self.cluster.up()
         except (ClusterError, DriverError) as error:
             raise TargetError(str(error)) from None

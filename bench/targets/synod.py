@@ -142,6 +142,7 @@ class SynodTarget(Target):
     def start(self, folder: Path) -> None:
         try:
             self.cluster = self._create(folder, self.shape.driver)
+            self.cluster.claim()
             self.cluster.up()
             mode = next((s.sync_mode for s in self.cluster.status() if s.sync_mode), self.shape.sync_mode)
             self._sync_mode = mode

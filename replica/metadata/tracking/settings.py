@@ -7,16 +7,12 @@ import os
 from pathlib import Path
 from typing import Final
 
+from replica.platforms import home
+
 LOCAL_URL: Final = "local:"
 
 logger: Final = logging.getLogger("synod.tracking")
 """Warnings are logged, not raised as `warnings`: a filter that turns those into errors would end the training."""
-
-
-def home() -> Path:
-    """``SYNOD_HOME``, by default ``~/.local/share/synod``."""
-    shared = os.environ.get("XDG_DATA_HOME") or "~/.local/share"
-    return _absolute(os.environ.get("SYNOD_HOME") or f"{shared}/synod")
 
 
 def spool_root() -> Path:

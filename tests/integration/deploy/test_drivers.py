@@ -15,6 +15,7 @@ from click.testing import CliRunner, Result
 
 from deploy import Cluster, ClusterError, admin
 from deploy.drivers.docker import LABEL
+from replica.children import python_command
 from replica.cli import main
 from replica.client import connect
 from tests.support.containers import (
@@ -196,35 +197,25 @@ class TestContainers:
         assert not folder.exists()
         assert f"127.0.0.1:{port - 1}" not in engine("ps", "--all", "--format", "{{.Ports}}")
 
-    def test_the_standalone_compose_file_starts_a_cluster(self, image: str) -> None:
-        ports = (7001, 7002, 7003)
-        for port in ports:
-            with socket.socket() as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                try:
-                    probe.bind(("127.0.0.1", port))
-                except OSError:
-                    pytest.skip(f"port {port} is in use, which deploy/compose.yaml publishes")
-        program = ["docker", "compose"]
-        if subprocess.run([*program, "version"], capture_output=True, check=False).returncode:
-            program = ["docker-compose"]
-        project = f"synod-test-{os.getpid()}"
-        compose = [*program, "-p", project, "-f", str(PROJECT / "deploy" / "compose.yaml")]
-        environment = {**os.environ, "SYNOD_IMAGE": image}
-        try:
-            subprocess.run([*compose, "up", "-d", "--no-build"], env=environment, check=True, capture_output=True)
-            with connect(",".join(f"127.0.0.1:{port}" for port in ports), timeout_s=120.0) as store:
-                store.put("message", "hello")
-                item = store.get("message")
-            assert item is not None
-            assert item.value == b"hello"
-            for service in ("replica-1", "replica-2"):  # at least one of them does not lead
-                inside = [*compose, "exec", "-T", service, "synod", "put", "from", service, "--timeout", "60"]
-                ended = subprocess.run(inside, env=environment, capture_output=True, text=True, check=False)
-                assert ended.returncode == 0, ended.stderr
-        finally:
-            subprocess.run([*compose, "down", "--volumes"], env=environment, check=True, capture_output=True)
-        assert engine("ps", "--all", "--quiet", "--filter", f"name={project}") == ""
+    @pytest.mark.parametrize("form", ["file", "package"])
+    def test_a_users_protocol_runs(self, image: str, folder: Path, tmp_path: Path, form: str, monkeypatch) -> None:
+        site = tmp_path / "site"
+        (site / "own-1.dist-info").mkdir(parents=True, mode=0o700)
+        (site / "own-1.dist-info" / "METADATA").write_text("Metadata-Version: 2.1\nName: own\nVersion: 1\n")
+        (site / "own-1.dist-info" / "entry_points.txt").write_text(
+            "[synod.protocols]\npartitioned = partitioned:PROTOCOL"
+        )
+        shutil.copytree(PROJECT / "tests/packages/partitioned/partitioned", site / "partitioned")
+        monkeypatch.setenv("PYTHONPATH", str(site))
+        (tmp_path / "my.py").write_text("from partitioned import PROTOCOL\n")
+        (tmp_path / "my.py").chmod(0o600)
+        name = "my.py:PROTOCOL" if form == "file" else "partitioned"
+        up = ["cluster", "up", "--driver", "docker", "--image", image, "--folder", str(folder), "--protocol", name]
+        up += ["--base-port", "0", "--timeout", "300"]
+        subprocess.run(python_command("-m", "replica.cli", *up, cwd=tmp_path), cwd=tmp_path, check=True)
+        with connect(",".join(Cluster.open(folder).endpoints), timeout_s=60.0) as store:
+            store.put("key", "value")
+            assert {each.protocol for each in store.status()} == {"partitioned"}
 
 
 def test_an_image_that_is_missing_is_one_clear_line_and_leaves_no_cluster(tmp_path: Path) -> None:

@@ -78,16 +78,27 @@ def test_container_configurations_load_correctly(tmp_path: Path) -> None:
     assert (tmp_path / "replica-2" / "config.toml").stat().st_mode & 0o004, "the replica's user is another one"
 
 
+def plain_compose_file() -> dict[str, Any]:
+    """Return deploy/compose.yaml with every variable at its default."""
+    return yaml.safe_load(re.sub(r"\$\{\w+:-(.*?)\}", r"\1", (PROJECT / "deploy" / "compose.yaml").read_text()))
+
+
+def test_the_plain_compose_file_builds_once_and_publishes_only_on_loopback() -> None:
+    services = plain_compose_file()["services"].values()
+    assert sum("build" in service for service in services) == 1
+    assert all(port.startswith("127.0.0.1:") for service in services for port in service["ports"])
+
+
 def test_the_plain_compose_file_configures_three_replicas_of_one_cluster() -> None:
-    found: dict[str, Any] = yaml.safe_load((PROJECT / "deploy" / "compose.yaml").read_text())
+    found = plain_compose_file()
     replicas = [service for name, service in found["services"].items() if name.startswith("replica-")]
     configs = [load_config(None, environment=each["environment"]) for each in replicas]
     assert [config.replica for config in configs] == [1, 2, 3]
     assert len({config.members for config in configs}) == 1
-    assert all(config.bootstrap for config in configs)
+    assert all(config.bootstrap and config.etcd.enabled for config in configs)
     published = [each["ports"][0].rpartition(":")[0] for each in replicas]
     assert published == [member.client for member in configs[0].members]
-    optional = [service for name, service in found["services"].items() if not name.startswith("replica-")]
+    optional = [service for name, service in found["services"].items() if not name.startswith(("replica-", "console"))]
     assert all(service["profiles"] == ["observe"] for service in optional)
 
 

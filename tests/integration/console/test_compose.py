@@ -1,0 +1,143 @@
+"""Tests of deploy/compose.yaml from `up` to `down`: etcdctl, MLflow's client and a browser, before and after kills."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import time
+
+import httpx
+import pytest
+
+from deploy.drivers.base import free_ports
+from deploy.image import SOURCES
+from deploy.members import Members
+from tests.support.containers import PROJECT, collect_wheels, engine, image_skip_reason
+from tests.support.mlflow import mlflow_python, run_script
+
+pytestmark = [pytest.mark.docker, pytest.mark.timeout(2400)]
+
+TIMEOUT_S = 300.0
+
+TRAIN = """
+import sys, mlflow
+mlflow.set_experiment("compose")
+with mlflow.start_run(run_name=sys.argv[1]) as run:
+    mlflow.log_param("depth", 3)
+    for step in range(3):
+        mlflow.log_metric("loss", 1 / (step + 1), step)
+    mlflow.log_text(sys.argv[1], "notes.txt")
+for each in mlflow.search_runs(output_format="list"):
+    assert mlflow.artifacts.load_text(each.info.artifact_uri + "/notes.txt") == each.info.run_name
+    print("found", each.info.run_name)
+"""
+
+
+def compose_program(major):
+    """Return the command of Compose 1 or of a later one, or skip the test."""
+    standalone = [[found] for each in os.get_exec_path() if (found := shutil.which("docker-compose", path=each))]
+    for program in (["docker", "compose"], *standalone):
+        said = subprocess.run([*program, "version", "--short"], capture_output=True, text=True, check=False)
+        if not said.returncode and said.stdout.startswith("1.") == (major == 1):
+            return program
+    pytest.skip(f"Compose {major} is not installed")
+
+
+class Project:
+    """A Compose project on free ports, with an image tag of its own."""
+
+    def __init__(self, program, checkout):
+        *replicas, console = free_ports(4)
+        self.name = f"synod-test-{console}"
+        self.endpoints = [f"127.0.0.1:{port}" for port in replicas]
+        self.url = f"http://127.0.0.1:{console}"
+        self._command = [*program, "-p", self.name]
+        self._directory = checkout / "deploy"
+        self._environment = {**os.environ, "SYNOD_IMAGE": self.name, "CONSOLE_PORT": str(console)}
+        self._environment |= {f"REPLICA_{number}_PORT": str(port) for number, port in enumerate(replicas, 1)}
+        self._environment["COMPOSE_HTTP_TIMEOUT"] = str(int(TIMEOUT_S))
+
+    def __call__(self, *arguments):
+        done = subprocess.run(
+            [*self._command, *arguments], cwd=self._directory, env=self._environment, text=True, check=False,
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        )  # fmt: skip
+        assert done.returncode == 0, done.stdout[-3000:]
+        return done.stdout
+
+    def wait_healthy(self, *services):
+        containers = self("ps", "-q", *services).split()
+        deadline = time.monotonic() + TIMEOUT_S
+        while set(engine("inspect", "--format", "{{.State.Health.Status}}", *containers).split()) != {"healthy"}:
+            assert time.monotonic() < deadline, self("logs", "--tail", "20")
+            time.sleep(1.0)
+
+    def etcdctl(self, *arguments):
+        command = ["etcdctl", f"--endpoints={','.join(self.endpoints)}", "--command-timeout=60s", "--dial-timeout=60s"]
+        return subprocess.run([*command, *arguments], capture_output=True, text=True, check=True).stdout.split()
+
+
+@pytest.fixture(scope="module")
+def checkout(tmp_path_factory):
+    """Return a copy of the sources with wheels, so that the build needs no package index."""
+    if reason := image_skip_reason():
+        pytest.skip(reason)
+    root = tmp_path_factory.mktemp("checkout")
+    for name in (*SOURCES, ".dockerignore"):
+        (shutil.copytree if (PROJECT / name).is_dir() else shutil.copy)(PROJECT / name, root / name)
+    collect_wheels(root / "deploy" / "wheels")
+    return root
+
+
+@pytest.fixture(scope="module", params=[1, 2], ids=["docker-compose 1", "compose 2"])
+def project(request, checkout):
+    made = Project(compose_program(request.param), checkout)
+    try:
+        made.output = made("up", "-d")
+        made.wait_healthy()
+        yield made
+    finally:
+        made("down", "--volumes")
+        subprocess.run(["docker", "image", "rm", "--no-prune", made.name], capture_output=True, check=False)
+    assert engine("ps", "--all", "--quiet", "--filter", f"name={made.name}") == ""
+
+
+def test_synod_works_inside_every_container_whichever_replica_leads(project):
+    assert project.output.count("Successfully built") <= 1
+    project("exec", "-T", "replica-1", "synod", "leader", "move", "3", "--endpoints", "replica-2:7001,replica-3:7001")
+    for service in ("replica-1", "replica-2", "replica-3", "console"):
+        project("exec", "-T", service, "synod", "put", "from", service, "--timeout", "60")
+    assert "console" in project("exec", "-T", "replica-2", "synod", "get", "from", "--timeout", "60")
+    assert "127.0.0.1" not in project("exec", "-T", "replica-2", "synod", "status", "--timeout", "60")
+
+
+def test_etcdctl_mlflow_and_a_browser_work_before_and_after_containers_are_killed(project, chromium, tmp_path):
+    python = mlflow_python()
+    if not shutil.which("etcdctl"):
+        pytest.skip("etcdctl is not installed")
+    names = []
+
+    def use(name):
+        names.append(name)
+        assert project.etcdctl("put", f"runs/{name}", name) == ["OK"]
+        assert project.etcdctl("get", "--prefix", "runs/", "--print-value-only") == sorted(names)
+        said = run_script(python, TRAIN, project.url, name, cwd=tmp_path)
+        assert all(f"found {each}\n" in said for each in names)
+        chromium.get(f"{project.url}/runs")
+        chromium.get(chromium.find_element("partial link text", name).get_attribute("href"))
+        page = chromium.find_element("tag name", "main").text
+        assert all(word in page for word in (name, "depth", "loss")), page
+
+    use("all-up")
+    members = Members(project.endpoints)
+    leader = f"replica-{members.leader(TIMEOUT_S)[0]}"
+    project("kill", leader)
+    members.leader(TIMEOUT_S)
+    use("leader-killed")
+    project("kill", "console")
+    project("rm", "--force", "console")  # only the volume can keep the files
+    project("up", "-d")
+    project.wait_healthy()
+    use("console-replaced")
+    assert httpx.get(f"{project.url}/cluster", trust_env=False, timeout=TIMEOUT_S).is_success
