@@ -23,10 +23,13 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from deploy import etcd
+import msgspec
+
+from deploy import etcd, user_protocol
 from deploy.drivers.base import HOST, Driver, DriverError, routed_subnets
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.node_config import render
+from replica.consensus.registry import BUILT_IN
 from replica.textfiles import is_toml_name
 
 DEFAULT_IMAGE: Final = "synod:local"
@@ -115,6 +118,7 @@ class DockerDriver(Driver):
             config = home / "config.toml"
             config.write_text(container_config(layout, replica), encoding="utf-8")
             config.chmod(0o644)  # the container's user does not exist on this machine
+        user_protocol.stage_protocol(layout.protocol, folder / "protocol")
         compose_file(folder).write_text(compose(layout), encoding="utf-8")
         (folder / ".env").write_text(f"COMPOSE_PROJECT_NAME=synod-{layout.cluster[:8]}\n")
 
@@ -215,7 +219,8 @@ def container_command(layout: ClusterLayout, replica: ReplicaLayout) -> list[str
 
 def container_config(layout: ClusterLayout, replica: ReplicaLayout) -> str:
     """Return the configuration file of a Synod replica in a container."""
-    return render(layout, replica, data=Path(DATA), listen=_listen(replica))
+    inside = msgspec.structs.replace(layout, protocol=user_protocol.name_in_container(layout.protocol))
+    return render(inside, replica, data=Path(DATA), listen=_listen(replica))
 
 
 def _listen(replica: ReplicaLayout) -> dict[str, str]:
@@ -244,6 +249,8 @@ def compose(layout: ClusterLayout) -> str:
         mounts = [f"data-{replica.replica}:/data"]
         if layout.system == "synod":
             mounts.insert(0, f"./replica-{replica.replica}/config.toml:{CONFIG}:ro")
+        if layout.protocol not in BUILT_IN:
+            mounts.append(f"./protocol:{user_protocol.ROOT}:ro")
         lines += [
             f"  replica-{replica.replica}:",
             f"    image: {json.dumps(layout.replica_image)}",
@@ -353,6 +360,7 @@ def _run(
             check=False,
             cwd=cwd,
             env=_environment(),
+            start_new_session=True,  # a terminal's signals must not abort a command halfway, or a clean-up
         )
     except FileNotFoundError:
         raise DriverError(f"the program {command[0]} is not installed: containers need a Docker engine") from None
