@@ -75,7 +75,7 @@ def abandoned_claims() -> Iterator[tuple[Path, ClaimRecord]]:
 
 
 def drop_abandoned_claim(cluster: str) -> None:
-    """Delete the claim on a cluster if its owner has died: whoever starts the cluster again keeps it."""
+    """Delete the claim on a cluster if its owner has died: a user who starts the cluster again keeps it."""
     path = _claims() / f"{cluster}.json"
     with _lock_if_abandoned(path) as file, suppress(OSError):
         if file is not None:

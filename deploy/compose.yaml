@@ -1,7 +1,7 @@
 # Three MultiPaxos replicas and the console. Run `docker compose up` in this directory (or docker-compose 1.29+), then
 #
 #     docker compose exec replica-1 synod put message hello
-#     etcdctl --endpoints 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 put greeting hello
+#     etcdctl --endpoints 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 put colour blue
 #     MLFLOW_TRACKING_URI=http://127.0.0.1:8400 python train.py      # the console is at that address too
 #
 # Data is in the volumes data-1 to data-3, and the files of runs in artifacts. `docker compose down` keeps them and
