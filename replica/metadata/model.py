@@ -46,6 +46,9 @@ DATASET_REFERENCE_TYPE: Final = RESERVED + "dataset_reference"
 LOGGED_MODEL_TYPE: Final = RESERVED + "logged_model"
 """The type of MLflow's logged models, which need not be registered."""
 
+REGISTERED_MODEL_TYPE: Final = RESERVED + "registered_model"
+"""The type of the context that holds the description and tags of the model with the same name."""
+
 REPEATED_NAMES: Final = frozenset({RUN_TYPE, FILE_TYPE, DATASET_REFERENCE_TYPE, LOGGED_MODEL_TYPE})
 """Types whose objects may share a name."""
 

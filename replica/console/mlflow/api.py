@@ -14,7 +14,7 @@ from starlette.routing import Route, compile_path
 
 from replica.client import errors as client_errors
 from replica.console.artifacts.root import ArtifactRoot
-from replica.console.mlflow import codec, tracking
+from replica.console.mlflow import codec, logged_models, registry, tracking
 from replica.console.mlflow.clients import ClientPool, token_of
 from replica.console.mlflow.endpoint import Endpoint
 from replica.console.mlflow.proxy import ArtifactProxy, to_file_infos
@@ -30,7 +30,7 @@ MLFLOW_VERSION: Final = "3.18.0"
 BODY_BYTES_MAX: Final = 20 << 20
 """Of a JSON request. The largest field that MLflow allows, the profile of a data set, has 16 MiB."""
 
-ENDPOINTS: Final[tuple[Endpoint, ...]] = (*tracking.ENDPOINTS,)
+ENDPOINTS: Final[tuple[Endpoint, ...]] = (*tracking.ENDPOINTS, *logged_models.ENDPOINTS, *registry.ENDPOINTS)
 
 _PROXY: Final = "/api/2.0/mlflow-artifacts/artifacts"
 _METHODS: Final = ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")

@@ -65,9 +65,9 @@ class AssetRenamer:
         await self._step(txn, renamed, _Progress(asset.name))
         return renamed
 
-    async def retire(self, txn: TransactionBuilder, asset: Asset) -> None:
+    async def retire(self, txn: TransactionBuilder, asset: Asset) -> Asset:
         """Like `rename`, but free the name, remove the aliases and purge the versions that nothing refers to."""
-        await self.rename(txn, asset, f"{asset.name[:200]}~deleted-{asset.id}")
+        return await self.rename(txn, asset, f"{asset.name[:200]}~deleted-{asset.id}")
 
     async def finish(self) -> None:
         """Finish all renames that are under way, or that dead processes left incomplete."""

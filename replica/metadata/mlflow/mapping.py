@@ -57,6 +57,8 @@ DELETED_TIME: Final = "mlflow.deleted_time"
 END_TIME: Final = "mlflow.end_time"
 """0 means none. Without it, the end time of a run that has ended is its update time."""
 SCHEDULED: Final = "mlflow.scheduled"
+RUN_NAME: Final = "mlflow.run_name"
+"""The name of a run that an earlier release imported without one, because its type has unique names."""
 ARTIFACT_URI: Final = "mlflow.artifact_uri"
 """The artifact URI of a run or the artifact location of an experiment."""
 
@@ -171,7 +173,7 @@ def to_run_info(run: Execution, experiment_id: str) -> RunInfo:
     return RunInfo(
         run_id=run_id,
         run_uuid=run_id,
-        run_name=run.name or "",
+        run_name=run.name or _text(run.custom.get(RUN_NAME)),
         experiment_id=experiment_id,
         user_id=_text(run.properties.get("user")),
         status=status_of(run),

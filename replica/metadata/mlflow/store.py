@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-from replica.metadata.mlflow.entities import Metric
-from replica.metadata.mlflow.errors import not_found
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.history import HistoryReader
+from replica.metadata.mlflow.models.locations import Locations
+from replica.metadata.mlflow.models.logged import LoggedModelStore
+from replica.metadata.mlflow.models.registry import ModelRegistry
 from replica.metadata.mlflow.points import PointLog
 from replica.metadata.mlflow.run_logger import RunLogger
 from replica.metadata.mlflow.run_reader import RunReader
@@ -33,7 +32,7 @@ class MlflowStore:
         self.reader = RunReader(backend, self.runs)
         self.history = HistoryReader(backend, self.runs)
         self.search = RunSearch(backend, self.experiments, self.reader)
-        self.logger = RunLogger(backend, self.experiments, self.runs, self.points, self._log_model_metrics)
-
-    async def _log_model_metrics(self, run_id: str, metrics: Sequence[Metric]) -> None:
-        raise not_found(f"Logged model with ID {metrics[0].model_id!r} not found.")
+        self.locations = Locations(artifacts)
+        self.logged_models = LoggedModelStore(backend, self.experiments, self.points, self.locations)
+        self.logger = RunLogger(backend, self.experiments, self.runs, self.points, self.logged_models.log_metrics)
+        self.registry = ModelRegistry(metadata, self.locations, self.experiments, self.runs, self.logged_models)

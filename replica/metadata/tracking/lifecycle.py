@@ -14,6 +14,8 @@ from replica.metadata.model import (
     FAILED,
     FILE_TYPE,
     LEASE_ENDED,
+    LOGGED_MODEL_TYPE,
+    REGISTERED_MODEL_TYPE,
     RUN_TYPE,
     RUNNING,
     Context,
@@ -42,6 +44,8 @@ _BUILT_IN: Final[dict[str, tuple[Kind, dict[str, type], str]]] = {
     RUN_TYPE: ("execution", RUN_PROPERTIES, "a run that start_run created"),
     FILE_TYPE: ("artifact", {}, "a file or directory that a run logged"),
     DATASET_REFERENCE_TYPE: ("artifact", {}, "a data set that a run logged as an input through MLflow's API"),
+    LOGGED_MODEL_TYPE: ("artifact", {}, "a model that was logged through MLflow's API"),
+    REGISTERED_MODEL_TYPE: ("context", {}, "the description and tags of a registered model"),
 }
 
 

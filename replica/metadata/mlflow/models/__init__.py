@@ -1,0 +1,1 @@
+"""MLflow's model registry and logged models. `mapping` defines how they are stored."""

@@ -1,0 +1,66 @@
+"""Translation between MLflow's artifact URIs and the real locations of files."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Final
+from urllib.parse import quote, unquote, unquote_plus
+
+from replica.datasets.content.sources import absolute_uri, local_path
+from replica.metadata.mlflow.mapping import PROXY
+
+OBJECT_STORES: Final = ("s3://", "gs://", "gcs://", "abfs://", "az://")
+"""Locations that MLflow and fsspec spell alike."""
+
+_PROXY: Final = re.compile(r"mlflow-artifacts:(?://[^/]*)?/*", re.IGNORECASE)
+
+
+def proxied_path(uri: str) -> str | None:
+    """Return the path under the artifact root that a URI names, or None if it does not use the proxy."""
+    match = _PROXY.match(uri)
+    return None if match is None else unquote(uri[match.end() :]).rstrip("/")
+
+
+def has_relative_part(uri: str) -> bool:
+    """Return True if a URI has a ``.`` or ``..`` component or a zero byte, however often it is decoded."""
+    while (decoded := unquote_plus(uri)) != uri:
+        uri = decoded
+    return "\0" in uri or not {".", ".."}.isdisjoint(re.split(r"[/\\?#;]|:(?=\.)", uri))
+
+
+def is_inside(path: str | os.PathLike[str], directory: str | os.PathLike[str]) -> bool:
+    """Return True if a local path lies in a directory, after following symbolic links."""
+    real = os.path.realpath(directory)
+    return os.path.commonpath((real, os.path.realpath(path))) == real
+
+
+class Locations:
+    """The URIs of one artifact root, which is a directory or an fsspec URL."""
+
+    def __init__(self, root: str) -> None:
+        self._root = absolute_uri(root, directory=True)
+        self._local = local_path(self._root)
+
+    def to_native(self, uri: str) -> str:
+        """Return the real location of a directory, or an empty string if only MLflow's client can resolve it."""
+        if has_relative_part(uri) or "::" in uri:
+            return ""
+        if (path := proxied_path(uri)) is not None:
+            return f"{self._root}{path if self._local is None else quote(path)}/" if path else ""
+        if uri.startswith(("/", "file:/", *OBJECT_STORES)):
+            return (f"file://{quote(uri)}" if uri.startswith("/") else uri).rstrip("/") + "/"
+        return ""
+
+    def to_mlflow(self, uri: str) -> str:
+        """Return the URI from which MLflow's client downloads a native model, which it expects to be a directory."""
+        if not uri.startswith(self._root):
+            return uri
+        # A logged file is alone in its directory.
+        path = uri.removeprefix(self._root).rpartition("/")[0]
+        return PROXY + (path if self._local else quote(path)) if path else uri
+
+    def escapes(self, uri: str) -> bool:
+        """Return True if a proxied URI leaves the root through a symbolic link."""
+        path = proxied_path(uri)
+        return path is not None and self._local is not None and not is_inside(self._local / path, self._local)

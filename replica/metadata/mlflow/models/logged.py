@@ -1,0 +1,235 @@
+"""Logged models: what MLflow 3 creates for each ``log_model`` call."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from replica.metadata.backend import Backend
+from replica.metadata.errors import NotFound
+from replica.metadata.mlflow.entities import Metric, Pair, json_number
+from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
+from replica.metadata.mlflow.experiments import ExperimentStore, require_active
+from replica.metadata.mlflow.mapping import (
+    DELETED_TIME,
+    MODEL_PREFIX,
+    artifact_location_of,
+    experiment_id_of,
+    is_deleted,
+    parse_param,
+    spelling_of,
+)
+from replica.metadata.mlflow.models import mapping
+from replica.metadata.mlflow.models.entities import LoggedModel, LoggedModelData, LoggedModelInfo, ModelStatus
+from replica.metadata.mlflow.models.locations import Locations
+from replica.metadata.mlflow.models.mapping import LoggedDetails
+from replica.metadata.mlflow.models.tags import write_first_tags, write_other_tags
+from replica.metadata.mlflow.points import PointLog
+from replica.metadata.mlflow.tags import split_tags
+from replica.metadata.mlflow.validation import validate_count, validate_length
+from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Point, now_ms
+from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, read_params, write_params
+from replica.metadata.objects.writer import new_object
+from replica.metadata.properties import validate_name
+from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.lifecycle import define_built_in
+
+NAME_CHARACTERS_MAX: Final = 500
+
+_NOT_IN_NAMES: Final = "/:.%\"'"
+
+
+class LoggedModelStore:
+    """Creates, changes and reads logged models. Every method raises `MlflowError` for an invalid request."""
+
+    def __init__(self, backend: Backend, experiments: ExperimentStore, points: PointLog, locations: Locations) -> None:
+        self._backend, self._db = backend, backend.db
+        self._experiments = experiments
+        self._points = points
+        self._locations = locations
+
+    async def create(
+        self,
+        experiment_id: str,
+        name: str = "",
+        *,
+        model_type: str = "",
+        source_run_id: str = "",
+        params: Sequence[Pair] = (),
+        tags: Sequence[Pair] = (),
+    ) -> LoggedModel:
+        """Create a pending model in an experiment. Without a name it gets one."""
+        if any(each in name for each in _NOT_IN_NAMES):
+            raise invalid(f"Invalid model name {name!r}: it must not contain any of {' '.join(_NOT_IN_NAMES)}")
+        for what, text in (("name", name), ("model_type", model_type), ("source_run_id", source_run_id)):
+            validate_length(f"The parameter {what}", text, NAME_CHARACTERS_MAX)
+        native_tags, texts = mapping.validate_tag_sizes(tags), _validate_params(params)
+        experiment = require_active(await self._experiments.ensure(experiment_id))
+        model_id = f"m-{uuid.uuid4().hex}"
+        details = LoggedDetails(
+            artifact_uri=f"{artifact_location_of(experiment).rstrip('/')}/models/{model_id}/artifacts",
+            model_type=model_type,
+            source_run_id=source_run_id,
+        )
+        await define_built_in(self._backend, LOGGED_MODEL_TYPE)
+        serial = await self._db.serial()
+
+        async def build(txn: TransactionBuilder) -> Artifact:
+            typedef = await self._backend.types.type_in(txn, "artifact", LOGGED_MODEL_TYPE)
+            created = new_object(
+                Artifact,
+                typedef,
+                serial,
+                name=name or f"model-{model_id[2:10]}",
+                external_id=MODEL_PREFIX + model_id,
+                custom=mapping.details_property(details),
+                uri=self._locations.to_native(details.artifact_uri),
+            )
+            await self._backend.writer.create(txn, typedef, created)
+            await self._backend.writer.link(txn, "member", created.id, experiment.id)
+            await write_first_tags(self._backend, txn, created.id, native_tags)
+            return created
+
+        created = await self._db.transact("create logged model", build)
+        await write_other_tags(self._backend, created.id, native_tags)
+        await self.write_params(created.id, texts)
+        return await self.get(model_id)
+
+    async def resolve(self, model_id: str, *, allow_deleted: bool = True, at: int | None = None) -> Artifact:
+        """Return the artifact of a logged model."""
+        try:
+            found = await self._backend.reader.by_external_id(MODEL_PREFIX + model_id, at=at)
+        except NotFound:
+            found = None
+        if (
+            not isinstance(found, Artifact)
+            or found.type != LOGGED_MODEL_TYPE
+            or (is_deleted(found) and not allow_deleted)
+        ):
+            raise not_found(f"Logged model with ID '{model_id}' not found.")
+        return found
+
+    async def info(self, model_id: str) -> LoggedModelInfo:
+        """Return the attributes of a model that is not deleted, without its tags and experiment."""
+        return mapping.to_logged_info(await self.resolve(model_id, allow_deleted=False), {})
+
+    async def get(self, model_id: str, *, allow_deleted: bool = False) -> LoggedModel:
+        """Return a model with its parameters and points."""
+        revision = await self._db.revision()
+        found = await self.resolve(model_id, allow_deleted=allow_deleted, at=revision)
+        return (await self.describe([found], revision))[0]
+
+    async def describe(self, models: Sequence[Artifact], revision: int) -> list[LoggedModel]:
+        """Return MLflow's view of logged models."""
+        ids = [each.id for each in models]
+        tags, params = await self._backend.tags.tags_at(ids, revision), await read_params(self._db, ids, revision)
+        edges = await self._db.fetch_prefixes([self._db.keys.edges_of(each, b"mc") for each in ids], revision)
+        contexts = {each: [trailing_id(item.key) for item in items] for each, items in zip(ids, edges, strict=True)}
+        experiments = await self._experiments.among([other for each in contexts.values() for other in each], revision)
+        experiment_ids = {
+            each: next((experiment_id_of(experiments[other]) for other in others if other in experiments), "0")
+            for each, others in contexts.items()
+        }
+        return [
+            LoggedModel(
+                mapping.to_logged_info(each, tags[each.id], experiment_ids[each.id]),
+                LoggedModelData(
+                    [Pair(key, str(value)) for key, value in params[each.id].items()],
+                    await self.metrics(each, revision),
+                ),
+            )
+            for each in models
+        ]
+
+    async def metrics(self, model: Artifact, revision: int, keys: set[str] | None = None) -> list[Metric]:
+        """Return the points of a model's metrics: of all, or of those with the given keys."""
+        info = mapping.to_logged_info(model, {})
+        found: list[Metric] = []
+        for name in await self._backend.points.metric_names(model, at=revision):
+            key, run_id, dataset, digest = mapping.parse_series_name(name, info.source_run_id or None)
+            if keys is None or key in keys:
+                found += [
+                    Metric(
+                        key, json_number(each.value), each.time_ms, each.step, info.model_id, dataset, digest, run_id
+                    )
+                    async for each in self._backend.points.metric(model, name, at=revision)
+                ]
+        return found
+
+    async def finalize(self, model_id: str, status: ModelStatus) -> LoggedModel:
+        """Set the status."""
+        found = await self.resolve(model_id)
+        details = msgspec.structs.replace(mapping.details_of(found, LoggedDetails) or LoggedDetails(), status=status)
+        await self._backend.writer.update(found, custom=mapping.details_property(details))
+        return await self.get(model_id, allow_deleted=True)
+
+    async def delete(self, model_id: str) -> None:
+        """Soft-delete a model. Its files and the versions that were registered from it stay."""
+        await self._backend.writer.update(await self.resolve(model_id), custom={DELETED_TIME: now_ms()})
+
+    async def set_tags(self, model_id: str, tags: Sequence[Pair]) -> None:
+        """Set tags."""
+        native_tags = mapping.validate_tag_sizes(tags)
+        found = await self.resolve(model_id)
+        for batch in split_tags(native_tags):
+            await self._backend.tags.tag(found, batch)
+
+    async def delete_tag(self, model_id: str, key: str) -> None:
+        """Remove a tag that the model has."""
+        found = await self.resolve(model_id)
+        if mapping.is_reserved_tag(key) or await self._db.get_key(self._db.keys.tag(found.id, key)) is None:
+            raise not_found(f"No tag with key {key!r} found for model with ID {model_id!r}.")
+        await self._backend.tags.tag(found, {key: None})
+
+    async def log_params(self, model_id: str, params: Sequence[Pair]) -> None:
+        """Add parameters. One that the model has must keep its value."""
+        texts = _validate_params(params)
+        await self.write_params((await self.resolve(model_id)).id, texts)
+
+    async def write_params(self, identity: int, texts: Mapping[str, str]) -> None:
+        """Like `log_params`, by native id. A value is stored as a number only if that preserves its spelling."""
+        values = {key: text if spelling_of(text) else parse_param(text) for key, text in texts.items()}
+        for batch in split_tags(values) if values else ():
+            await self._add_params(identity, batch)
+
+    async def _add_params(self, identity: int, values: dict[str, Any]) -> None:
+        async def build(txn: TransactionBuilder) -> None:
+            await txn.require_object(self._db.keys, identity)
+            before = (await read_params(self._db, [identity], txn.revision, list(values)))[identity]
+            for key, value in before.items():
+                if str(value) != str(values[key]):
+                    raise MlflowError("BAD_REQUEST", f"The parameter {key!r} is {value!r} and cannot be changed.")
+            missing = {key: value for key, value in values.items() if key not in before}
+            for key in missing:
+                txn.require_unchanged(self._db.keys.param(identity, key), 0)
+            write_params(self._db, txn, identity, missing)
+
+        await self._db.transact("log parameters", build, reading=True)
+
+    async def log_metrics(self, run_id: str, metrics: Iterable[Metric]) -> None:
+        """Add the points that name a model to that model. Idempotent."""
+        by_model: dict[str, list[Metric]] = {}
+        for each in metrics:
+            if each.model_id:
+                by_model.setdefault(each.model_id, []).append(each)
+        for model_id, points in by_model.items():
+            model = await self.resolve(model_id)
+            source_run_id = mapping.to_logged_info(model, {}).source_run_id
+            series: dict[str, list[Point]] = {}
+            for each in points:
+                point = Point(each.step or 0, float(each.value), each.timestamp)
+                series.setdefault(mapping.series_name(each, run_id, source_run_id), []).append(point)
+            await self._points.append(model.id, series)
+
+
+def _validate_params(params: Sequence[Pair]) -> dict[str, str]:
+    validate_count("parameters", len(params), PARAMS_MAX)
+    for each in params:
+        validate_name("the key of a parameter", each.key)
+        if len((each.value or "").encode()) > VALUE_BYTES_MAX:
+            raise invalid(f"The parameter {each.key!r} exceeds the maximum length of {VALUE_BYTES_MAX} bytes.")
+    return {each.key: each.value or "" for each in params}

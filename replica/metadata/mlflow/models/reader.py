@@ -1,0 +1,204 @@
+"""Reads of registered models, versions and aliases. Each call reads one revision."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+import msgspec
+
+from replica.metadata.assets.renaming import RETIRED
+from replica.metadata.assets.versions import LATEST
+from replica.metadata.backend import Backend
+from replica.metadata.errors import NotFound, UnknownType
+from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
+from replica.metadata.mlflow.mapping import run_id_of
+from replica.metadata.mlflow.models import mapping
+from replica.metadata.mlflow.models.entities import Alias, ModelVersion, RegisteredModel
+from replica.metadata.mlflow.models.locations import Locations
+from replica.metadata.mlflow.models.mapping import VersionDetails
+from replica.metadata.model import PURGED, REGISTERED_MODEL_TYPE, Artifact, Asset, Context, Execution, Version
+from replica.metadata.objects.tags import decode_tag
+
+
+class ModelHead(msgspec.Struct, frozen=True):
+    """What filters and sorts a registered model."""
+
+    asset: Asset
+    context: Context | None
+    updated_ms: int
+    tags: dict[str, str]
+
+
+class RegistryReader:
+    """Reads the model registry."""
+
+    def __init__(self, backend: Backend, locations: Locations) -> None:
+        self._backend, self._db, self._keys = backend, backend.db, backend.keys
+        self._locations = locations
+
+    async def model(self, name: str) -> RegisteredModel:
+        """Return a registered model. Raises `MlflowError`."""
+        revision = await self._db.revision()
+        (head,) = await self.heads([await self.asset(name, revision)], revision)
+        return await self.describe_model(head, revision)
+
+    async def latest_versions(self, name: str, stages: Sequence[str] = ()) -> list[ModelVersion]:
+        """Return the newest version in each of the stages, by default all. Raises `MlflowError`."""
+        revision = await self._db.revision()
+        asset = await self.asset(name, revision)
+        wanted = {mapping.parse_stage(each) for each in stages or mapping.STAGES}
+        latest = await self._latest(await self.versions(asset, revision), revision)
+        return await self._with_aliases(asset, [each for stage, each in latest.items() if stage in wanted], revision)
+
+    async def version(self, name: str, number: str) -> ModelVersion:
+        """Return a version. Raises `MlflowError`."""
+        revision = await self._db.revision()
+        asset, version = await self.find_version(name, number, revision)
+        return (await self._with_aliases(asset, [version], revision))[0]
+
+    async def version_by_alias(self, name: str, alias: str) -> ModelVersion:
+        """Return the version that an alias, or ``latest``, points at. Raises `MlflowError`."""
+        mapping.validate_alias(name, alias)
+        revision = await self._db.revision()
+        asset = await self.asset(name, revision)
+        if alias.lower() == LATEST:
+            if not (found := (await self.versions(asset, revision))[-1:]):
+                raise not_found(f"Latest version not found for model {name}.")
+        else:
+            ids = await self._backend.reader.ids_at([self._keys.alias(f"{name}@{alias}")], revision)
+            if not (found := [each for each in await self._artifacts(list(ids), revision) if each.asset == asset.id]):
+                raise invalid(f"Registered model alias {alias} not found.")
+        return (await self._with_aliases(asset, found, revision))[0]
+
+    async def download_uri(self, name: str, number: str) -> str:
+        """Return the URI of a version's files. Raises `MlflowError`."""
+        revision = await self._db.revision()
+        _, version = await self.find_version(name, number, revision)
+        details = await self.details(version, revision)
+        return details.storage_location or details.source
+
+    async def files_uri(self, name: str, number: str) -> str:
+        """Return the real location of a version's files. Raises `MlflowError`."""
+        return (await self.find_version(name, number, await self._db.revision()))[1].uri
+
+    async def asset(self, name: str, revision: int) -> Asset:
+        """Return the asset of a registered model. Raises `MlflowError`."""
+        if (asset := await self.find_asset(mapping.validate_model_name(name), revision)) is None:
+            mapping.validate_new_model_name(name)  # a native name may be one that MLflow rejects
+            raise not_found(f"Registered Model with name={name} not found")
+        return asset
+
+    async def find_asset(self, name: str, revision: int) -> Asset | None:
+        """Return the asset of a registered model, or None."""
+        try:
+            asset = await self._backend.assets.asset(name, at=revision)
+        except NotFound:
+            return None
+        return asset if is_registered(asset) else None
+
+    async def find_version(self, name: str, number: str, revision: int) -> tuple[Asset, Artifact]:
+        """Return a version that is not deleted, with its asset. Raises `MlflowError`."""
+        asset = await self.find_asset(mapping.validate_model_name(name), revision)
+        if asset is None:
+            mapping.validate_new_model_name(name)
+        parsed = mapping.parse_version(number)
+        if asset is not None and 0 < parsed <= mapping.VERSION_MAX:
+            ids = await self._backend.reader.ids_at([self._keys.version(asset.id, Version(parsed, 0, 0))], revision)
+            for found in await self._artifacts(list(ids), revision):
+                return asset, found
+        raise missing_version(name, number)
+
+    async def versions(self, asset: Asset, revision: int) -> list[Artifact]:
+        """Return the versions that are not deleted, oldest first."""
+        items = await self._db.read_prefix(self._keys.version_list(asset.id), revision)
+        return await self._artifacts([int(item.value) for item in items], revision)
+
+    async def heads(self, assets: Sequence[Asset], revision: int) -> list[ModelHead]:
+        """Read the contexts and tags of models."""
+        reader = self._backend.reader
+        try:
+            typedef = await self._backend.types.type_at(revision, REGISTERED_MODEL_TYPE, "context")
+            ids = await reader.ids_by_name([typedef], [each.name for each in assets], revision)
+        except UnknownType:
+            ids = set()
+        contexts = {each.name: each for each in await reader.read_stored(ids, revision) if isinstance(each, Context)}
+        tags = await self._backend.tags.tags_at(list(ids), revision)
+        found = []
+        for asset, last in zip(
+            assets, await reader.read_stored([each.last_id for each in assets], revision), strict=True
+        ):
+            context = contexts.get(asset.name)
+            updated_ms = max(last.create_time_ms if last else 0, context.update_time_ms if context else 0)
+            found.append(ModelHead(asset, context, updated_ms, tags[context.id] if context else {}))
+        return found
+
+    async def describe_model(self, head: ModelHead, revision: int) -> RegisteredModel:
+        """Return MLflow's view of a model."""
+        asset = head.asset
+        versions = await self.versions(asset, revision)
+        numbers = {each.id: each.version for each in versions}
+        aliases = await self._backend.assets.aliases_of(asset.id, asset.name, revision)
+        latest = list((await self._latest(versions, revision)).values())
+        return RegisteredModel(
+            name=asset.name,
+            creation_timestamp=head.context.create_time_ms if head.context else await self.created_ms(asset, revision),
+            last_updated_timestamp=head.updated_ms,
+            description=head.tags.get(mapping.DESCRIPTION_TAG),
+            latest_versions=await self.describe_versions([(asset.name, each) for each in latest], revision),
+            tags=mapping.visible_tags(head.tags),
+            aliases=[Alias(alias, numbers[target]) for alias, target in aliases.items() if target in numbers],
+        )
+
+    async def created_ms(self, asset: Asset, revision: int) -> int:
+        """Return the creation time of a model's first version, or 0."""
+        ids = await self._backend.reader.ids_at([self._keys.version(asset.id, Version(1, 0, 0))], revision)
+        return next((each.create_time_ms for each in await self._backend.reader.read_stored(ids, revision) if each), 0)
+
+    async def describe_versions(self, versions: Sequence[tuple[str, Artifact]], revision: int) -> list[ModelVersion]:
+        """Return MLflow's view of versions, given with their models' names. As in its lists, aliases are omitted."""
+        tags = await self._backend.tags.tags_at([each.id for _, each in versions], revision)
+        return [
+            mapping.to_version(name, each, await self.details(each, revision), tags[each.id]) for name, each in versions
+        ]
+
+    async def details(self, version: Artifact, revision: int) -> VersionDetails:
+        """Return the source and the run of a version. Those of a native one follow from its URI and its lineage."""
+        if (stored := mapping.details_of(version, VersionDetails)) is not None:
+            return stored
+        runs = await self._backend.reader.neighbours(version, b"uo", revision, Execution)
+        return VersionDetails(
+            source=self._locations.to_mlflow(version.uri), run_id=run_id_of(runs[0]) if runs else None
+        )
+
+    async def stages(self, versions: Sequence[Artifact], revision: int) -> list[str]:
+        """Return the stage of each version."""
+        items = await self._db.fetch_all([self._keys.tag(each.id, mapping.STAGE_TAG) for each in versions], revision)
+        return [mapping.stage_of(each, decode_tag(item)) for each, item in zip(versions, items, strict=True)]
+
+    async def _latest(self, versions: Sequence[Artifact], revision: int) -> dict[str, Artifact]:
+        return dict(zip(await self.stages(versions, revision), versions, strict=True))
+
+    async def _with_aliases(self, asset: Asset, versions: Sequence[Artifact], revision: int) -> list[ModelVersion]:
+        described, aliases = await asyncio.gather(
+            self.describe_versions([(asset.name, each) for each in versions], revision),
+            self._backend.assets.aliases_of(asset.id, asset.name, revision),
+        )
+        return [
+            msgspec.structs.replace(each, aliases=[word for word, target in aliases.items() if target == version.id])
+            for each, version in zip(described, versions, strict=True)
+        ]
+
+    async def _artifacts(self, ids: Sequence[int], revision: int) -> list[Artifact]:
+        found = await self._backend.reader.read_stored(ids, revision)
+        return [each for each in found if isinstance(each, Artifact) and each.state != PURGED]
+
+
+def is_registered(asset: Asset) -> bool:
+    """Return True if an asset is a model that has not been deleted."""
+    return asset.kind == "model" and RETIRED.search(asset.name) is None
+
+
+def missing_version(name: str, number: str) -> MlflowError:
+    """Return the error for a version that does not exist or was deleted."""
+    return not_found(f"Model Version (name={name}, version={number}) not found")

@@ -1,0 +1,126 @@
+"""Validation and resolution of the source of a new model version.
+
+Whoever can read a version can download its source. A source in the artifact root or on the server's disk must therefore
+lie in the artifacts of the run or logged model that the request names.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+from replica.datasets.content.sources import local_path
+from replica.metadata.mlflow.errors import MlflowError, invalid
+from replica.metadata.mlflow.models.entities import ModelVersion
+from replica.metadata.mlflow.models.locations import Locations, has_relative_part, is_inside, proxied_path
+from replica.metadata.mlflow.models.logged import LoggedModelStore
+from replica.metadata.mlflow.models.reader import RegistryReader
+from replica.metadata.mlflow.runs import RunStore
+from replica.metadata.mlflow.validation import LOCATION_CHARACTERS_MAX, require, validate_length
+
+HOST_SCHEMES: Final = frozenset({"ftp", "sftp", "hdfs", "viewfs", "http", "https", "r2", "b2", "abfss"})
+"""Schemes that name a host to connect to, which MLflow's server refuses too."""
+
+
+class Source(NamedTuple):
+    """A valid source."""
+
+    uri: str
+    """What the version reports as its source."""
+    storage_location: str
+    """What MLflow's client downloads."""
+    files: str
+    """The real location of the files, or empty."""
+    run_id: str | None
+    model_id: str
+
+
+class SourceResolver:
+    """Checks sources."""
+
+    def __init__(self, locations: Locations, runs: RunStore, logged: LoggedModelStore, reader: RegistryReader) -> None:
+        self._locations = locations
+        self._runs = runs
+        self._logged = logged
+        self._reader = reader
+
+    async def resolve(self, uri: str, run_id: str | None, model_id: str) -> Source:
+        """Check a source, and find its files. Raises `MlflowError`."""
+        validate_length("A source", require("source", uri), LOCATION_CHARACTERS_MAX)
+        try:
+            scheme, host, path, _, _ = urlsplit(uri, allow_fragments=False)
+        except ValueError:
+            raise _refuse(uri, "it is not a URI") from None
+        if has_relative_part(uri) or (not path.startswith("/") and (path or not host)) or not uri.isprintable():
+            raise _refuse(uri, "it must be an absolute path without '.' or '..' in it")
+        if scheme in HOST_SCHEMES or (host and scheme in {"mlflow-artifacts", "models", "runs", ""}) or "::" in uri:
+            raise _refuse(uri, "it must not name a host; upload the files as artifacts, or use an object store")
+        if scheme == "models" and ("/" in path.lstrip("/") or "@" in path):
+            return await self._copy(uri, path.lstrip("/"), run_id, model_id)
+        owner = await self._owner(uri, run_id, model_id) if scheme in {"", "file", "mlflow-artifacts"} else ""
+        storage, files = uri, uri
+        if scheme == "models":
+            if not model_id or path.lstrip("/") != model_id:
+                raise _refuse(uri, "the parameter model_id must name that logged model")
+            storage = files = await self._owner(uri, run_id, model_id)
+        elif scheme == "runs":
+            named, _, inner = path.lstrip("/").partition("/")
+            if model_id or not run_id or named != run_id:
+                raise _refuse(uri, "the parameter run_id must name that run")
+            files = f"{await self._artifacts_of(run_id, '')}/{inner}"
+        elif owner and not _contains(owner, uri):
+            raise _refuse(uri, "it must lie in the artifacts of the run or logged model that the request names")
+        if self._locations.escapes(files):
+            raise _refuse(uri, "a symbolic link leads out of the artifact root")
+        if model_id and not run_id:
+            run_id = (await self._logged.info(model_id)).source_run_id
+        return Source(uri, storage, self._locations.to_native(files), run_id, model_id)
+
+    async def _copy(self, uri: str, path: str, run_id: str | None, model_id: str) -> Source:
+        """Resolve ``models:/NAME/VERSION``, ``/STAGE``, ``/latest`` or ``@ALIAS``."""
+        original = await self._version(uri, path)
+        if (run_id is not None and run_id != (original.run_id or "")) or model_id:
+            raise _refuse(uri, "the parameters run_id and model_id must match that version")
+        storage = await self._reader.download_uri(original.name, original.version)
+        files = await self._reader.files_uri(original.name, original.version)
+        return Source(f"models:/{original.name}/{original.version}", storage, files, original.run_id, "")
+
+    async def _version(self, uri: str, path: str) -> ModelVersion:
+        name, slash, suffix = path.partition("/")
+        if not slash:
+            name, _, alias = path.rpartition("@")
+            return await self._reader.version_by_alias(name, alias)
+        if "/" in suffix or not suffix.strip():
+            raise _refuse(uri, "expected models:/NAME/VERSION, models:/NAME/STAGE or models:/NAME@ALIAS")
+        if suffix.isdecimal():
+            return await self._reader.version(name, suffix)
+        found = await self._reader.latest_versions(name, () if suffix.lower() == "latest" else [suffix])
+        if not found:
+            raise _refuse(uri, "the model has no such version")
+        return max(found, key=lambda each: int(each.version))
+
+    async def _owner(self, uri: str, run_id: str | None, model_id: str) -> str:
+        """Return the artifact URI of the request's logged model or run."""
+        if not (found := await self._artifacts_of(run_id, model_id)):
+            raise _refuse(uri, "the parameter run_id or model_id must name the run or logged model that contains it")
+        return found
+
+    async def _artifacts_of(self, run_id: str | None, model_id: str) -> str:
+        try:
+            if model_id:
+                return (await self._logged.info(model_id)).artifact_uri
+            return (await self._runs.info(run_id)).artifact_uri if run_id else ""
+        except MlflowError:
+            return ""
+
+
+def _contains(directory: str, uri: str) -> bool:
+    inner, outer = proxied_path(uri), proxied_path(directory)
+    if inner is not None or outer is not None:
+        return inner is not None and bool(outer) and f"{inner}/".startswith(f"{outer}/")
+    path, root = local_path(uri), local_path(directory)
+    return path is not None and root is not None and root.is_absolute() and is_inside(path, root)
+
+
+def _refuse(uri: str, reason: str) -> MlflowError:
+    return invalid(f"Invalid model version source {uri!r}: {reason}.")
