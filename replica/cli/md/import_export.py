@@ -18,6 +18,7 @@ from replica.output import json_text, printable
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
 
+    from replica.metadata.transfer import ImportReport
     from replica.metadata.transfer.records import Record, SourceRecord
 
 PARQUET: Final = ".parquet"
@@ -73,24 +74,60 @@ def export_command(
 @click.command("import", epilog=EXIT_STATUS_HELP)
 @click.argument("source", metavar="FILE|mlflow|mlmd")
 @click.argument("place", default="")
+@click.option(
+    "--copy-artifacts", is_flag=True, help="Copy the files of MLflow's runs and models into the artifact root."
+)
+@click.option(
+    "--artifacts-from",
+    metavar="DIRECTORY|URL",
+    help="The artifact destination of MLflow's server; implies --copy-artifacts.  [default: mlartifacts beside PLACE]",
+)
+@click.option(
+    "--artifacts",
+    metavar="DIRECTORY|URL",
+    help="This store's artifact root, as given to `synod console`.  [default: SYNOD_ARTIFACTS, or a local directory]",
+)
 @store_options
-def import_command(*, source: str, place: str, prefix: str, as_json: bool, **connection: Any) -> None:
+def import_command(
+    *,
+    source: str,
+    place: str,
+    copy_artifacts: bool,
+    artifacts_from: str | None,
+    artifacts: str | None,
+    prefix: str,
+    as_json: bool,
+    **connection: Any,
+) -> None:
     """Import metadata from a FILE that `synod md export` wrote, from MLflow, or from ML Metadata.
 
     \b
     synod md import all.jsonl
     synod md import mlflow sqlite:///mlflow.db      or the directory mlruns
+    synod md import mlflow sqlite:///mlflow.db --copy-artifacts
     synod md import mlmd metadata.sqlite
 
     Objects that were imported before are skipped, so an interrupted import can be repeated. Objects in both stores are
     merged; conflicts are printed and do not stop the import.
     """
     from replica.metadata import AsyncMetadata
-    from replica.metadata.transfer import import_records
+    from replica.metadata.transfer import TransferFileError, import_records
+    from replica.metadata.transfer.from_mlflow import MlflowSource, read_mlflow
 
+    records: Iterator[SourceRecord] | MlflowSource
     try:
-        records = _records(source, place)
-    except ModuleNotFoundError as error:
+        if source == "mlflow":
+            records = read_mlflow(
+                _needed(place, "the directory or sqlite:///FILE"),
+                artifacts=artifacts,
+                copy_artifacts=copy_artifacts or artifacts_from is not None,
+                proxied_from=artifacts_from,
+            )
+        elif copy_artifacts or artifacts_from or artifacts:
+            raise click.UsageError("--copy-artifacts, --artifacts-from and --artifacts apply only to mlflow")
+        else:
+            records = _records(source, place)
+    except (ModuleNotFoundError, TransferFileError) as error:
         _fail_with(error)
     interactive = sys.stderr.isatty()
 
@@ -110,13 +147,23 @@ def import_command(*, source: str, place: str, prefix: str, as_json: bool, **con
         finally:
             if interactive:
                 click.echo(err=True)
+    _print_report(report, as_json=as_json)
+
+
+def _print_report(report: ImportReport, *, as_json: bool) -> None:
     if as_json:
         counts = {"added": report.added, "there": report.there, "left_out": report.left_out}
-        click.echo(json_text(counts | {"renamed": report.renamed, "conflicts": report.conflicts}))
+        tables = {name: {"imported": each.imported, "left": each.left} for name, each in report.tables.items()}
+        click.echo(json_text({**counts, "renamed": report.renamed, "conflicts": report.conflicts, "tables": tables}))
         return
     click.echo(f"added: {_counted(report.added)}")
     if report.there:
         click.echo(f"there already: {_counted(report.there)}")
+    filled = {name: each for name, each in report.tables.items() if each.imported or each.left}
+    for name, rows in filled.items():
+        click.echo(f"table {printable(name)}: {rows.imported} of {rows.imported + rows.left} rows imported")
+    if len(filled) < len(report.tables):
+        click.echo(f"{len(report.tables) - len(filled)} other tables are empty")
     for what, count in report.left_out.items():
         click.echo(f"left out: {count} × {printable(what)}")
     for each in report.renamed:
@@ -126,10 +173,6 @@ def import_command(*, source: str, place: str, prefix: str, as_json: bool, **con
 
 
 def _records(source: str, place: str) -> Iterator[SourceRecord]:
-    if source == "mlflow":
-        from replica.metadata.transfer.from_mlflow import read_mlflow
-
-        return read_mlflow(_needed(place, "the directory or sqlite:///FILE"))
     if source == "mlmd":
         from replica.metadata.transfer.from_mlmd import read_mlmd
 

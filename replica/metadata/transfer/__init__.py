@@ -1,7 +1,7 @@
 """Export and import of metadata: JSON Lines and Parquet files, MLflow stores and ML Metadata databases.
 
-Every source is read as a stream of the same `records`: types, objects, edges, assets, aliases and metric points. One
-`importer` writes them to a store, with these guarantees:
+Every source but MLflow (`from_mlflow`) is read as a stream of the same `records`: types, objects, edges, assets,
+aliases and metric points. One `importer` writes them to a store. Every import has these guarantees:
 
 - *Idempotent.* Each imported object commits together with its source id, so a repeated import skips it.
 - *Resumable.* Repeating an interrupted import continues it.
@@ -14,7 +14,8 @@ An export shows one revision. Ids belong to a store and change on import; everyt
 from replica.metadata.transfer._compat import Brought, bring
 from replica.metadata.transfer.exporter import export
 from replica.metadata.transfer.files import TransferFileError, read_lines, write_lines
-from replica.metadata.transfer.importer import ImportReport, import_records
+from replica.metadata.transfer.importer import import_records
+from replica.metadata.transfer.report import ImportReport
 
 __all__ = [
     "Brought",

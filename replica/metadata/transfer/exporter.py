@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import AsyncIterator
 from typing import Any, Final
 
-from replica.metadata.model import AnyObject, Artifact, Execution, Kind, Version
+from replica.metadata.model import LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Version
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.transfer.records import (
     AliasRecord,
@@ -81,7 +81,8 @@ async def _records(
         if asset is not None and asset.id not in exported:
             exported.add(asset.id)
             yield AssetRecord(kind=asset.kind, name=asset.name)
-        params = await metadata.params(identity, at=revision) if isinstance(found, Execution) else {}
+        has_params = isinstance(found, Execution) or found.type == LOGGED_MODEL_TYPE
+        params = await metadata.params(identity, at=revision) if has_params else {}
         yield _object(found, "" if asset is None else asset.name, await metadata.tags(identity, at=revision), params)
     for identity in chosen:
         for edge in await metadata.edges(identity, at=revision):

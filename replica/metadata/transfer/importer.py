@@ -22,6 +22,7 @@ from replica.metadata.model import (
     CANCELED,
     DRAFT,
     PURGED,
+    REGISTERED_MODEL_TYPE,
     RESERVED,
     RUNNING,
     AnyObject,
@@ -32,14 +33,17 @@ from replica.metadata.model import (
     Execution,
     Version,
 )
+from replica.metadata.objects.params import batches, write_params
 from replica.metadata.objects.tags import TAGS_MAX
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.tracking.lifecycle import define_built_in
+from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.transfer.conflicts import decide
 from replica.metadata.transfer.exporter import origin_of
+from replica.metadata.transfer.from_mlflow import MlflowSource, import_mlflow
 from replica.metadata.transfer.records import (
     AliasRecord,
     AssetRecord,
@@ -54,6 +58,7 @@ from replica.metadata.transfer.records import (
     TypeRecord,
     unescape_floats,
 )
+from replica.metadata.transfer.report import ImportReport
 
 _BATCH_SIZES: Final[dict[object, int]] = {ObjectRecord: 24, EdgeRecord: 40}
 """Records in one transaction; other kinds are imported one at a time."""
@@ -64,28 +69,19 @@ _TAGS_WITH_OBJECT: Final = TAGS_MAX // 2
 _CLASSES: Final[dict[str, Any]] = {"artifact": Artifact, "execution": Execution, "context": Context}
 
 
-class ImportReport(msgspec.Struct, kw_only=True):
-    """The result of an import, counted by kind of record."""
-
-    added: Counter[str] = msgspec.field(default_factory=Counter)
-    there: Counter[str] = msgspec.field(default_factory=Counter)
-    """What was already present, from an earlier import or because the records came from this store."""
-    left_out: Counter[str] = msgspec.field(default_factory=Counter)
-    """What has no counterpart in this store, by reason."""
-    renamed: list[str] = []
-    """Runs and model versions that have another name or number here, because theirs was taken."""
-    conflicts: list[str] = []
-    """The conflicts between the two stores, and how each was resolved."""
-
-
 async def import_records(
-    metadata: AsyncMetadata, records: Iterable[SourceRecord], *, progress: Callable[[int], object] = lambda _: None
+    metadata: AsyncMetadata,
+    records: Iterable[SourceRecord] | MlflowSource,
+    *,
+    progress: Callable[[int], object] = lambda _: None,
 ) -> ImportReport:
-    """Import records. ``progress`` is called with the number read so far. Conflicts are reported in the result.
+    """Import records, or what `read_mlflow` names. ``progress`` receives the number read so far.
 
     Raises:
         AlreadyExists: another import of the same records is under way.
     """
+    if isinstance(records, MlflowSource):
+        return await import_mlflow(metadata, records, progress)
     importer = _Importer(metadata)
     read = 0
     for kind, group in itertools.groupby(records, key=type):
@@ -273,7 +269,13 @@ class _Importer:
         """Add the missing parameters; an earlier import may have been interrupted."""
         ours = {} if identity in self._imported else await self._metadata.params(identity)
         missing = {name: unescape_floats(value) for name, value in params.items() if name not in ours}
-        await self._metadata.log_params(identity, missing)
+        for batch in batches(validate_params(missing)):  # not `log_params`: a logged model has parameters too
+
+            async def build(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
+                await txn.require_object(self._metadata.keys, identity)
+                write_params(self._metadata.backend.db, txn, identity, batch)
+
+            await self._metadata.backend.db.transact("import", build)
         self.report.added += Counter(parameters=len(missing))
         self.report.there += Counter(parameters=len(params) - len(missing))
 
@@ -341,12 +343,18 @@ class _Importer:
             created = msgspec.structs.replace(created, state=record.state or created.state, version=record.version)
             if record.asset:
                 created = await self._version(txn, created, record, serials[1], assets)
+        elif created.type == REGISTERED_MODEL_TYPE and created.name not in assets:  # it may have no versions
+            await self._ensure_model(txn, created.name or "", serials[1], assets)
         await metadata.backend.writer.create(txn, typedef, created)
         for tag, value in itertools.islice(record.tags.items(), _TAGS_WITH_OBJECT):
             metadata.backend.tags.write_tag(txn, created.id, tag, None, value)
         if isinstance(created, Artifact) and created.state == PURGED:
             txn.put(metadata.keys.tombstone(created.id))
         return created.id
+
+    async def _ensure_model(self, txn: TransactionBuilder, name: str, serial: int, assets: dict[str, Asset]) -> None:
+        with suppress(InvalidValue):  # an asset of another kind has the name, and the versions are renamed
+            assets[name] = await self._metadata.backend.assets.ensure_asset(txn, "model", name, serial)
 
     async def _version(
         self, txn: TransactionBuilder, created: Artifact, record: ObjectRecord, serial: int, assets: dict[str, Asset]

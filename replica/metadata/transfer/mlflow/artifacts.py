@@ -1,0 +1,99 @@
+"""Copying of the files of runs and logged models into the artifact root."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+from contextlib import nullcontext
+from typing import TYPE_CHECKING
+
+from replica.datasets.content.errors import ContentError, NoData, UnsafeName
+from replica.datasets.content.listing import list_files
+from replica.datasets.content.sources import Source, absolute_uri
+from replica.metadata.mlflow.files import record_upload
+from replica.metadata.mlflow.mapping import PROXY
+from replica.metadata.mlflow.models.locations import Locations, is_inside, proxied_path
+from replica.metadata.transfer.mlflow.job import ImportJob, is_name
+
+if TYPE_CHECKING:
+    from replica.datasets.content.manifest import File
+
+
+class ArtifactCopier:
+    """Copies directories of artifacts, if it is ``enabled``. A file that cannot be copied is reported."""
+
+    def __init__(self, job: ImportJob, proxied_from: str, *, enabled: bool) -> None:
+        self._job = job
+        self.enabled = enabled
+        self._theirs, self._ours = Locations(proxied_from), job.store.locations
+        self._proxied_root = Source(absolute_uri(proxied_from)).path
+        self._proxied_from = proxied_from
+
+    async def copy(self, uri: str, path: str) -> tuple[str, list[File]]:
+        """Copy a directory, and return its URI from now on and its files.
+
+        A proxied directory keeps its URI. Any other goes to ``path`` in the root, if all of it can be copied.
+        """
+        if not self.enabled or not uri:
+            return uri, []
+        proxied = proxied_path(uri) is not None
+        new_uri = uri if proxied else PROXY + path
+        origin, target = self._theirs.to_native(uri), self._ours.to_native(new_uri)
+        if not origin or not target or self._theirs.escapes(uri) or self._ours.escapes(new_uri):
+            problem = "they are at a kind of location that cannot be copied"
+        elif proxied and self._proxied_root is not None and not os.path.isdir(self._proxied_root):  # noqa: ASYNC240 - one stat
+            problem = f"there is no directory {self._proxied_from}; name the server's artifact destination"
+        else:
+            try:
+                files, added = await asyncio.to_thread(_copy_directory, Source(origin), Source(target))
+            except (ContentError, OSError) as error:
+                self._job.conflict(f"the files at {uri} were not all copied: {error}")
+                problem = "see the conflicts"
+            else:
+                self._job.count("files", added=added, there=len(files) - added)
+                return new_uri, files
+        self._job.report.left_out[f"directories of artifacts: {problem}"] += 1
+        return uri, []
+
+    async def record(self, run: int, uri: str, files: list[File]) -> None:
+        """Record copied files as outputs of their run, as uploads through MLflow's API are."""
+        known = await self._job.metadata.files(run) if files else {}
+        for file in files:
+            if file.name not in known and is_name(file.name):
+                location = absolute_uri(Source(self._ours.to_native(uri)).child(file.name).uri)
+                await record_upload(self._job.metadata, run, file.name, location, file.digest)
+
+
+def _copy_directory(origin: Source, target: Source) -> tuple[list[File], int]:
+    """Copy the files that the target lacks, and return all files and the number copied. Overwrites nothing."""
+    from replica.datasets.content.digests import ProgressMeter, digest_file
+    from replica.datasets.content.file_store import store_file
+
+    try:
+        names = list_files(origin, hidden=True).names if origin.path is None or os.path.lexists(origin.path) else []
+    except NoData:
+        names = []
+    files, added = [], 0
+    for name in names:
+        source, copy = origin.child(name), target.child(name)
+        for inner, outer in ((source.path, origin.path), (copy.path, target.path)):
+            if inner is not None and outer is not None and not is_inside(inner, outer):
+                raise UnsafeName(f"{inner} is a symbolic link that leaves its directory")
+        added += not _exists(copy)
+        with tempfile.NamedTemporaryFile() if source.path is None else nullcontext() as scratch:
+            if scratch is not None:
+                scratch.writelines(source.stream())
+                scratch.flush()
+                source = Source(scratch.name, path=scratch.name)
+            files.append(digest_file(source, name, content_defined=False))
+            store_file(source, copy, files[-1], ProgressMeter(None, 0), owned=False)
+    return files, added
+
+
+def _exists(file: Source) -> bool:
+    try:
+        file.size()
+    except NoData:
+        return False
+    return True

@@ -1,0 +1,146 @@
+"""Import of experiments and their data sets.
+
+An experiment keeps its id unless that is taken. Active experiments with the same name are merged; if either is deleted,
+the imported one is renamed.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from replica.metadata.errors import NotFound, UnitTooLarge, UnknownType
+from replica.metadata.mlflow import mapping
+from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment
+from replica.metadata.mlflow.models.locations import proxied_path
+from replica.metadata.model import DATASET_REFERENCE_TYPE, EXPERIMENT, NAME_BYTES_MAX, AnyObject, Artifact, Context
+from replica.metadata.properties import merge_properties
+from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, shorten
+from replica.metadata.transfer.mlflow.source import Row
+
+
+class ExperimentImporter:
+    """Imports experiments and data sets, and maps their ids."""
+
+    def __init__(self, job: ImportJob, copier: ArtifactCopier) -> None:
+        self._job, self._experiments = job, job.store.experiments
+        self._copier = copier
+        self._contexts: dict[str, Context] = {}
+
+    def context(self, experiment_id: object) -> Context | None:
+        """Return the experiment that has an id in the source, or None."""
+        return self._contexts.get(str(experiment_id))
+
+    async def import_experiments(self) -> None:
+        """Import all experiments, then all data sets."""
+        job = self._job
+        await job.each(job.source.scan("experiments"), self._import_experiment, width=1)
+        await job.each(job.source.scan("datasets"), self._import_dataset, width=1)
+
+    async def dataset(self, dataset_uuid: str) -> int | None:
+        """Return the native id of the data set that has an id in the source, or None."""
+        value = await self._job.read(self._job.origin_key("dataset", dataset_uuid))
+        return None if value is None else int(value)
+
+    async def _import_experiment(self, row: Row) -> None:
+        job, given = self._job, str(row["experiment_id"])
+        origin = job.origin_key("experiment", given, row["creation_time"] or (row["name"], row["artifact_location"]))
+        tags = job.storable("experiment_tags", job.source.pairs("experiment_tags", experiment_id=row["experiment_id"]))
+        known = await job.object_at(origin)
+        here = known or await self._same_experiment(row)
+        job.count("contexts", added=here is None, there=here is not None)
+        if here is None:
+            here = await self._create(row, origin)
+        assert isinstance(here, Context)
+        if here.create_time_ms == row["creation_time"]:
+            here = await self._set_location(here, row, first=known is None)
+        if known is None:
+            await job.record(origin, b"%d" % here.id)
+        if differing := await job.add_tags(here.id, tags):
+            job.conflict(f"the experiment {here.name!r} keeps its own values of the tags {', '.join(differing)}")
+        merged = "merged into " if row["creation_time"] and here.create_time_ms != row["creation_time"] else ""
+        if merged or (mapping.experiment_id_of(here), here.name) != (given, row["name"]):
+            job.report.renamed.append(
+                f"experiment {given} {row['name']!r} is {merged}experiment {mapping.experiment_id_of(here)} "
+                f"{here.name!r} here"
+            )
+        self._contexts[given] = here
+        job.imported("experiments")
+
+    async def _same_experiment(self, row: Row) -> AnyObject | None:
+        """Return the experiment that an earlier release imported, or an active one with the same name."""
+        same_id = await self._job.by_external_id(f"{mapping.EXPERIMENT_PREFIX}{row['experiment_id']}")
+        if isinstance(same_id, Context) and same_id.create_time_ms == row["creation_time"]:
+            return same_id
+        named = await self._named(shorten(str(row["name"])))
+        return None if named is None or mapping.is_deleted(named) or row["lifecycle_stage"] == DELETED else named
+
+    async def _named(self, name: str) -> AnyObject | None:
+        with suppress(NotFound, UnknownType):
+            return await self._job.metadata.by_name(EXPERIMENT, name, kind="context")
+        return None
+
+    async def _create(self, row: Row, origin: bytes) -> Context:
+        job, given = self._job, str(row["experiment_id"])
+        name = shorten(str(row["name"] or given))
+        while await self._named(name) is not None:
+            name = f"{shorten(name, NAME_BYTES_MAX - 8)}~{fingerprint(origin, name)[:6].decode()}"
+        valid = given.isascii() and given.isdecimal() and len(given) < 19 and str(int(given)) == given
+        taken = await self._experiments.find(given, await job.metadata.revision()) if valid else None
+        experiment = Experiment(
+            experiment_id=given if valid and (taken is None or not taken.id) else "",
+            name=name,
+            artifact_location=self._location(row),
+            lifecycle_stage=DELETED if row["lifecycle_stage"] == DELETED else ACTIVE,
+            creation_time=row["creation_time"] or 0,
+            last_update_time=row["last_update_time"] or row["creation_time"] or 0,
+        )
+        return await job.create(Context, EXPERIMENT, mapping.experiment_fields(experiment), origin)
+
+    def _location(self, row: Row) -> str:
+        """Return where new runs keep their files. When the files are copied, that is the artifact root."""
+        location = str(row["artifact_location"] or "")
+        return "" if self._copier.enabled and proxied_path(location) is None else location
+
+    async def _set_location(self, here: Context, row: Row, *, first: bool) -> Context:
+        """Set the location of an experiment that an earlier release imported, or whose files are copied only now."""
+        stored, wanted = here.custom.get(mapping.ARTIFACT_URI), self._location(row)
+        if stored is None and first and wanted not in {"", mapping.artifact_location_of(here)}:
+            return await self._job.rewrite(here, custom=here.custom | {mapping.ARTIFACT_URI: wanted})
+        if stored is not None and stored == row["artifact_location"] and not wanted:
+            return await self._job.rewrite(here, custom=merge_properties(here.custom, {mapping.ARTIFACT_URI: None}))
+        return here
+
+    async def _import_dataset(self, row: Row) -> None:
+        job, experiment = self._job, self.context(row["experiment_id"])
+        if experiment is None:
+            return
+        texts = (str(row[name] or "") for name in ("digest", "dataset_source_type", "dataset_source"))
+        dataset = Dataset(shorten(str(row["name"] or "")), *texts, row["dataset_schema"], row["dataset_profile"])
+        origin = job.origin_key("dataset", row["dataset_uuid"])
+        fields = mapping.dataset_fields(mapping.experiment_id_of(experiment), dataset)
+        here = await job.by_external_id(fields["external_id"])
+        job.count("artifacts", added=here is None, there=here is not None)
+        while here is None:
+            try:
+                here = await job.create(Artifact, DATASET_REFERENCE_TYPE, fields, origin)
+            except UnitTooLarge:
+                largest = max(fields["custom"], key=lambda name: len(fields["custom"][name]))
+                del fields["custom"][largest]
+                job.report.left_out[f"the {largest} of a data set, which is too large"] += 1
+        if await job.read(origin) != b"%d" % here.id:
+            await job.record(origin, b"%d" % here.id)
+        job.imported("datasets")
+
+    async def remove_former_datasets(self) -> None:
+        """Delete the ``MLflowDataset`` artifacts of an earlier release, whose runs now use the imported data sets."""
+        job = self._job
+        for row in job.source.scan("datasets"):
+            former = await job.by_external_id(f"mlflow:dataset:{row['dataset_uuid']}")
+            current = await self.dataset(row["dataset_uuid"])
+            if former is None or current is None:
+                continue
+            for edge in await job.metadata.edges(former):
+                if edge.kind == "input" and await job.read(job.keys.edge("input", current, edge.target)[0]) is not None:
+                    await job.unlink("input", former.id, edge.target)
+            await job.replace_former(former, current)
