@@ -1,7 +1,7 @@
 """Validation and resolution of the source of a new model version.
 
-Whoever can read a version can download its source. A source in the artifact root or on the server's disk must therefore
-lie in the artifacts of the run or logged model that the request names.
+A client that can read a version can download its source. A source in the artifact root or on the server's disk must
+therefore lie in the artifacts of the run or logged model that the request names.
 """
 
 from __future__ import annotations
