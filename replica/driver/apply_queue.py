@@ -73,15 +73,16 @@ class ApplyQueue:
         """Whether a position is partly applied: the state may be read, but not checkpointed."""
         return self._steps is not None
 
-    def add(self, result: StepResult) -> None:
-        """Queue a step's result, unless it has nothing to apply or answer."""
+    def add(self, result: StepResult) -> bool:
+        """Queue a step's result, unless it has nothing to apply or answer. Return True if anything is queued."""
         if not (result.deliveries or _is_awaited(result)):
-            return
+            return bool(self.waiting)
         self.waiting.append(result)
         if self.paused:
             size = sum([len(command.payload) for deliver in result.deliveries for command in deliver.commands])
             self._backlog[id(result)] = size
             self.backlog_bytes += size
+        return True
 
     def is_awaited(self) -> bool:
         """Return True if a read, a rejection, a seal or the like waits for the queued decisions."""

@@ -115,6 +115,7 @@ _MODE_TRANSITIONS: Final = {
 }
 """The next mode, by event and current mode. In a mode that is not listed, the event changes nothing."""
 
+_UNPLANNED: Final = (Applying.DEFERRED, Applying.OVERDUE)
 _QUIESCED: Final = (Mode.QUIESCED, Mode.QUIESCED_AND_SUSPENDED)
 
 
@@ -259,16 +260,14 @@ class Scheduler:
         if result.group:
             self._uncommitted_group = result.group
             self._writes += result.writes
-        queue = self._queue
-        queue.add(result)
-        if queue.waiting:
+        if self._queue.add(result):
             if self._has_local_writes() or not (result.sends or self._uncommitted_group):
                 actions += self._apply_now()  # the client works while the disk does
             elif self.applying is _APPLIED:
                 self.applying = _DEFERRED  # a peer waits for the messages or the commit, which go first
         if self._uncommitted_group:
             actions += self._request_commit()
-        elif self.applying is not _APPLIED:
+        elif self.applying in _UNPLANNED:
             actions += self._plan_apply()
         if (deadline := self._driver.next_deadline()) is not None and deadline < self.timer_at:
             self.timer_at = deadline
@@ -306,7 +305,7 @@ class Scheduler:
     def on_submitted(self, now: float, durable_group: int) -> list[Action]:
         """The writer has accepted the writes. ``durable_group`` is their group if it is already durable, or 0."""
         actions = self.on_durable(now, durable_group) if durable_group else []
-        return actions if self.applying is _APPLIED else actions + self._plan_apply()
+        return actions + self._plan_apply() if self.applying in _UNPLANNED else actions
 
     def on_durable(self, now: float, group: int) -> list[Action]:
         """All groups up to ``group`` are durable."""
@@ -339,7 +338,7 @@ class Scheduler:
     def _plan_apply(self) -> list[Action]:
         """Choose when a deferred apply runs, once no commit is ahead of it."""
         applying = self.applying
-        if self.commit is _SCHEDULED or (applying is not _DEFERRED and applying is not _OVERDUE):
+        if self.commit is _SCHEDULED or applying not in _UNPLANNED:
             return []
         if (
             applying is _OVERDUE
@@ -352,7 +351,7 @@ class Scheduler:
 
     def _is_apply_awaited(self) -> bool:
         return bool(
-            self._has_local_writes() or self.mode in _QUIESCED or self._queue.is_awaited() or self._has_observers()
+            self._has_local_writes() or self.mode in _QUIESCED or self._has_observers() or self._queue.is_awaited()
         )
 
     def on_apply_due(self) -> list[Action]:
@@ -376,11 +375,8 @@ class Scheduler:
             actions.append(SCHEDULE_FLUSH)
         return actions
 
-    def on_flush_due(self, flushed: bool) -> list[Action]:
+    def on_flush_due(self) -> list[Action]:
         """The callback of `Action.SCHEDULE_FLUSH`. Flushing yields to iterations and commits."""
-        if flushed:
-            self.flush = _IDLE
-            return []
         return [SCHEDULE_FLUSH] if self.busy else [FLUSH]
 
     def on_flushed(self, flushed: bool) -> list[Action]:
@@ -406,7 +402,7 @@ class Scheduler:
             return self.wake()  # the iteration also applies what is due
         # If iterations are running, the next may be imminent: wait once more. A stopped scheduler wakes on resuming.
         again = self._defer() if unprocessed and self.mode is _RUNNING else []
-        if self.applying is not _DEFERRED and self.applying is not _OVERDUE:
+        if self.applying not in _UNPLANNED:
             return again
         if not self.busy:
             return self._apply_now() + again

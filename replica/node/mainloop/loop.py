@@ -89,13 +89,12 @@ class MainLoop:
         )
         self.grants = applier.grants
         self._waiters: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
-        writes = sessions.writes
         self.scheduler = scheduler = Scheduler(
             driver,
             applier.queue,
             SchedulerLimits(limits.turn_events_max, limits.turn_operations_max, limits.queued_bytes_max),
             Probes(
-                has_local_writes=lambda: writes.in_flight_operations,
+                has_local_writes=partial(getattr, sessions.writes, "in_flight_operations"),
                 has_observers=lambda: self._waiters or applier.detached or watches.count,
                 commits_inline=lambda: writer.mode == "inline",
             ),
@@ -122,7 +121,7 @@ class MainLoop:
             Action.SCHEDULE_COMMIT: soon(scheduler.on_commit_due),
             Action.SCHEDULE_APPLY: soon(scheduler.on_apply_due),
             Action.SCHEDULE_SLICE: soon(scheduler.on_slice_due),
-            Action.SCHEDULE_FLUSH: soon(lambda: scheduler.on_flush_due(applier.state.machine.deferred_done)),
+            Action.SCHEDULE_FLUSH: soon(scheduler.on_flush_due),
             Action.SCHEDULE_PREPARE: soon(self._prepare_reads),
             Action.SET_PROTOCOL_TIMER: self._set_protocol_timer,
             Action.SET_DEFERRAL_TIMER: self._set_deferral_timer,
@@ -328,7 +327,8 @@ class MainLoop:
     def _flush(self) -> None:
         machine = self.applier.state.machine
         machine.run_deferred()
-        self._execute(self.scheduler.on_flushed(machine.deferred_done))
+        for action in self.scheduler.on_flushed(machine.deferred_done):
+            self._handlers[action]()
 
     def _set_protocol_timer(self) -> None:
         if self._protocol_timer is not None:

@@ -86,7 +86,7 @@ class MainLoop(Component):
             Action.SCHEDULE_COMMIT: soon(scheduler.on_commit_due),
             Action.SCHEDULE_APPLY: soon(scheduler.on_apply_due),
             Action.SCHEDULE_SLICE: soon(scheduler.on_slice_due),
-            Action.SCHEDULE_FLUSH: soon(lambda: scheduler.on_flush_due(host.state.flushed)),
+            Action.SCHEDULE_FLUSH: soon(scheduler.on_flush_due),
             Action.SCHEDULE_PREPARE: partial(events.call_soon, lambda: self.grants.prepare(host.state.applied)),
             Action.SET_PROTOCOL_TIMER: self.set_protocol_timer,
             Action.SET_DEFERRAL_TIMER: partial(events.call_later, profile.deferral_s, self._on_deferral_timer),
