@@ -158,7 +158,7 @@ class Engine:
     ) -> None:
         """Create the driver and the main loop for the epoch of ``manifest``. Raises `BadDataDirectory`."""
         config, configuration = self.config, manifest.configuration
-        capabilities = find_protocol(configuration.protocol).capabilities
+        capabilities = self.protocols.find(configuration.protocol).capabilities
         if capabilities.total_order != self._total_order:
             raise BadDataDirectory(
                 f"{config.data}: the cluster runs protocol {configuration.protocol!r}, but the configuration names "
@@ -170,7 +170,7 @@ class Engine:
             raise BadDataDirectory(f"{config.data}: {error}") from error
         try:
             self.driver = ProtocolDriver(
-                find_protocol,
+                self.protocols.find,
                 replica=config.replica,
                 manifest=manifest,
                 stable=stable,

@@ -14,7 +14,6 @@ import msgspec
 
 from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec, ReplicaId
 from replica.consensus.membership import UnsafeChangeError
-from replica.consensus.registry import find_protocol
 from replica.consensus.switching import (
     is_unchanged,
     require_quorum,
@@ -96,7 +95,7 @@ class ProtocolSwitcher:
                 Status.INVALID_ARGUMENT,
             )
         try:
-            spec = await asyncio.to_thread(find_protocol, name)
+            spec = await asyncio.to_thread(self._engine.protocols.find, name)
         except Exception as error:  # noqa: BLE001 - a plug-in's import may raise anything
             raise _refused(f"protocol {name!r} could not be loaded: {error}") from None
         if problem := why_not_switchable(spec):

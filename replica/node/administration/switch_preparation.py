@@ -15,7 +15,6 @@ import msgspec
 
 from replica.consensus.frontiers import covers
 from replica.consensus.interface import Configuration, ConfigurationError, ReplicaId, validate_configuration
-from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable
 from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
@@ -84,7 +83,7 @@ class SwitchParticipant:
         if problem := self._engine.protocols.refusal(name, [self._engine.config.replica]):
             return problem  # so a request cannot name a file to execute
         try:
-            spec = await asyncio.to_thread(find_protocol, name)
+            spec = await asyncio.to_thread(self._engine.protocols.find, name)
             validate_configuration(spec, configuration)
         except ConfigurationError as error:
             return str(error)

@@ -17,7 +17,6 @@ from typing import Any, Final
 from replica.consensus.codec import Codec
 from replica.consensus.interface import Admitted, Configuration, PeerReset, Put, ReplicaId, Send, Write
 from replica.consensus.membership import admissions_needed
-from replica.consensus.registry import find_protocol
 from replica.driver.manifest import META_TABLE
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.node.availability import Condition
@@ -108,7 +107,7 @@ class PeerLinks:
 
     def use_protocol(self, configuration: Configuration) -> None:
         """Encode and decode messages for the protocol of ``configuration`` from now on."""
-        codec = Codec(find_protocol(configuration.protocol))
+        codec = Codec(self._engine.protocols.find(configuration.protocol))
         self._encode = codec.encode
         self.decode = codec.decode_message
 

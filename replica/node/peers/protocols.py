@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cached_property
+from functools import cache, cached_property
 
 from replica.consensus.interface import ReplicaId
-from replica.consensus.registry import available
+from replica.consensus.registry import available, find_protocol
 
 __all__ = ["InstalledProtocols"]
 
@@ -19,6 +19,8 @@ class InstalledProtocols:
         self._replica = replica
         self._configured = configured
         self._on_change = on_change
+        self.find = cache(find_protocol)
+        """Looks a protocol up once: scanning the entry points takes 10 ms, which a switch would add to its pause."""
         self.advertised: dict[ReplicaId, tuple[str, ...]] = {}
         """The protocols that each peer advertised last. Empty for a release that advertises none."""
 

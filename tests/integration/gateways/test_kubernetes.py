@@ -199,9 +199,9 @@ async def check_leader_election(kube):
     await wait_for(changed, "another leader")
 
 
-async def check_failover(kube, kill_leader):
-    """A watch sees each acknowledged write once and in order while the store's leader is killed."""
-    maps = await new_namespace(kube, "failover")
+async def check_failover(kube, disrupt, namespace="failover"):
+    """A watch sees each acknowledged write once and in order while the store's leader is killed, or it switches."""
+    maps = await new_namespace(kube, namespace)
     start, acknowledged, killed = version(await kube.get(maps)), [], asyncio.Event()
 
     async def write(writer):
@@ -222,7 +222,7 @@ async def check_failover(kube, kill_leader):
             for writer in range(4):
                 writers.create_task(write(writer))
             await wait_for(writes_started, "writes")
-            await asyncio.to_thread(kill_leader)
+            await asyncio.to_thread(disrupt)
             killed.set()
         await kube.create(maps, config_map("last"))
         seen = []
@@ -270,14 +270,21 @@ async def synod(directory, protocol):
         await asyncio.to_thread(cluster.down)
 
 
-@pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
-async def test_kubernetes_runs_on_synod(tmp_path, protocol):
+@pytest.mark.parametrize(
+    ("protocol", "switch_to"),
+    [("multipaxos", ""), ("raft", ""), ("multipaxos", "raft")],
+    ids=["multipaxos", "raft", "switched from multipaxos to raft"],
+)
+async def test_kubernetes_runs_on_synod(tmp_path, protocol, switch_to):
     async with synod(tmp_path / "synod", protocol) as cluster:
         access = cluster.access
         tls = TlsFiles(authority=access.authority, certificate=access.certificate, key=access.key)
         async with control_plane(tmp_path / "kubernetes", cluster.endpoints, etcd_tls=tls, flags=FLAGS) as kube:
             await check_storage(kube)
-            assert not unexpected_errors(kube, EXPECTED_ERRORS)
+            if switch_to:
+                await check_failover(kube, lambda: cluster.switch_protocol(switch_to), "switch")
+                assert {each.protocol for each in await asyncio.to_thread(cluster.wait_ready)} == {switch_to}
+            assert not unexpected_errors(kube, EXPECTED_ERRORS)  # a switch causes none
             await check_failover(kube, lambda: cluster.kill(cluster.leader()))
             survivor = next(each.client for each in await asyncio.to_thread(cluster.status) if each.running)
             async with Channel(survivor, tls=tls) as channel:
