@@ -58,6 +58,7 @@ nav:
       - Operate:
           - how-to/cluster.md
           - how-to/members.md
+          - how-to/switch-protocol.md
           - how-to/disks.md
           - how-to/security.md
           - how-to/monitoring.md

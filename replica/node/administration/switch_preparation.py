@@ -13,7 +13,6 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.frontiers import covers
 from replica.consensus.interface import Configuration, ConfigurationError, ReplicaId, validate_configuration
 from replica.consensus.switching import why_not_switchable
 from replica.node.engine import Engine
@@ -92,18 +91,15 @@ class SwitchParticipant:
         return why_not_switchable(spec)
 
     async def _snapshot(self) -> str:
-        engine = self._engine
-        if covers(engine.driver.manifest.frontier, engine.state.machine.applied):
-            return ""
         # The coordinator may give up waiting, which must not interrupt the commit of a manifest.
         outcome: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        engine.spawn(self._take(outcome))
+        self._engine.spawn(self._take(outcome))
         return await asyncio.shield(outcome)
 
     async def _take(self, outcome: asyncio.Future[str]) -> None:
         problem = "the replica is stopping"
         try:
-            await self._snapshots.take()
+            await self._snapshots.take_ahead()
             problem = ""
         except NodeFailure as error:
             problem = str(error)

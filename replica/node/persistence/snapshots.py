@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.frontiers import reach
+from replica.consensus.frontiers import covers, reach
 from replica.consensus.interface import Frontier
 from replica.driver.manifest import SnapshotManifest
 from replica.kv.layout import CorruptState
@@ -46,6 +46,9 @@ RETRY_DOUBLINGS_MAX: Final = 8
 
 DIGEST_PAUSE_S: Final = 0.0001
 """A digest sleeps this long between groups of keys, to release the GIL to the event loop."""
+
+TRUNCATION_TIMEOUT_S: Final = 5.0
+TRUNCATION_POLL_S: Final = 0.005
 
 TIMER_SLACK_S: Final = 0.1
 """Margin for timers that fire early."""
@@ -163,6 +166,20 @@ class Snapshotter:
         """
         async with self.lock:
             return await self.take_locked(full_compaction=full_compaction)
+
+    async def take_ahead(self) -> None:
+        """Do in advance what the end of the epoch would otherwise do while clients wait. Raises `NodeFailure`.
+
+        That is a snapshot, and the checkpoint that removes the truncated part of the log.
+        """
+        engine, log = self._engine, self._disk.storage.log
+        if not covers(engine.driver.manifest.frontier, engine.state.machine.applied):
+            await self.take()
+            await engine.loop.commit(())  # it follows the truncation
+        deadline = time.monotonic() + TRUNCATION_TIMEOUT_S
+        while any(memtable.frees for memtable in log.memtables) and time.monotonic() < deadline:
+            log.usage()  # starts the checkpoint
+            await asyncio.sleep(TRUNCATION_POLL_S)
 
     async def collect_garbage(self) -> None:
         """Wait until everything compacted so far is removed from the state. Raises `NodeFailure`."""

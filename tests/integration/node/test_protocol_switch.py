@@ -1,7 +1,8 @@
 """Protocol switches of in-process replicas: what carries on, what is refused, and replicas that missed a switch."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,8 +11,11 @@ from deploy.members import ChangeRejected, Members
 from replica.client import Unsupported, connect_async
 from replica.consensus.registry import BUILT_IN, available
 from replica.node.errors import BadDataDirectory
+from replica.rpc import Channel
 from replica.wire import typed as wire
+from replica.wire.etcd import rpc_pb2 as pb
 from tests.integration.node.test_feature_level import start_as_old
+from tests.support.etcd import call
 from tests.support.nodes import admin, attach, eventually, free_addresses, nodes
 
 NO_ELECTIONS = {"election_timeout_min_s": 50.0, "election_timeout_max_s": 60.0}
@@ -197,3 +201,29 @@ async def test_a_handshake_during_the_switch_is_answered_by_the_new_protocol(tmp
         async with await attaching[0] as session:
             assert (session.welcome.protocol, list(session.welcome.read_modes)) == ("mencius", ["log"])
             await session.put(b"key", b"value")
+
+
+async def test_an_etcd_client_sees_no_error_and_the_switch_is_audited(tmp_path):
+    async with started(tmp_path, etcd__enabled=True, protocol__name="raft") as cluster, AsyncExitStack() as stack:
+        revisions, terms, logged = [], [], []
+        for node in cluster.running.values():
+            node.engine.log = Mock(info=lambda event, **fields: logged.append((event, fields.get("action"))))
+
+        async def write(channel):
+            while True:
+                put = await call(channel, "KV/Put", pb.PutRequest(key=b"key", value=b"value"), pb.PutResponse)
+                got = await call(channel, "KV/Range", pb.RangeRequest(key=b"key"), pb.RangeResponse)
+                assert got.kvs[0].mod_revision >= put.header.revision
+                revisions.append(put.header.revision)
+                terms.append(put.header.raft_term >> 32)
+                if len(terms) > 30 and terms[-1] == 2:
+                    return
+
+        async with asyncio.TaskGroup() as group:
+            for address in endpoints(cluster):
+                group.create_task(write(await stack.enter_async_context(Channel(address))))
+            for name in ("mencius", "multipaxos"):
+                await switch(cluster, name)
+        assert sorted(revisions) == list(range(2, len(revisions) + 2))
+        assert logged.count(("protocol switched", None)) == 6
+        assert logged.count(("audit", "SwitchProtocol")) >= 2
