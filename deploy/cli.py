@@ -119,7 +119,9 @@ def up(
         about = {"folder": str(folder), "endpoints": found.endpoints, "leader": found.leader()}
         click.echo(json_text(about | {"shaping": found.layout.shaped_by}))
     else:
-        text = f"{len(found.endpoints)} replicas of {found.layout.protocol} are ready; data and logs in {folder}"
+        # The layout does not know of a switch that was made by endpoints.
+        protocol = max(found.status(), key=lambda each: each.epoch).protocol or found.layout.protocol
+        text = f"{len(found.endpoints)} replicas of {protocol} are ready; data and logs in {folder}"
         click.echo(printable(text))
         if found.layout.shaped_by:
             click.echo(printable(f"topology {found.layout.topology}, shaped by: {found.layout.shaped_by}"))

@@ -214,7 +214,8 @@ class Members:
                 in_doubt = in_doubt or (error.unreachable and bool(address) and not request.dry_run)
                 retry = error.aborted or (error.unreachable and (in_doubt or bool(address)))
                 if not retry or time.monotonic() > deadline:
-                    raise (ChangeInDoubt if in_doubt else ChangeRejected)(str(error)) from None
+                    problem = str(error) if address or in_doubt else f"{error}; nothing was changed"
+                    raise (ChangeInDoubt if in_doubt else ChangeRejected)(problem) from None
             time.sleep(POLL_S)
 
     def _is_applied(self, request: admin_pb2.ReplaceMemberRequest) -> bool:

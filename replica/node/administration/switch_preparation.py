@@ -97,11 +97,13 @@ class SwitchParticipant:
         return await asyncio.shield(outcome)
 
     async def _take(self, outcome: asyncio.Future[str]) -> None:
-        problem = "the replica is stopping"
+        driver, problem = self._engine.driver, "the replica is stopping"
+        epoch = driver.epoch
         try:
             await self._snapshots.take_ahead()
             problem = ""
         except NodeFailure as error:
-            problem = str(error)
+            # If the epoch has ended meanwhile, the coordinator finds out by itself which configuration follows.
+            problem = str(error) if driver.epoch == epoch and driver.sealed is None else ""
         finally:
             outcome.set_result(problem)

@@ -65,7 +65,7 @@ class EpochPause:
         self.held[stream] = complete
         if not self._waiting:
             self._waiting = True
-            self._engine.spawn(self._release_all())
+            self._engine.spawn(self._release_when_over())
 
     def release(self, stream: ClientStream) -> None:
         """Complete a stream's handshake now, if it is held."""
@@ -73,8 +73,12 @@ class EpochPause:
         if complete is not None and not stream.ended:
             complete()
 
-    async def _release_all(self) -> None:
-        await self._engine.loop.until_timeout(lambda: not self.active, HOLD_S_MAX)
-        self._waiting = False
+    def release_all(self) -> None:
+        """Complete all held handshakes now."""
         for stream in list(self.held):
             self.release(stream)
+
+    async def _release_when_over(self) -> None:
+        await self._engine.loop.until_timeout(lambda: not self.active, HOLD_S_MAX)
+        self._waiting = False
+        self.release_all()

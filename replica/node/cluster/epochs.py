@@ -133,6 +133,7 @@ class EpochSwitcher:
         engine = self._engine
         if configuration.member(engine.config.replica) is not None:
             return False
+        engine.pause.release_all()  # those clients, too, may know no other member
         engine.sessions.send_endpoints(engine.endpoints_of(configuration))
         engine.fail(
             NotAMember(

@@ -5,9 +5,11 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from unittest.mock import Mock
 
 import pytest
+from click.testing import CliRunner
 
 import replica.node.peers.protocols
 from deploy.members import ChangeRejected, Members
+from replica.cli import main
 from replica.client import Unsupported, connect_async
 from replica.consensus.registry import BUILT_IN, available
 from replica.node.errors import BadDataDirectory
@@ -227,3 +229,18 @@ async def test_an_etcd_client_sees_no_error_and_the_switch_is_audited(tmp_path):
         assert sorted(revisions) == list(range(2, len(revisions) + 2))
         assert logged.count(("protocol switched", None)) == 6
         assert logged.count(("audit", "SwitchProtocol")) >= 2
+
+
+async def test_the_command_switches_by_endpoints_and_the_status_shows_it(tmp_path):
+    async with started(tmp_path, 1, protocol__name="raft") as cluster:
+
+        async def synod(*arguments):
+            arguments = [*arguments, "--endpoints", endpoints(cluster)[0]]
+            result = await asyncio.to_thread(CliRunner().invoke, main, arguments)
+            return result.exit_code, result.output
+
+        status, output = await synod("protocol", "switch", "fpaxos", "--option", "q2=1")
+        assert (status, output.partition(";")[0]) == (0, "switched from raft to fpaxos (q2=1) in epoch 2")
+        assert "protocol fpaxos (q2=1, switched in epoch 2)" in (await synod("status"))[1]
+        status, output = await synod("protocol", "switch", "abd")
+        assert (status, "another kind of order" in output) == (1, True)

@@ -225,6 +225,9 @@ async def test_the_admin_service_requires_the_admin_role(tmp_path: Path) -> None
             admin.inject_faults(address, admin_pb2.InjectFaultsRequest(heal=True), access=access)
 
         await asyncio.to_thread(call_admin, "boss-secret")
+        switch = admin_pb2.SwitchProtocolRequest(protocol="raft")
+        with pytest.raises(admin.AdminError, match="needs the role admin"):
+            await asyncio.to_thread(admin.switch_protocol, address, switch, access=admin.Access(token="reader-secret"))
         for token, what in (("", "sent none"), ("reader-secret", "needs the role admin"), ("late-secret", "expired")):
             with pytest.raises(admin.AdminError, match=what):
                 await asyncio.to_thread(call_admin, token)
