@@ -11,10 +11,7 @@ import argparse
 import asyncio
 import http.client
 import json
-import os
 import random
-import signal
-import socket
 import sqlite3
 import statistics
 import subprocess
@@ -26,6 +23,7 @@ from typing import Any, Final, TypeAlias
 from urllib.parse import quote, urlsplit
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
+from bench.micro.micro_metadata.mlflow_server import mlflow_environment, mlflow_server
 from bench.micro.micro_metadata.scale import log
 from replica.children import python_command
 from replica.client import connect_async
@@ -41,7 +39,6 @@ ANSWER_TIMEOUT_S: Final = 60.0
 WRITERS: Final = 64
 PAGE: Final = 100
 RUNS_MIN: Final = 8 * PAGE
-START_TIMEOUT_S: Final = 120.0
 
 QUERIES: Final = {
     "the newest": ("", ""),
@@ -192,25 +189,10 @@ def _mlflow(python: str, base: Path, runs: int, metrics: int, *, analyzed: bool)
     """MLflow's server on a database with the same runs."""
     uri = f"sqlite:///{base}"
     made = f"import mlflow; mlflow.MlflowClient({uri!r}).search_experiments()"
-    subprocess.run([python, "-c", made], check=True, capture_output=True)
+    subprocess.run([python, "-c", made], check=True, capture_output=True, env=mlflow_environment())
     _fill_mlflow(base, runs, metrics, analyzed=analyzed)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    command = [python, "-m", "mlflow", "server", "--backend-store-uri", uri, "--port", str(port), "--workers", "1"]
-    with subprocess.Popen(
-        command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True
-    ) as process:
-        try:
-            deadline = time.monotonic() + START_TIMEOUT_S
-            while time.monotonic() < deadline:
-                try:
-                    socket.create_connection(("127.0.0.1", port), 1).close()
-                    break
-                except OSError:
-                    time.sleep(0.2)
-            yield f"http://127.0.0.1:{port}"
-        finally:
-            os.killpg(process.pid, signal.SIGKILL)  # it has child processes, and would wait for running queries
+    with mlflow_server(python, uri, base.parent) as server:
+        yield server.url
 
 
 def _fill_mlflow(base: Path, runs: int, metrics: int, *, analyzed: bool) -> None:

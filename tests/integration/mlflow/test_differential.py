@@ -1,0 +1,133 @@
+"""Seeded random calls against ``mlflow server`` and against a console, with the responses compared field by field.
+
+Before the comparison, ids become symbols, times that a server chose are masked, and lists without a defined order are
+sorted. Errors are compared by status and code. `documented` applies the differences that the manual lists.
+"""
+
+import json
+import os
+import re
+import sys
+from collections import Counter
+
+import httpx
+import pytest
+
+from bench.micro.micro_metadata.mlflow_server import mlflow_server
+from deploy import Cluster
+from replica.client import connect
+from replica.metadata.check import check
+from tests.integration.mlflow.random_calls import RandomCalls
+from tests.support.mlflow import console_process, mlflow_python
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
+
+SEEDS = [int(each) for each in os.environ.get("SYNOD_TEST_MLFLOW_SEEDS", "1,2,3").split(",")]
+CALLS = 1000
+
+TIMES = re.compile(r"creation_time|last_update_time|(creation|last_updated)_timestamp(_ms)?")
+UNORDERED = {
+    *("tags", "params", "data.metrics", "aliases", "latest_versions", "dataset_summaries"),
+    *("dataset_inputs", "model_inputs", "model_outputs"),
+}
+
+
+class Server:
+    """Sends calls with symbols, and translates between those and the server's own ids."""
+
+    def __init__(self, client):
+        self.client = client
+        self.ids = {}
+        self.symbols = {}
+
+    def call(self, call):
+        """Return the normalized pages of a response, or its error."""
+        path, request = json.loads(re.sub(r"<\w+>", lambda symbol: self.ids[symbol[0]], json.dumps(call[1:3])))
+        url = f"/{'ajax-api' if path.endswith('search-datasets') else 'api'}/2.0/mlflow/{path}"
+        pages = []
+        while True:
+            response = self.client.request(call.method, url, **{"params" if call.method == "GET" else "json": request})
+            body = response.json()
+            if response.is_error:
+                return {"status": response.status_code, "error_code": body["error_code"]}
+            if call.creates:
+                info = body.get("run", body.get("model", {})).get("info", {})
+                created = info.get("model_id") or info.get("run_id") or body["experiment_id"]
+                self.ids[call.creates], self.symbols[created] = created, call.creates
+            request["page_token"] = body.pop("next_page_token", "")
+            pages.append(self.normalized(body, ""))
+            if not request["page_token"]:
+                return pages
+
+    def normalized(self, value, path):
+        name = path.rpartition(".")[2]
+        if isinstance(value, dict):
+            found = {field: self.normalized(each, f"{path}.{field}") for field, each in sorted(value.items())}
+            return documented({field: each for field, each in found.items() if each != []})
+        if isinstance(value, list):
+            items = [self.normalized(each, path) for each in value]
+            unordered = any(path.endswith(f".{each}") for each in UNORDERED)
+            if name in {"model_inputs", "model_outputs"}:  # documented: an edge exists once
+                items = list({str(each): each for each in items}.values())
+            return sorted(items, key=str) if unordered else items
+        if TIMES.fullmatch(name):
+            return "<time>"
+        if not isinstance(value, str):
+            return value
+        ids = r"^\d+$" if name == "experiment_id" else r"(?<=^mlflow-artifacts:/)\d+|(?:m-)?[0-9a-f]{32}"
+        return re.sub(ids, lambda found: self.symbols.get(found[0], found[0]), value)
+
+
+def documented(message):
+    """Remove the differences that docs/reference/mlflow.md lists from one message."""
+    message.pop("workspace", None)
+    if message.get("value") in {sys.float_info.max, -sys.float_info.max}:
+        message["value"] = "Infinity" if message["value"] > 0 else "-Infinity"
+    if message.get("key") == "mlflow.log-model.history":
+        message["value"] = [sorted(each.items()) for each in json.loads(message["value"])]
+    return message
+
+
+def first_difference(theirs, ours, path=""):
+    if isinstance(theirs, dict) and isinstance(ours, dict):
+        parts = [(f"{path}.{name}", theirs.get(name), ours.get(name)) for name in sorted(theirs | ours)]
+    elif isinstance(theirs, list) and isinstance(ours, list) and len(theirs) == len(ours):
+        parts = [(f"{path}[{at}]", *pair) for at, pair in enumerate(zip(theirs, ours, strict=True))]
+    else:
+        return "" if theirs == ours else f"{path}: MLflow {str(theirs)[:300]}, Synod {str(ours)[:300]}"
+    return next(filter(None, (first_difference(left, right, inner) for inner, left, right in parts)), "")
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory):
+    python, directory = mlflow_python(), tmp_path_factory.mktemp("differential")
+    cluster = Cluster.create(directory / "cluster", replicas=1, base_port=0)
+    try:
+        cluster.up()
+        with (
+            mlflow_server(python, f"sqlite:///{directory}/mlflow.db", directory) as reference,
+            console_process(cluster.endpoints[0], directory / "artifacts") as console,
+            httpx.Client(base_url=reference.url, timeout=120, trust_env=False) as theirs,
+            httpx.Client(base_url=console.url, timeout=120, trust_env=False) as ours,
+        ):
+            yield Server(theirs), Server(ours)
+        with connect(cluster.endpoints[0]) as store:
+            assert not store.call(check).faults
+    finally:
+        cluster.down(timeout_s=5.0)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_both_servers_give_the_same_responses(servers, seed):
+    calls = RandomCalls(seed)
+    differences, outcomes = [], Counter()
+    for number in range(CALLS):
+        call = calls.next()
+        theirs, ours = (each.call(call) for each in servers)
+        if call.creates and all(call.creates in each.ids for each in servers):
+            calls.known[re.match(r"<([a-z]+)", call.creates)[1]].append(call.creates)
+        outcomes["error" if isinstance(theirs, dict) else "content" if any(theirs) else "empty"] += 1
+        if difference := first_difference(theirs, ours):
+            differences.append(f"{number} {call.method} {call.path} {str(call.request)[:400]}\n    {difference}")
+    assert not differences, f"{len(differences)} differences:\n" + "\n".join(differences[:60])
+    assert min(outcomes[each] for each in ("error", "content", "empty")) > CALLS / 10, outcomes
