@@ -1,4 +1,4 @@
-"""CLI of the metadata benchmarks: ``python -m bench.micro.micro_metadata scale|compare|append|found|pages``."""
+"""CLI of the metadata benchmarks: ``python -m bench.micro.micro_metadata scale|compare|append|found|pages|mlflow``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 import sys
 from types import ModuleType
 
-from bench.micro.micro_metadata import append, compare, console_search, scale, search
+from bench.micro.micro_metadata import append, compare, console_search, mlflow_api, scale, search
 
 COMMANDS: dict[str, ModuleType] = {
     "scale": scale,
@@ -15,6 +15,7 @@ COMMANDS: dict[str, ModuleType] = {
     "append": append,
     "found": search,
     "pages": console_search,
+    "mlflow": mlflow_api,
 }
 
 

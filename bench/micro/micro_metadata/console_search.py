@@ -23,7 +23,7 @@ from typing import Any, Final, TypeAlias
 from urllib.parse import quote, urlsplit
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
-from bench.micro.micro_metadata.mlflow_server import mlflow_environment, mlflow_server
+from bench.micro.micro_metadata.mlflow_server import Server, mlflow_environment, mlflow_server
 from bench.micro.micro_metadata.scale import log
 from replica.children import python_command
 from replica.client import connect_async
@@ -73,7 +73,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
         began = time.monotonic()
         asyncio.run(fill(endpoints, options.runs, options.metrics))
         results["fill_s"] = time.monotonic() - began
-        with _console(endpoints) as address:
+        with console_server(endpoints) as (address, _):
             results["ms"] = _time_queries(address, directory / "plain.db", options, analyzed=False)
             if options.mlflow and options.analyzed:
                 results["analyzed_ms"] = _time_queries(address, directory / "other.db", options, analyzed=True)
@@ -173,13 +173,14 @@ def _mlflow_request(connection: http.client.HTTPConnection, condition: str, orde
 
 
 @contextmanager
-def _console(endpoints: str) -> Iterator[str]:
+def console_server(endpoints: str) -> Iterator[Server]:
+    """Run a console on a free port."""
     arguments = python_command("-m", "replica.cli", "console", "--endpoints", endpoints, "--port", "0")
     with subprocess.Popen([*arguments, "--timeout", "60"], stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         line = process.stdout.readline()
         try:
-            yield next(word for word in line.split() if word.startswith("http"))
+            yield Server(next(word for word in line.split() if word.startswith("http")).rstrip("/"), process.pid)
         finally:
             process.terminate()
 

@@ -1,0 +1,232 @@
+"""Benchmark MLflow's stock client against a console, and against ``mlflow server`` on PostgreSQL.
+
+One client calls both servers in alternating rounds. Both hold the same runs and sync every commit, and PostgreSQL has
+fresh statistics. Each round of logging precedes one of searches, so a search never meets an unchanged store.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import random
+import statistics
+import subprocess
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from bench.micro.micro_metadata.cluster import temporary_cluster
+from bench.micro.micro_metadata.console_search import WRITERS, console_server
+from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, postgresql, servers
+from bench.micro.micro_metadata.mlflow_server import mlflow_environment, mlflow_server
+from bench.micro.micro_metadata.scale import log
+from replica.client import connect_async
+from replica.metadata import AsyncMetadata
+from replica.metadata.mlflow import MlflowStore
+from replica.metadata.mlflow.entities import ACTIVE, RunInfo
+from replica.metadata.mlflow.mapping import RUN_NAME_TAG, default_artifact_uri
+from replica.metadata.model import Point
+
+START_MS: Final = 1_700_000_000_000
+
+CASES: Final[Mapping[str, tuple[str, int, dict[str, Any]]]] = {
+    "log_metric": ("log_metric", 50, {}),
+    "log_batch, 1,000 points": ("log_batch", 3, {}),
+    "newest 100": ("search_runs", 1, {"max_results": 100}),
+    "newest 1,000": ("search_runs", 1, {"max_results": 1000}),
+    "100 by a metric filter": ("search_runs", 1, {"filter_string": "metrics.loss < 0.2", "max_results": 100}),
+    "best 100 by a metric": ("search_runs", 1, {"order_by": ["metrics.acc DESC"], "max_results": 100}),
+    "best 10 with a parameter": (
+        "search_runs",
+        1,
+        {"filter_string": "params.opt = 'adam'", "order_by": ["metrics.acc DESC"], "max_results": 10},
+    ),
+    "one by a parameter": ("search_runs", 1, {"filter_string": "params.seed = '7'"}),
+}
+"""The client's method, the calls in a round, and the arguments of a search."""
+
+
+class Timing(msgspec.Struct):
+    """The calls of one case on one server."""
+
+    first_s: float = 0.0
+    times_s: list[float] = []
+    client_cpu_s: float = 0.0
+    server_cpu_s: float = 0.0
+
+    def summary(self) -> dict[str, float]:
+        """Return the first and the median latency, and the CPU time of a call, in ms."""
+        return {
+            "first_ms": 1000 * self.first_s,
+            "median_ms": 1000 * statistics.median(self.times_s),
+            "client_cpu_ms": 1000 * self.client_cpu_s / len(self.times_s),
+            "server_cpu_ms": 1000 * self.server_cpu_s / len(self.times_s),
+        }
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--mlflow", metavar="PYTHON", required=True, help="an interpreter with MLflow and psycopg2")
+    parser.add_argument("--runs", type=int, default=100_000)
+    parser.add_argument("--repetitions", type=int, default=7, help="rounds, after one to warm up")
+
+
+def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
+    """Return the results, their table, and whether both servers found the same runs."""
+    with ExitStack() as stack:
+        endpoints, directory = stack.enter_context(temporary_cluster(options))
+        try:
+            database = stack.enter_context(postgresql(directory / "postgresql", 32))
+        except PostgreSQLUnavailable as error:
+            raise SystemExit(f"PostgreSQL cannot be started: {error}") from None
+        uri = f"postgresql+psycopg2:///?{database.replace(' ', '&')}"
+        reference = stack.enter_context(mlflow_server(options.mlflow, uri, directory))
+        _fill_postgresql(database, options.runs)
+        asyncio.run(_fill_synod(endpoints, options.runs))
+        console = stack.enter_context(console_server(endpoints))
+        replicas = _processes_in(directory / "cluster")
+        sides: dict[str, tuple[str, Callable[[], Iterable[int]]]] = {
+            "Synod": (console.url, lambda: [console.pid, *replicas]),
+            "MLflow": (reference.url, lambda: [*_family(reference.pid), *servers(directory / "postgresql").values()]),
+        }
+        timings, same = _run_rounds(options, sides, directory)
+    cases = {case: {side: each.summary() for side, each in both.items()} for case, both in timings.items()}
+    return {"runs": options.runs, "cases": cases}, _table(options.runs, cases), same
+
+
+def _run_rounds(
+    options: argparse.Namespace, sides: Mapping[str, tuple[str, Callable[[], Iterable[int]]]], directory: Path
+) -> tuple[dict[str, dict[str, Timing]], bool]:
+    timings = {case: {side: Timing() for side in sides} for case in CASES}
+    same = True
+    command = [options.mlflow, "-P", str(Path(__file__).with_name("mlflow_client.py"))]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        command, cwd=directory, env=mlflow_environment(), stdin=pipe, stdout=pipe, text=True
+    ) as client:
+        assert client.stdin is not None
+        assert client.stdout is not None
+        for repetition in range(options.repetitions + 1):
+            for case, (call, calls, arguments) in CASES.items():
+                found = []
+                for side, (url, processes) in list(sides.items())[:: 1 if repetition % 2 else -1]:
+                    before = _cpu_times(processes())
+                    request = {"url": url, "call": call, "calls": calls, "arguments": arguments}
+                    print(json.dumps(request), file=client.stdin, flush=True)
+                    if not (line := client.stdout.readline()):
+                        raise SystemExit(f"MLflow's client failed in {case!r} on {side}")
+                    answer, timing = json.loads(line), timings[case][side]
+                    found.append(answer["names"])
+                    if not repetition:
+                        timing.first_s = answer["times_s"][0]
+                        continue
+                    timing.times_s += answer["times_s"]
+                    timing.client_cpu_s += answer["cpu_s"]
+                    timing.server_cpu_s += sum(
+                        used - before.get(pid, 0) for pid, used in _cpu_times(processes()).items()
+                    )
+                if found[0] != found[1]:
+                    log(f"the servers found different runs for {case!r}")
+                    same = False
+    return timings, same
+
+
+def _runs(count: int) -> Iterator[tuple[RunInfo, dict[str, float], dict[str, str]]]:
+    """Yield the attributes, metrics and parameters of each run."""
+    rng = random.Random(1)
+    for number in range(count):
+        run_id = f"f{rng.getrandbits(124):031x}"
+        info = RunInfo(
+            run_id=run_id,
+            run_name=f"run-{number}",
+            experiment_id="0",
+            user_id="bench",
+            status="FINISHED",
+            start_time=START_MS + number,
+            end_time=START_MS + number + 1000,
+            artifact_uri=default_artifact_uri("0", run_id),
+            lifecycle_stage=ACTIVE,
+        )
+        params = {"lr": str(rng.choice((0.1, 0.01))), "opt": rng.choice(("adam", "sgd", "lion")), "seed": str(number)}
+        yield info, {name: rng.random() for name in ("loss", "acc", "f1")}, params
+
+
+async def _fill_synod(endpoints: str, count: int) -> None:
+    async with connect_async(endpoints, timeout_s=60.0) as connection:
+        store = MlflowStore(AsyncMetadata(connection), "")
+        await store.experiments.ensure("0")
+        left = enumerate(_runs(count), 1)
+
+        async def write() -> None:
+            for number, (info, metrics, params) in left:
+                run = await store.runs.insert(info, {})
+                await store.logger.log_params(info.run_id, params)
+                await store.points.append(run.id, {name: [Point(0, metrics[name], START_MS)] for name in metrics})
+                if number % 10_000 == 0:
+                    log(f"{number} runs are in Synod")
+
+        await asyncio.gather(*(write() for _ in range(WRITERS)))
+
+
+def _fill_postgresql(database: str, count: int) -> None:
+    import psycopg  # an extra
+
+    attributes = "run_uuid, name, experiment_id, user_id, status, start_time, end_time, artifact_uri, lifecycle_stage"
+    point = "run_uuid, key, value, timestamp, step, is_nan"
+    tables: dict[str, list[tuple[Any, ...]]] = {f"runs ({attributes})": [], "params (run_uuid, key, value)": []}
+    tables |= {"tags (run_uuid, key, value)": [], f"metrics ({point})": []}
+    runs, param_rows, tags, points = tables.values()
+    tables[f"latest_metrics ({point})"] = points
+    for info, metrics, params in _runs(count):
+        runs.append((info.run_id, *msgspec.structs.astuple(info)[2:]))
+        param_rows += [(info.run_id, *each) for each in params.items()]
+        tags.append((info.run_id, RUN_NAME_TAG, info.run_name))
+        points += [(info.run_id, *each, START_MS, 0, False) for each in metrics.items()]
+    with psycopg.connect(database, autocommit=True) as connection:
+        for table, rows in tables.items():
+            with connection.cursor().copy(f"COPY {table} FROM STDIN".encode()) as copy:
+                for row in rows:
+                    copy.write_row(row)
+        connection.execute("VACUUM ANALYZE")
+
+
+def _processes_in(directory: Path) -> list[int]:
+    """Return the processes whose command line names a path under a directory."""
+    import psutil  # an extra
+
+    found = psutil.process_iter(["cmdline"])
+    return [each.pid for each in found if any(str(directory) in word for word in each.info["cmdline"] or ())]
+
+
+def _family(pid: int) -> list[int]:
+    import psutil  # an extra
+
+    return [pid, *(each.pid for each in psutil.Process(pid).children(recursive=True))]
+
+
+def _cpu_times(pids: Iterable[int]) -> dict[int, float]:
+    import psutil  # an extra
+
+    found = {}
+    for pid in pids:
+        with suppress(psutil.Error):
+            found[pid] = sum(psutil.Process(pid).cpu_times()[:2])
+    return found
+
+
+def _table(runs: int, cases: Mapping[str, Mapping[str, Mapping[str, float]]]) -> str:
+    lines = [
+        f"{runs} runs; ms for each call, Synod / MLflow",
+        f"{'':<26}{'median':>19}{'ratio':>7}{'first':>19}{'server CPU':>19}{'client CPU':>19}",
+    ]
+    for case, both in cases.items():
+        own, other = both["Synod"], both["MLflow"]
+        median, *rest = (
+            f"{own[name]:.1f} / {other[name]:.1f}".rjust(19)
+            for name in ("median_ms", "first_ms", "server_cpu_ms", "client_cpu_ms")
+        )
+        lines.append(f"{case:<26}{median}{other['median_ms'] / own['median_ms']:>7.1f}{''.join(rest)}")
+    return "\n".join(lines)
