@@ -89,6 +89,7 @@ nav:
       - reference/cli.md
       - reference/configuration.md
       - reference/metrics.md
+      - reference/mlflow.md
       - reference/protocols.md
       - reference/performance.md
   - Internals:

@@ -24,6 +24,7 @@ from bench.micro.micro_metadata.console_search import WRITERS, console_server
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, postgresql, servers
 from bench.micro.micro_metadata.mlflow_server import mlflow_environment, mlflow_server
 from bench.micro.micro_metadata.scale import log
+from deploy import Cluster
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.mlflow import MlflowStore
@@ -87,7 +88,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
         _fill_postgresql(database, options.runs)
         asyncio.run(_fill_synod(endpoints, options.runs))
         console = stack.enter_context(console_server(endpoints))
-        replicas = _processes_in(directory / "cluster")
+        replicas = [each.process for each in Cluster.open(directory / "cluster").layout.replicas if each.process]
         sides: dict[str, tuple[str, Callable[[], Iterable[int]]]] = {
             "Synod": (console.url, lambda: [console.pid, *replicas]),
             "MLflow": (reference.url, lambda: [*_family(reference.pid), *servers(directory / "postgresql").values()]),
@@ -191,14 +192,6 @@ def _fill_postgresql(database: str, count: int) -> None:
                 for row in rows:
                     copy.write_row(row)
         connection.execute("VACUUM ANALYZE")
-
-
-def _processes_in(directory: Path) -> list[int]:
-    """Return the processes whose command line names a path under a directory."""
-    import psutil  # an extra
-
-    found = psutil.process_iter(["cmdline"])
-    return [each.pid for each in found if any(str(directory) in word for word in each.info["cmdline"] or ())]
 
 
 def _family(pid: int) -> list[int]:

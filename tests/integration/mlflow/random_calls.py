@@ -45,16 +45,24 @@ class RandomCalls:
             if len(self.known[kind]) < 2:
                 return create()
         weights = {
-
-                self.create_experiment: 1,
-                self.change_experiment: 3,
-                self.get_experiment: 2,
-                self.search_experiments: 3
-            ,
-            self.create_run: 3, self.change_run: 5, self.get_run: 6, self.search_runs: 14, self.history: 6,
-            self.log_one: 12, self.log_batch: 10, self.log_lineage: 5,
-            self.create_model: 1, self.change_model: 3, self.read_models: 4,
-            self.change_registered: 5, self.change_version: 9, self.read_registry: 9,
+            self.create_experiment: 1,
+            self.change_experiment: 3,
+            self.get_experiment: 2,
+            self.search_experiments: 3,
+            self.create_run: 3,
+            self.change_run: 5,
+            self.get_run: 6,
+            self.search_runs: 14,
+            self.history: 6,
+            self.log_one: 12,
+            self.log_batch: 10,
+            self.log_lineage: 5,
+            self.create_model: 1,
+            self.change_model: 3,
+            self.read_models: 4,
+            self.change_registered: 5,
+            self.change_version: 9,
+            self.read_registry: 9,
         }
         return self.rng.choices(list(weights), list(weights.values()))[0]()
 
