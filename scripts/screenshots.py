@@ -30,7 +30,7 @@ def open_browser() -> Iterator[webdriver.Chrome]:
         sys.exit("chromium and chromedriver must be on the PATH (Debian: apt install chromium chromium-driver)")
     options = webdriver.ChromeOptions()
     options.binary_location = browser
-    for argument in ("--headless=new", "--no-sandbox", "--hide-scrollbars", "--window-size=1280,960"):
+    for argument in ("--headless=new", "--no-sandbox", "--hide-scrollbars", "--window-size=1280,1000"):
         options.add_argument(argument)
     with webdriver.Chrome(options=options, service=webdriver.ChromeService(driver)) as chrome:
         yield chrome

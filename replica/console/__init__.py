@@ -6,8 +6,8 @@ plots and live updates.
 
 Invariants:
 
-- *A page shows one revision*, named in its footer. A watch detects later writes, and the page then refreshes itself, at
-  most once a second.
+- *A page shows one revision*, named in its footer. It polls for later writes, which a watch detects, and then refreshes
+  itself, at most once a second.
 - *User text is never markup.* Names, errors and notes come from any client of the store. Templates escape everything,
   plot labels are escaped, and the Content Security Policy allows only the console's own scripts.
 - *Visitors act with their own permissions.* The console has none. If the replicas require tokens, each visitor signs in

@@ -25,15 +25,27 @@ from replica.client.errors import (
     Unauthenticated,
     Unavailable,
 )
-from replica.console import actions, authentication, live_updates
+from replica.console import actions, authentication, live_updates, run_actions
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.curves import CurveCache
 from replica.console.forms import local_path, referring_path
 from replica.console.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
 from replica.console.mlflow.api import MlflowApi
-from replica.console.pages import audit, cluster, compare, curve_data, lineage, objects, tables, versions
+from replica.console.pages import (
+    audit,
+    cluster,
+    compare,
+    curve_data,
+    export,
+    files,
+    lineage,
+    models,
+    objects,
+    tables,
+    versions,
+)
 from replica.console.plotly_bundle import plotly_script
-from replica.console.rendering import HERE, redirect, render_page, requested_path
+from replica.console.rendering import HERE, PLURALS, redirect, render_page, requested_path
 from replica.console.settings import Settings
 from replica.console.visitors import Connect, Visitors
 from replica.datasets.content import ContentError
@@ -45,12 +57,19 @@ Handler = Callable[[Request], Awaitable[Response]]
 ROUTES: Final[tuple[tuple[str, Handler], ...]] = (
     ("/runs", tables.runs),
     ("/runs/{id:int}", objects.show),
+    ("/runs/{id:int}/files", files.browse),
     ("/compare", compare.compare),
     ("/curves.json", curve_data.curves),
+    ("/means.json", curve_data.mean_curves),
     ("/artifacts", tables.artifacts),
     ("/artifacts/{id:int}", objects.show),
+    ("/artifacts/{id:int}/files", files.browse),
+    ("/files/{id:int}", files.download),
     ("/experiments", tables.experiments),
     ("/experiments/{id:int}", objects.show),
+    *((f"/{table}.csv", export.export) for table in PLURALS.values()),
+    ("/models", models.models),
+    ("/models/{name:path}", models.model),
     ("/versions", versions.assets),
     ("/versions/{name:path}", versions.versions),
     ("/lineage/{id:int}", lineage.show),
@@ -95,6 +114,7 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
         Route("/sign-in", _with_visitor(authentication.sign_in), methods=["GET", "POST"]),
         Route("/sign-out", _with_visitor(authentication.sign_out), methods=["POST"]),
         Route("/change/{id:int}/{what}", _with_visitor(actions.apply_action), methods=["POST"]),
+        Route("/change/runs/{what}", _with_visitor(run_actions.change_runs), methods=["POST"]),
         Route("/plotly.js", plotly_script),
         Mount("/static", StaticFiles(directory=HERE / "static")),
     ]
@@ -152,6 +172,8 @@ async def _http_error_page(request: Request, error: HTTPException) -> Response:
     path, mark, query = requested_path(request).partition("?")
     if error.status_code == 404 and path.endswith("/") and request.method in SAFE_METHODS:
         return redirect(request, local_path(path.rstrip("/") + mark + query), status=307)
+    if request.url.path.endswith(".json"):
+        return JSONResponse({"error": error.detail}, status_code=error.status_code)
     request.state.visitor = request.app.state.visitors.of(request)
     return render_page(
         request, "problem.html", status=error.status_code, title=error.detail, text="", back=back_link(request)

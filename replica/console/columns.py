@@ -10,7 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata import FilterError
-from replica.metadata.model import RUN_TYPE, AnyObject, TypeDef
+from replica.metadata.mlflow.mapping import SPELLING, end_time_of
+from replica.metadata.mlflow.models.mapping import DESCRIPTION_TAG
+from replica.metadata.model import RUN_TYPE, RUNNING, AnyObject, Execution, TypeDef, now_ms
+from replica.metadata.objects.tags import NOTE
 from replica.metadata.query.filters import NAMESPACES, Field
 from replica.metadata.query.plan import NO_RELATED_DATA, RelatedData, field_getter, parse_order
 
@@ -18,7 +21,7 @@ SELECTED_MAX: Final = 30
 
 DEFAULT_COLUMNS_MAX: Final = 8
 
-AVAILABLE_MAX: Final = 300
+OFFERED_MAX: Final = 100
 
 ATTRIBUTES: Final = {"execution": ("error",), "artifact": ("version", "uri", "digest"), "context": ()}
 
@@ -30,6 +33,17 @@ PROVENANCE_FIELDS: Final = tuple(
 MANIFEST: Final = "synod.content"
 """The property that holds an artifact's file list. It is never displayed."""
 
+SYSTEM_METRICS: Final = "system/"
+
+SYSTEM_TAGS: Final = "mlflow."
+
+NOTE_TAGS: Final = (NOTE, "mlflow.note.content", DESCRIPTION_TAG)
+
+INTERNAL_FIELDS: Final = (f"custom.{MANIFEST}", f"properties.{MANIFEST}", "custom.mlflow.", f"tags.{SPELLING}")
+
+UNLISTED_FIELDS: Final = (f"metrics.{SYSTEM_METRICS}", f"tags.{SYSTEM_TAGS}", "custom.mlflow")
+"""Prefixes of columns that are offered, but hidden by default."""
+
 
 class Column(msgspec.Struct, frozen=True, kw_only=True):
     """A table column: one field, named as in the filter language of `find`."""
@@ -39,6 +53,12 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     numeric: bool = False
     used: int = 0
     """How many of the listed objects have a value in this column."""
+    varies: bool = False
+
+    @property
+    def namespace(self) -> str:
+        """The part of the field before the first dot, such as ``metrics``."""
+        return self.field.partition(".")[0]
 
     @classmethod
     def of(cls, field: str, *, numeric: bool = False) -> Column:
@@ -47,43 +67,80 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
         return cls(field=field, name=rest if of in NAMESPACES and rest else field, numeric=numeric)
 
 
+def is_internal(field: str) -> bool:
+    """Return True for bookkeeping that pages show in another form, or not at all."""
+    return field.startswith(INTERNAL_FIELDS)
+
+
+def note_tag(tags: Mapping[str, str]) -> str:
+    """Return the name of the tag that holds an object's note: the console's own, or a description from MLflow."""
+    return next((name for name in NOTE_TAGS if name in tags), NOTE)
+
+
+def duration_ms(run: Execution) -> int | None:
+    """Return how long a run took, or has been running; None if its end is unknown."""
+    end = now_ms() if run.state == RUNNING else end_time_of(run)
+    return None if end is None or not run.create_time_ms else max(0, end - run.create_time_ms)
+
+
 def available_columns(
     types: Sequence[TypeDef], items: Sequence[AnyObject], related: Mapping[int, RelatedData]
 ) -> list[Column]:
-    """Return every column that applies to these objects."""
-    declared = {
-        f"properties.{name}": kind in {"int", "float"} for each in types for name, kind in each.properties.items()
-    }
+    """Return every column that applies to these objects, metrics first."""
     logged = Counter(chain.from_iterable(related[each.id].metrics for each in items))
-    metrics = {f"metrics.{quote_metric(name)}": True for name in logged}
-    free = {f"custom.{name}": isinstance(value, int | float) for each in items for name, value in each.custom.items()}
-    tags = {f"tags.{name}": False for each in items for name in related[each.id].tags}
-    params = {
-        f"params.{name}": isinstance(value, int | float)
-        for each in items
-        for name, value in related[each.id].params.items()
-    }
-    kinds = {each.kind for each in types}
-    attributes = {name: False for kind in sorted(kinds) for name in ATTRIBUTES[kind]}
-    used = Counter(f"{of}.{name}" for each in items for of in ("properties", "custom") for name in getattr(each, of))
-    used.update({f"metrics.{quote_metric(name)}": count for name, count in logged.items()})
-    used.update(f"tags.{name}" for each in items for name in related[each.id].tags)
-    used.update(f"params.{name}" for each in items for name in related[each.id].params)
-    for name in PROVENANCE_FIELDS:
-        used[name] -= sum(name.partition(".")[2] in each.properties for each in items if each.type == RUN_TYPE)
-    used[f"custom.{MANIFEST}"] = used[f"properties.{MANIFEST}"] = 0
-    found = [
-        msgspec.structs.replace(Column.of(field, numeric=numeric), used=used[field])
-        for field, numeric in (metrics | params | declared | free | tags | attributes).items()
+    columns = [
+        Column(field=f"metrics.{quote_metric(name)}", name=name, numeric=True, used=count, varies=True)
+        for name, count in logged.items()
     ]
-    return found[:AVAILABLE_MAX]
+    declared = {name: kind in {"int", "float"} for each in types for name, kind in each.properties.items()}
+    sources = {
+        "params": [related[each.id].params for each in items],
+        "properties": [each.properties for each in items],
+        "custom": [each.custom for each in items],
+        "tags": [related[each.id].tags for each in items],
+    }
+    for namespace, rows in sources.items():
+        values: dict[str, list[Any]] = {name: [] for name in declared} if namespace == "properties" else {}
+        for row in rows:
+            for name, value in row.items():
+                values.setdefault(name, []).append(value)
+        for name, some in values.items():
+            if not is_internal(field := f"{namespace}.{name}"):
+                numeric = all(type(each) in {int, float} for each in some) if some else declared[name]
+                varies = any(each != some[0] for each in some)
+                columns.append(Column(field=field, name=name, numeric=numeric, used=len(some), varies=varies))
+    provenance = Counter(f"properties.{name}" for each in items if each.type == RUN_TYPE for name in each.properties)
+    columns = [
+        msgspec.structs.replace(each, used=each.used - provenance[each.field])
+        if each.field in PROVENANCE_FIELDS
+        else each
+        for each in columns
+    ]
+    return columns + [Column.of(name) for kind in sorted({each.kind for each in types}) for name in ATTRIBUTES[kind]]
 
 
 def default_columns(available: Sequence[Column]) -> list[Column]:
-    """Return the columns that most objects have a value in."""
-    by_use = sorted((each for each in available if each.used > 0), key=lambda each: -each.used)
-    chosen = {each.field for each in by_use[:DEFAULT_COLUMNS_MAX]}
+    """Return the columns that most objects have a value in, preferring those that differ. Half are for metrics."""
+    ranked = sorted(
+        (each for each in available if each.used > 0 and not each.field.startswith(UNLISTED_FIELDS)),
+        key=lambda each: (not each.varies, -each.used),
+    )
+    metrics = [each for each in ranked if each.namespace == "metrics"]
+    others = [each for each in ranked if each.namespace != "metrics"]
+    metrics = metrics[: max(DEFAULT_COLUMNS_MAX // 2, DEFAULT_COLUMNS_MAX - len(others))]
+    chosen = {each.field for each in (metrics + others)[:DEFAULT_COLUMNS_MAX]}
     return [each for each in available if each.field in chosen]
+
+
+def offered_columns(available: Sequence[Column], shown: Sequence[Column]) -> list[Column]:
+    """Return the columns of the menu: the shown ones, then up to `OFFERED_MAX` of each namespace."""
+    counts: Counter[str] = Counter()
+    offered = list(shown)
+    for column in available:
+        counts[column.namespace] += 1
+        if counts[column.namespace] <= OFFERED_MAX and column not in shown:
+            offered.append(column)
+    return offered
 
 
 def cells(items: Sequence[AnyObject], columns: Sequence[Column], related: Mapping[int, RelatedData]) -> list[list[Any]]:

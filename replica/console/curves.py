@@ -15,7 +15,8 @@ import math
 from array import array
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from typing import Final
 
 import msgspec
@@ -27,6 +28,7 @@ DRAWN_MAX: Final = 2000
 """The most points of one curve that are sent to a page."""
 
 CACHED_POINTS_MAX: Final = 4_000_000
+CACHED_CURVES_MAX: Final = 4000
 """The cache's capacity, over all curves."""
 
 WINDOW_DIGITS: Final = 13
@@ -72,18 +74,23 @@ class CurveCache:
         self, metadata: AsyncMetadata, identity: int, name: str, *, revision: int, smoothing: float = 0.0
     ) -> PlotSeries:
         """Return one metric of one object, as of a revision."""
+        async with self.read(metadata, identity, name, revision) as curve:
+            return await asyncio.to_thread(draw, curve.steps, curve.times, curve.values, smoothing)
+
+    @asynccontextmanager
+    async def read(self, metadata: AsyncMetadata, identity: int, name: str, revision: int) -> AsyncIterator[Curve]:
+        """Yield all points of a metric as of a revision. They are valid until the block ends."""
         key = (metadata.keys.prefix, identity, name)
         curve = self._curves.setdefault(key, Curve())
         self._curves.move_to_end(key)
         async with curve.lock:
             await _refresh(curve, metadata, identity, name, revision)
-            drawn = await asyncio.to_thread(draw, curve.steps, curve.times, curve.values, smoothing)
+            yield curve
         self._evict()
-        return drawn
 
     def _evict(self) -> None:
         total = sum(len(curve.steps) for curve in self._curves.values())
-        while total > CACHED_POINTS_MAX and len(self._curves) > 1:
+        while (total > CACHED_POINTS_MAX or len(self._curves) > CACHED_CURVES_MAX) and len(self._curves) > 1:
             total -= len(self._curves.popitem(last=False)[1].steps)
 
 

@@ -6,15 +6,18 @@ import hmac
 from typing import Final
 from urllib.parse import parse_qsl, urlsplit
 
+from starlette.datastructures import ImmutableMultiDict
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
 from replica.console.middleware import unverified_origin
 
 FORM_BYTES_MAX: Final = 64 << 10
+FIELDS_MAX: Final = 1100
+"""Enough for a table's longest page, all selected."""
 
 
-async def read_form(request: Request) -> dict[str, str]:
+async def read_form(request: Request) -> ImmutableMultiDict[str, str]:
     """Return a form's fields. Raises `HTTPException` if it is too large or lacks the visitor's CSRF token."""
     _check_origin(request)
     content = bytearray()
@@ -23,13 +26,13 @@ async def read_form(request: Request) -> dict[str, str]:
         if len(content) > FORM_BYTES_MAX:
             raise HTTPException(413, f"Nothing was changed: a form has at most {FORM_BYTES_MAX} bytes")
     try:
-        fields = dict(parse_qsl(content.decode("ascii"), keep_blank_values=True, errors="strict", max_num_fields=100))
+        pairs = parse_qsl(content.decode("ascii"), keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX)
     except ValueError:
         raise HTTPException(400, "Nothing was changed: the form cannot be read") from None
-    if not hmac.compare_digest(fields.pop("form_key", "").encode(), request.state.visitor.form_key.encode()):
+    if not hmac.compare_digest(dict(pairs).get("form_key", "").encode(), request.state.visitor.form_key.encode()):
         raise HTTPException(403, "Nothing was changed: the form has expired or came from another site. Reload the page")
     # Browsers send every line break as CRLF.
-    return {name: text.replace("\r\n", "\n") for name, text in fields.items()}
+    return ImmutableMultiDict([(name, text.replace("\r\n", "\n")) for name, text in pairs])
 
 
 def _check_origin(request: Request) -> None:

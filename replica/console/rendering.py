@@ -15,9 +15,10 @@ from markupsafe import Markup, escape
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse
 
-from replica.console.columns import Column
+from replica.console.columns import Column, duration_ms
 from replica.console.visitors import Visitor, Visitors
-from replica.metadata.model import SERIAL_BITS, AnyObject
+from replica.metadata.mlflow.mapping import is_deleted
+from replica.metadata.model import SERIAL_BITS, AnyObject, Kind
 from replica.output import json_text, printable, printable_lines
 
 HERE: Final = Path(__file__).parent
@@ -25,7 +26,7 @@ HERE: Final = Path(__file__).parent
 VALUE_CHARACTERS_MAX: Final = 60
 """Longer values are truncated in tables; the object's own page shows them in full."""
 
-PLURALS: Final = {"artifact": "artifacts", "execution": "runs", "context": "experiments"}
+PLURALS: Final[dict[Kind, str]] = {"artifact": "artifacts", "execution": "runs", "context": "experiments"}
 """The first segment of an object's URL, by kind."""
 
 
@@ -79,6 +80,18 @@ def format_time(time_ms: int) -> str:
         return ""
 
 
+def format_duration(time_ms: int | None) -> str:
+    """Format a duration with its two largest units."""
+    if time_ms is None:
+        return ""
+    if time_ms < 60_000:
+        return f"{time_ms} ms" if time_ms < 1000 else f"{time_ms / 1000:.1f} s"
+    minutes, seconds = divmod(time_ms // 1000, 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    return f"{days} d {hours} h" if days else f"{hours} h {minutes} min" if hours else f"{minutes} min {seconds} s"
+
+
 def name_of(of: AnyObject) -> str:
     """Return an object's name, or else its serial number within its type."""
     return printable(of.name) if of.name else f"#{of.id & (1 << SERIAL_BITS) - 1}"
@@ -88,11 +101,11 @@ def object_url(of: AnyObject) -> str:
     return f"/{PLURALS[of.kind]}/{of.id}"
 
 
-def versions_url(name: str) -> str:
+def versions_url(name: str, page: str = "/versions") -> str:
     """Return the URL of an asset's versions. Browsers and proxies normalize some paths; those names go in the query."""
     if not name.isprintable() or {"", ".", ".."} & set(name.split("/")):
-        return build_url("/versions", {"name": name})
-    return f"/versions/{quote(name)}"
+        return build_url(page, {"name": name})
+    return f"{page}/{quote(name)}"
 
 
 def build_url(path: str, parameters: Mapping[str, Any] | Iterable[tuple[str, Any]] = ()) -> str:
@@ -120,11 +133,14 @@ def _environment(base: str) -> Environment:
         "name_of": name_of,
         "object_url": lambda of: base + object_url(of),
         "versions_url": lambda name: base + versions_url(name),
+        "model_url": lambda name: base + versions_url(name, "/models"),
+        "duration": lambda run: format_duration(duration_ms(run)),
+        "is_deleted": is_deleted,
         "printable": printable,
         "printable_lines": printable_lines,
     }
-    environment.globals["base"] = base
-    environment.globals["build_url"] = lambda path, parameters=(): base + build_url(path, parameters)
+    names: dict[str, Any] = {"base": base, "build_url": lambda path, query=(): base + build_url(path, query)}
+    environment.globals |= names
     return environment
 
 

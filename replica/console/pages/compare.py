@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-import math
 from typing import Any
 
 import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
+from replica.console.columns import is_internal
+from replica.console.groups import is_finite_number
 from replica.console.pages.curve_data import COMPARED_MAX
+from replica.console.pages.metric_search import search_metrics
 from replica.console.pages.query_params import id_list_param
+from replica.console.related import read_summaries
 from replica.console.rendering import name_of, render_page
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.model import AnyObject
@@ -39,12 +42,12 @@ async def compare(request: Request) -> Response:
     if missing:
         raise NotFound(f"there is no object {', '.join(map(str, missing))}")
     runs = [each for each in found if each is not None]
-    summaries = await metadata.summaries(runs) if runs else {}
-    metrics = list(dict.fromkeys(name for some in summaries.values() for name in some))
+    summaries = await read_summaries(metadata, chosen, revision)
+    metrics = search_metrics(request, (name for some in summaries.values() for name in some))
     rows = rows_of(runs, await read_params(metadata.backend.db, chosen, revision))
     results = [
         Row(name=name, values=[some[name].last if name in some else None for some in summaries.values()])
-        for name in metrics
+        for name in metrics.names
     ]
     return render_page(
         request,
@@ -64,22 +67,20 @@ def rows_of(runs: list[AnyObject], params: dict[int, dict[str, Any]]) -> list[Ro
     names = dict.fromkeys(name for some in params.values() for name in some)
     rows = [Row(name=name, values=[params[each.id].get(name) for each in runs]) for name in names]
     for group in ("properties", "custom"):
-        names = dict.fromkeys(name for each in runs for name in getattr(each, group))
+        names = dict.fromkeys(
+            name for each in runs for name in getattr(each, group) if not is_internal(f"{group}.{name}")
+        )
         rows += [Row(name=name, values=[getattr(each, group).get(name) for each in runs]) for name in names]
     return sorted(rows, key=lambda row: not row.differs)
 
 
 def axes_of(runs: list[AnyObject], rows: list[Row]) -> dict[str, Any]:
     """Return the data of the scatter and parallel-coordinates plots: run names and numeric columns."""
-    numeric = [row for row in rows if any(_is_finite_number(value) for value in row.values)]
+    numeric = [row for row in rows if any(is_finite_number(value) for value in row.values)]
     return {
         "runs": [name_of(each) for each in runs],
         "columns": [
-            {"name": row.name, "values": [value if _is_finite_number(value) else None for value in row.values]}
+            {"name": row.name, "values": [value if is_finite_number(value) else None for value in row.values]}
             for row in numeric
         ],
     }
-
-
-def _is_finite_number(value: Any) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)

@@ -1,4 +1,4 @@
-"""The console's JSON endpoint for metric curves."""
+"""The console's JSON endpoints for metric curves: of single runs, and the means of groups."""
 
 from __future__ import annotations
 
@@ -12,12 +12,16 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.console.curves import CurveCache
-from replica.console.pages.query_params import id_list_param
+from replica.console.groups import MeanCurve, RunGroup
+from replica.console.pages.query_params import id_list_param, integer_param
+from replica.console.pages.table_query import TableQuery
+from replica.console.pages.tables import PLOTTED_GROUPS_MAX, find_groups
+from replica.console.related import read_summaries
 from replica.console.rendering import name_of
 from replica.metadata import AsyncMetadata
 
 COMPARED_MAX: Final = 50
-"""Runs on one plot."""
+"""Runs on one plot, or in one mean curve."""
 
 METRICS_MAX: Final = 50
 """Metrics in one request."""
@@ -28,25 +32,62 @@ async def curves(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     cache: CurveCache = request.app.state.curves
     runs = id_list_param(request, "runs", COMPARED_MAX)
-    names = request.query_params.getlist("metric")[:METRICS_MAX]
-    smoothing = _smoothing(request.query_params.get("smoothing", "0"))
-    revision = await metadata.revision()
+    names, smoothing = _metrics(request), _smoothing(request)
+    revision = await metadata.at(integer_param(request, "at", 0) or None)
     found = await metadata.objects_at(runs, revision)
-    present = [each for each in found if each is not None]
 
     async def drawn(name: str) -> dict[str, Any]:
         lines = [
-            {"run": str(each.id), "label": name_of(each)}
+            {"run": str(each.id), "label": name_of(each), "colour": index}
             | msgspec.structs.asdict(await cache.draw(metadata, each.id, name, revision=revision, smoothing=smoothing))
-            for each in present
+            for index, each in enumerate(found)
+            if each is not None
         ]
         return {"metric": name, "curves": [line for line in lines if line["points"]]}
 
-    plots = await asyncio.gather(*(drawn(name) for name in names))
+    return _response(revision, await asyncio.gather(*map(drawn, names)))
+
+
+async def mean_curves(request: Request) -> Response:
+    """Return, for each requested metric, the mean curve of every group of a table of runs."""
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    cache: CurveCache = request.app.state.curves
+    query = TableQuery.parse(request, "execution")
+    names, smoothing = _metrics(request), _smoothing(request)
+    revision = await metadata.at(query.at or None)
+    _, groups = await find_groups(metadata, query, revision)
+
+    async def line(name: str, index: int, group: RunGroup) -> dict[str, Any]:
+        summaries = await read_summaries(metadata, [run.id for run in group.runs], revision, [name])
+        logged = [identity for identity, each in summaries.items() if name in each]
+        mean = MeanCurve(max((summaries[each][name].step for each in logged), default=0))
+        for identity in logged[:COMPARED_MAX]:
+            async with cache.read(metadata, identity, name, revision) as curve:
+                await asyncio.to_thread(mean.add, curve.steps, curve.values)
+        series = mean.series(smoothing)
+        count = series["runs"] if series["runs"] == len(group.runs) else f"{series['runs']} of {len(group.runs)}"
+        return series | {"label": f"{group.label} ({count})", "colour": index}
+
+    async def drawn(name: str) -> dict[str, Any]:
+        lines = [await line(name, index, group) for index, group in enumerate(groups[:PLOTTED_GROUPS_MAX])]
+        return {"metric": name, "curves": [each for each in lines if each["points"]]}
+
+    return _response(revision, await asyncio.gather(*map(drawn, names)))
+
+
+def _response(revision: int, plots: list[dict[str, Any]]) -> Response:
     return Response(msgspec.json.encode({"revision": revision, "plots": plots}), media_type="application/json")
 
 
-def _smoothing(text: str) -> float:
+def _metrics(request: Request) -> list[str]:
+    names = request.query_params.getlist("metric")
+    if len(names) > METRICS_MAX:
+        raise HTTPException(400, f"a request takes at most {METRICS_MAX} metrics, not {len(names)}")
+    return names
+
+
+def _smoothing(request: Request) -> float:
+    text = request.query_params.get("smoothing", "0")
     try:
         weight = float(text)
     except ValueError:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -11,6 +12,8 @@ from replica.console.lineage_layout import arrange
 from replica.console.pages.query_params import choice_param, integer_param
 from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata
+from replica.metadata.model import FILE_TYPE
+from replica.metadata.results import Lineage
 
 NODES_MAX: Final = 300
 """Nodes that are drawn. Those with further neighbours are marked."""
@@ -29,14 +32,24 @@ async def show(request: Request) -> Response:
         hops=hops,
         nodes_max=NODES_MAX,
     )
+    shown = found if choice_param(request, "files", ("used", "all")) == "all" else _without_unused_files(found)
     return render_page(
         request,
         "lineage.html",
         title=f"Lineage of {found.nodes[found.root].label}",
         root=found.nodes[found.root],
-        drawing=arrange(found),
+        drawing=arrange(shown),
+        hidden=len(found.nodes) - len(shown.nodes),
         found=found,
         hops=hops,
         direction=direction,
         revision=found.revision,
     )
+
+
+def _without_unused_files(graph: Lineage) -> Lineage:
+    """Leave out logged files that lead nowhere: a run may have hundreds."""
+    needed = {graph.root, *graph.cut, *(edge.source for edge in graph.edges)}
+    nodes = {key: node for key, node in graph.nodes.items() if node.type != FILE_TYPE or key in needed}
+    edges = tuple(edge for edge in graph.edges if edge.target in nodes)
+    return msgspec.structs.replace(graph, nodes=nodes, edges=edges, depth={key: graph.depth[key] for key in nodes})

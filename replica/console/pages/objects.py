@@ -10,11 +10,15 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.columns import MANIFEST
+from replica.console.columns import SYSTEM_TAGS, is_internal, note_tag
+from replica.console.pages.metric_search import has_curve, search_metrics
+from replica.console.pages.query_params import integer_param
+from replica.console.related import read_experiments, read_summaries
 from replica.console.rendering import build_url, object_url, redirect, render_page
-from replica.metadata import AsyncMetadata, Edge
-from replica.metadata.model import AnyObject
-from replica.metadata.objects.tags import NOTE
+from replica.metadata import AsyncMetadata, Edge, Execution
+from replica.metadata.mlflow.mapping import run_id_of
+from replica.metadata.model import FILE_TYPE, AnyObject
+from replica.metadata.storage.keys import type_number
 
 NEIGHBOURS_MAX: Final = 200
 """Related objects that are listed under one heading; the rest are counted."""
@@ -48,18 +52,23 @@ async def show(request: Request) -> Response:
     """Render an object's page."""
     metadata: AsyncMetadata = request.state.visitor.metadata
     identity = request.path_params["id"]
-    at = request.query_params.get("at", "")
-    revision = await metadata.at(int(at) if at.isdecimal() and at != "0" else None)
+    at = integer_param(request, "at", 0) or None
+    revision = await metadata.at(at)
     found = await metadata.get(identity, at=revision)
     if request.url.path != object_url(found):
         return redirect(request, build_url(object_url(found), {"at": at}), status=307)
-    edges, metrics, aliases, tags, params = await asyncio.gather(
+    edges, summaries, aliases, tags, params, experiments = await asyncio.gather(
         metadata.edges(identity, at=revision),
-        metadata.metric_names(identity, at=revision),
+        read_summaries(metadata, [identity], revision),
         _aliases(metadata, found, revision),
         metadata.tags(identity, at=revision),
         metadata.params(identity, at=revision),
+        read_experiments(metadata, [found], revision),
     )
+    edges, files = await _without_files(metadata, found, edges, revision)
+    metrics = search_metrics(request, summaries[identity])
+    note = tags.pop(note_tag(tags), "")
+    tags = {name: text for name, text in tags.items() if not is_internal(f"tags.{name}")}
     return render_page(
         request,
         "object.html",
@@ -67,11 +76,21 @@ async def show(request: Request) -> Response:
         of=found,
         groups=await _groups(metadata, found, edges, revision),
         metrics=metrics,
+        files=files,
         aliases=aliases,
-        note=tags.pop(NOTE, ""),
-        tags=tags,
+        summaries=summaries[identity],
+        curves=[name for name in metrics.names if has_curve(summaries[identity][name])],
+        experiment=experiments.get(identity),
+        mlflow_id=run_id_of(found) if isinstance(found, Execution) else "",
+        note=note,
+        tags={name: text for name, text in tags.items() if not name.startswith(SYSTEM_TAGS)},
+        system_tags={name: text for name, text in tags.items() if name.startswith(SYSTEM_TAGS)},
         params=params,
-        properties={name: value for name, value in (found.custom | found.properties).items() if name != MANIFEST},
+        properties={
+            name: value
+            for name, value in (found.custom | found.properties).items()
+            if not is_internal(f"custom.{name}")
+        },
         revision=revision,
         at=at,
     )
@@ -79,6 +98,19 @@ async def show(request: Request) -> Response:
 
 async def _aliases(metadata: AsyncMetadata, found: AnyObject, revision: int) -> list[str]:
     return sorted(await metadata.aliases(found, at=revision)) if found.kind == "artifact" else []
+
+
+async def _without_files(
+    metadata: AsyncMetadata, of: AnyObject, edges: list[Edge], revision: int
+) -> tuple[list[Edge], int]:
+    """Remove the edges to a run's logged files, which the file browser lists, and count them."""
+    numbers = {each.number for each in await metadata.types_at(revision, "artifact") if each.name == FILE_TYPE}
+    kept = [
+        each
+        for each in edges
+        if not (each.source == of.id and type_number(each.target) in numbers and each.kind == "output")
+    ]
+    return kept, len(edges) - len(kept)
 
 
 async def _groups(metadata: AsyncMetadata, of: AnyObject, edges: Sequence[Edge], revision: int) -> list[Group]:

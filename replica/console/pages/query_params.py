@@ -26,7 +26,12 @@ def choice_param(request: Request, name: str, choices: tuple[str, ...]) -> str:
 
 def id_list_param(request: Request, name: str, most: int) -> list[int]:
     """Parse ids that are repeated or separated by commas."""
-    texts = [part.strip() for each in request.query_params.getlist(name) for part in each.split(",") if part.strip()]
+    return parse_ids(name, request.query_params.getlist(name), most)
+
+
+def parse_ids(name: str, values: list[str], most: int) -> list[int]:
+    """Like `id_list_param`, for the values of a parameter or a form field."""
+    texts = [part.strip() for each in values for part in each.split(",") if part.strip()]
     if not all(text.isascii() and text.isdecimal() and 0 < len(text) < 20 for text in texts):
         raise HTTPException(400, f"{name} must be run ids, separated by commas")
     found = list(dict.fromkeys(int(text) for text in texts))

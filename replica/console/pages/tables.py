@@ -1,4 +1,4 @@
-"""The console's tables of runs, artifacts and experiments, with filters, sorting and column selection."""
+"""The console's tables of runs, artifacts and experiments, with filters, sorting, grouping and column selection."""
 
 from __future__ import annotations
 
@@ -10,50 +10,35 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.columns import SELECTED_MAX, Column, available_columns, cells, default_columns
-from replica.console.pages.query_params import integer_param
-from replica.console.rendering import build_url, render_page
+from replica.console.columns import Column, available_columns, cells, default_columns, field_of, offered_columns
+from replica.console.groups import RunGroup, group_runs, mean_and_deviation
+from replica.console.pages.metric_search import has_curve
+from replica.console.pages.table_query import TableQuery
+from replica.console.related import read_experiments, read_related
+from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
-from replica.metadata.model import Kind, TypeDef
-from replica.metadata.query.plan import RelatedData
+from replica.metadata.mlflow.mapping import ACTIVE_FILTER
+from replica.metadata.model import EXPERIMENT, AnyObject, Kind
+from replica.metadata.objects.params import PREVIEW_PARAMS
+from replica.metadata.query.plan import RelatedData, parse_order
 
-ROWS: Final = 100
-ROWS_MAX: Final = 1000
-"""Rows on a page."""
+GROUPED_MAX: Final = 1000
+"""Runs that are grouped: the first in the table's order."""
 
-NEWEST: Final = "-created"
+PLOTTED_GROUPS_MAX: Final = 10
+PLOTTED_METRICS_MAX: Final = 6
+
+EXPERIMENTS_MAX: Final = 500
+"""Experiments in a menu: the newest."""
 
 
-class TableQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """A table's settings, as encoded in its URL."""
+class QueryResult(msgspec.Struct, frozen=True):
+    """A page of results, or an error and its position in the filter."""
 
-    path: str
-    type: str = ""
-    filter: str = ""
-    order: str = NEWEST
-    rows: int = ROWS
-    at: int = 0
-    columns: tuple[str, ...] = ()
-
-    def link(self, **changes: Any) -> str:
-        """Return this table's URL with some settings changed."""
-        query = msgspec.structs.replace(self, **{name: each for name, each in changes.items() if name != "page"})
-        return build_url(
-            self.path,
-            [
-                ("type", query.type),
-                ("filter", query.filter),
-                ("order", query.order if query.order != NEWEST else ""),
-                ("rows", query.rows if query.rows != ROWS else ""),
-                ("at", query.at or ""),
-                *(("column", each) for each in query.columns),
-                ("page", changes.get("page", "")),
-            ],
-        )
-
-    def sorted_by(self, field: str) -> str:
-        """Return this table's URL sorted by ``field``, reversing the order if it already is."""
-        return self.link(order=field if self.order == f"-{field}" else f"-{field}")
+    found: Page | None
+    related: Mapping[int, RelatedData] = {}
+    problem: str = ""
+    place: int = -1
 
 
 async def runs(request: Request) -> Response:
@@ -71,41 +56,38 @@ async def experiments(request: Request) -> Response:
     return await _table(request, "context", "Experiments")
 
 
-def parse_query(request: Request) -> TableQuery:
-    """Read a table's settings from the URL."""
-    query = request.query_params
-    return TableQuery(
-        path=request.url.path,
-        type=query.get("type", ""),
-        filter=query.get("filter", ""),
-        order=query.get("order", "") or NEWEST,
-        rows=integer_param(request, "rows", ROWS, least=1, most=ROWS_MAX),
-        at=integer_param(request, "at", 0),
-        columns=tuple(dict.fromkeys(query.getlist("column")))[:SELECTED_MAX],
-    )
-
-
-class QueryResult(msgspec.Struct, frozen=True):
-    """A page of results, or an error and its position in the filter."""
-
-    found: Page | None
-    related: Mapping[int, RelatedData] = {}
-    problem: str = ""
-    place: int = -1
-
-
 async def _table(request: Request, kind: Kind, title: str) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
-    query = parse_query(request)
-    token = request.query_params.get("page", "")
+    query = TableQuery.parse(request, kind)
+    token = "" if query.group else request.query_params.get("page", "")
 
-    async def types_at() -> tuple[int, list[TypeDef]]:
+    async def menus() -> tuple[int, list[Any], list[AnyObject]]:
         revision = await metadata.at(query.at or None)
-        return revision, await metadata.types_at(revision, kind)
+        types, choices = await asyncio.gather(
+            metadata.types_at(revision, kind), list_experiments(metadata, revision, query.experiment)
+        )
+        return revision, types, choices
 
-    answer, (revision, types) = await asyncio.gather(_run_query(metadata, query, kind, token), types_at())
+    answer, (revision, types, choices) = await asyncio.gather(_run_query(metadata, query, token), menus())
     found = Page(items=(), revision=revision) if answer.found is None else answer.found
-    shown, offered = _columns(query, types, found, answer.related)
+    related, revision = answer.related, found.revision
+    available = available_columns([each for each in types if query.type in {"", each.name}], found.items, related)
+    known = {each.field: each for each in available}
+    shown = [known.get(each) or Column.of(each) for each in query.columns] or default_columns(available)
+    shown = [each for each in shown if each.field != query.group]
+    fields = [field for each in shown if (field := field_of(each.field))]
+    groups: list[RunGroup] = []
+    if query.group and not answer.problem:
+        found, groups = await find_groups(metadata, query, revision)
+    if groups or any(len(each.params) == PREVIEW_PARAMS for each in related.values()):
+        related = await read_related(metadata, found.items, revision, fields)
+    values = dict(zip((each.id for each in found), cells(found.items, shown, related), strict=True))
+    curves = [
+        name
+        for name in dict.fromkeys(each.name for each in fields if groups and each.of == "metrics")
+        if any(name in each.metrics and has_curve(each.metrics[name]) for each in related.values())
+    ]
+    by_experiment = kind == "execution" and not query.experiment
     return render_page(
         request,
         "table.html",
@@ -114,24 +96,33 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
         kind=kind,
         query=query,
         types=sorted(each.name for each in types),
+        choices=choices,
         found=found,
         columns=shown,
-        rows=list(zip(found.items, cells(found.items, shown, answer.related), strict=True)),
-        offered=offered,
+        values=values,
+        experiments=await read_experiments(metadata, found.items, revision) if by_experiment else {},
+        groups=[(group, _means(group, values)) for group in groups],
+        curves=curves[:PLOTTED_METRICS_MAX],
+        unplotted=len(curves) > PLOTTED_METRICS_MAX,
+        plotted_groups=PLOTTED_GROUPS_MAX,
+        offered=offered_columns(available, shown),
+        available=len(available),
         problem=answer.problem,
         place=answer.place,
-        revision=found.revision,
+        revision=revision,
         first_page=not token,
     )
 
 
-async def _run_query(metadata: AsyncMetadata, query: TableQuery, kind: Kind, token: str) -> QueryResult:
+async def _run_query(metadata: AsyncMetadata, query: TableQuery, token: str) -> QueryResult:
+    if query.group and field_of(query.group) is None:
+        return QueryResult(None, problem=f"cannot group by {query.group!r}: name a column, such as params.optimizer")
     try:
         return QueryResult(
             *await metadata.find_beside(
                 query.type or None,
-                query.filter,
-                kind=kind,
+                query.full_filter(),
+                kind=query.kind,
                 order_by=query.order,
                 limit=query.rows,
                 page=token or None,
@@ -139,18 +130,30 @@ async def _run_query(metadata: AsyncMetadata, query: TableQuery, kind: Kind, tok
             )
         )
     except FilterError as error:
-        return QueryResult(None, problem=error.reason, place=error.position if error.source == query.filter else -1)
+        return QueryResult(None, problem=error.reason, place=query.position_of(error))
     except (UnknownProperty, UnknownType) as error:
         return QueryResult(None, problem=error.reason)
 
 
-def _columns(
-    query: TableQuery, types: Sequence[TypeDef], found: Page, related: Mapping[int, RelatedData]
-) -> tuple[list[Column], list[Column]]:
-    """Return the displayed columns and the available ones."""
-    matching = [each for each in types if not query.type or each.name == query.type]
-    offered = available_columns(matching, found.items, related)
-    known = {each.field: each for each in offered}
-    if query.columns:
-        return [known.get(each) or Column.of(each) for each in query.columns], offered
-    return default_columns(offered), offered
+async def find_groups(metadata: AsyncMetadata, query: TableQuery, revision: int) -> tuple[Page, list[RunGroup]]:
+    """Return the first `GROUPED_MAX` matches, and their groups. Raises as `find` does."""
+    field, _ = parse_order(query.group)
+    found = await query.find(metadata, GROUPED_MAX, at=revision)
+    related = await read_related(metadata, found.items, revision, [field])
+    values = [value for (value,) in cells(found.items, [Column.of(query.group)], related)]
+    return found, group_runs(found.items, values)
+
+
+def _means(group: RunGroup, values: Mapping[int, Sequence[Any]]) -> list[tuple[float, float] | None]:
+    return [mean_and_deviation(column) for column in zip(*(values[run.id] for run in group.runs), strict=True)]
+
+
+async def list_experiments(metadata: AsyncMetadata, revision: int, chosen: int = 0) -> list[AnyObject]:
+    """Return the experiments for a menu, by name, with the chosen context among them."""
+    try:
+        found = list(await metadata.find(EXPERIMENT, ACTIVE_FILTER, order_by="-id", limit=EXPERIMENTS_MAX, at=revision))
+    except UnknownType:
+        found = []
+    if chosen and all(each.id != chosen for each in found):
+        found.append(await metadata.get(chosen, at=revision))
+    return sorted(found, key=lambda each: (each.name or "").casefold())

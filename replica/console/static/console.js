@@ -1,10 +1,12 @@
-// Shared page behaviour: local times, row selection, and live refresh.
+// Shared page behaviour: local times, row selection, search, and live refresh.
 "use strict";
 
-const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
+
+const all = (selector, within = document) => [...within.querySelectorAll(selector)];
 
 function localTimes(within) {
-  for (const each of within.querySelectorAll("time[datetime]")) {
+  for (const each of all("time[datetime]", within)) {
     const moment = new Date(each.dateTime);
     if (!Number.isNaN(moment.getTime())) {
       each.title = each.dateTime;
@@ -13,46 +15,84 @@ function localTimes(within) {
   }
 }
 
+const COMPARED_MAX = 50;
+
 function showSelection() {
-  const button = document.getElementById("compare");
-  if (!button) return;
-  const count = document.querySelectorAll("#rows input[name=runs]:checked").length;
-  button.disabled = count === 0;
-  document.getElementById("chosen").textContent = count ? `${count} selected` : "";
+  const compare = document.getElementById("compare");
+  if (!compare) return;
+  for (const box of all("#rows [data-selects]")) {
+    const members = all("input[name=runs]", box.closest(box.dataset.selects));
+    const checked = members.filter((each) => each.checked).length;
+    box.checked = checked > 0 && checked === members.length;
+    box.indeterminate = checked > 0 && !box.checked;
+  }
+  const every = document.querySelector("#every input");
+  if (every) {
+    every.parentElement.hidden = !document.querySelector("[data-selects=table]").checked;
+    every.checked &&= !every.parentElement.hidden;
+  }
+  const count = all("#rows input[name=runs]:checked").length;
+  for (const button of all("#rows [data-action]")) button.disabled = count === 0;
+  compare.disabled = count === 0 || count > COMPARED_MAX || !!every?.checked;
+  compare.title = count && compare.disabled ? `At most ${COMPARED_MAX} runs can be compared` : "";
+  document.getElementById("chosen").textContent = every?.checked ? "All matching runs selected" : count ? `${count} selected` : "";
 }
 
 function showOffline(offline) {
   document.getElementById("away").hidden = !offline;
 }
 
-// Each part of a page that may change has an id. Parts that have the focus, and the controls, are left alone.
+// True if replacing a part would take text or a choice away from the visitor.
+function isBeingEdited(part) {
+  const isEdited = (field) => field === document.activeElement || (field.matches("select") ? !field.selectedOptions[0]?.defaultSelected : field.value !== field.defaultValue);
+  const selection = getSelection();
+  return all("input:not([type=checkbox], [type=hidden]), textarea, select", part).some(isEdited) || (!selection.isCollapsed && selection.containsNode(part, true));
+}
+
+// Replaces a part, and keeps its selection, open details, scroll position and focus.
+function replacePart(part, fresh) {
+  const key = (each) => `${each.tagName} ${each.id} ${each.name} ${each.value} ${each.getAttribute("href")} ${each.ariaLabel}`;
+  const controls = "input, button, a, details, .scroll";
+  const before = new Map([part, ...all(controls, part)].map((each) => [key(each), { checked: each.checked, open: each.open, left: each.scrollLeft, focused: each === document.activeElement }]));
+  part.replaceWith(fresh);
+  for (const each of [fresh, ...all(controls, fresh)]) {
+    const old = before.get(key(each));
+    if (!old) continue;
+    if (each.type === "checkbox") each.checked = old.checked;
+    if (each.matches("details")) each.open = old.open;
+    if (old.left) each.scrollLeft = old.left;
+    if (old.focused) each.focus({ preventScroll: true });
+  }
+}
+
+// Each part of a page that may change has an id. Of a part with `data-keep`, only the attributes are updated.
+let newestRefresh = 0;
 async function refresh() {
-  let response;
+  const own = ++newestRefresh;
+  let fresh;
   try {
-    response = await fetch(location.href);
+    const response = await fetch(location.href);
+    showOffline(response.status >= 502);
+    if (!response.ok) return;
+    fresh = new DOMParser().parseFromString(await response.text(), "text/html");
   } catch {
-    showOffline(true);
-    return false;
+    return showOffline(true);
   }
-  showOffline(response.status === 503);
-  if (!response.ok) return false;
-  const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
-  if (fresh.body.dataset.live) document.body.dataset.live = fresh.body.dataset.live;
-  const chosen = new Set([...document.querySelectorAll("#rows input[name=runs]:checked")].map((each) => each.value));
-  for (const part of document.querySelectorAll("main [id], #foot")) {
-    if (part.closest(".search, .controls, .plots, .plot") || part.parentElement.closest("main [id]:not(#content)")) continue;
+  if (own !== newestRefresh) return;
+  localTimes(fresh);
+  let complete = true;
+  for (const part of all("main [id], #foot")) {
     const replacement = fresh.getElementById(part.id);
-    if (replacement && !part.contains(document.activeElement) && part.innerHTML !== replacement.innerHTML) {
-      const left = part.scrollLeft;
-      part.replaceWith(replacement);
-      replacement.scrollLeft = left;
-      localTimes(replacement);
-    }
+    if (!replacement || !part.isConnected || part.parentElement.closest("main [id]:not([data-keep])")) continue;
+    if ("keep" in part.dataset) {
+      part.hidden = replacement.hidden;
+      Object.assign(part.dataset, replacement.dataset);
+    } else if (isBeingEdited(part)) complete = false;
+    else if (!part.isEqualNode(replacement)) replacePart(part, replacement);
   }
-  for (const each of document.querySelectorAll("#rows input[name=runs]")) each.checked = chosen.has(each.value);
+  if (complete && fresh.body.dataset.live) document.body.dataset.live = fresh.body.dataset.live;
   showSelection();
-  document.dispatchEvent(new CustomEvent("refreshed", { detail: fresh }));
-  return true;
+  await drawCurves();
 }
 
 // Pages poll, and only while they are visible: a stream would hold one of the browser's six connections to the host.
@@ -80,18 +120,65 @@ async function follow(intervalMs) {
   }
 }
 
+// Puts settings in the page's URL, so that it can be shared. An empty value removes one.
+function setParameters(values) {
+  const url = new URL(location.href);
+  for (const [name, value] of Object.entries(values)) value ? url.searchParams.set(name, value) : url.searchParams.delete(name);
+  history.replaceState(null, "", url);
+}
+
+function debounce(action, delayMs) {
+  let timer;
+  return () => {
+    clearTimeout(timer);
+    timer = setTimeout(action, delayMs);
+  };
+}
+
+function setUpTableSearch(form) {
+  const menu = form.querySelector(".columns");
+  const finder = menu.querySelector("input");
+  finder.addEventListener("input", () => {
+    for (const label of all("label", menu)) label.hidden = !label.textContent.toLowerCase().includes(finder.value.toLowerCase());
+  });
+  form.addEventListener("change", ({ target }) => {
+    if (target.type === "checkbox") delete menu.dataset.default;
+    if (target.matches("select")) form.requestSubmit();
+  });
+  // Keeps the URL short, and leaves default columns free to follow the data.
+  form.addEventListener("formdata", ({ formData }) => {
+    const typed = /^(metrics|params|tags|properties|custom)\../.test(finder.value) ? [finder.value] : [];
+    const chosen = "default" in menu.dataset && !typed.length ? [] : all(":checked", menu).map((each) => each.value);
+    formData.delete("column");
+    for (const [name, value] of [...formData]) if (!value) formData.delete(name);
+    for (const each of [...chosen, ...typed]) formData.append("column", each);
+  });
+}
+
 document.addEventListener("DOMContentLoaded", () => {
   localTimes(document);
   showSelection();
-  document.addEventListener("change", (event) => {
-    if (event.target.name === "runs") showSelection();
+  all("form.search").forEach(setUpTableSearch);
+  const search = document.querySelector(".metric-search [name=metric]");
+  search?.addEventListener("input", debounce(() => {
+    setParameters({ metric: search.value, skip: "" });
+    refresh();
+  }, 200));
+  document.addEventListener("change", ({ target }) => {
+    if (target.dataset.selects) for (const each of all("input[name=runs]", target.closest(target.dataset.selects))) each.checked = target.checked;
+    if (target.closest("#rows")) showSelection();
+    if (target.matches(".stage-form select")) target.form.classList.add("changed");
+  });
+  document.addEventListener("click", ({ target }) => {
+    for (const menu of all("details.menu[open]")) menu.open = menu.contains(target) && !target.matches("a");
   });
   document.addEventListener("keydown", (event) => {
-    const filter = document.getElementById("filter");
-    if (event.key === "/" && filter && !event.target.closest("input, select, textarea")) {
+    const field = document.querySelector("#filter, input[type=search]");
+    if (event.key === "/" && field && !event.target.closest("input, select, textarea")) {
       event.preventDefault();
-      filter.focus();
+      field.focus();
     }
+    if (event.key === "Escape") for (const menu of all("details.menu[open]")) menu.open = false;
   });
   const { live, every } = document.body.dataset;
   if (live || every) follow((every || 1) * 1000);

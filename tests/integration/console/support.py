@@ -60,6 +60,7 @@ class Browser:
         await asyncio.to_thread(element.click)
 
     async def type(self, selector, text):
+        await self.wait(f"!!document.querySelector({selector!r})", selector)
         element = await asyncio.to_thread(self.driver.find_element, "css selector", selector)
         await asyncio.to_thread(element.send_keys, text)
 

@@ -4,7 +4,7 @@ import html
 import json
 import math
 import re
-from urllib.parse import urljoin
+from urllib.parse import quote, urljoin
 
 import pytest
 
@@ -35,7 +35,7 @@ def names_in(page):
 
 
 async def test_an_empty_store_has_pages_that_say_so(console):
-    for path in ("/runs", "/artifacts", "/experiments", "/versions", "/audit", "/cluster", "/compare"):
+    for path in ("/runs", "/artifacts", "/experiments", "/models", "/versions", "/audit", "/cluster", "/compare"):
         page = await console.get(path)
         assert page.status_code == 200, path
         assert "<main" in page.text
@@ -135,18 +135,23 @@ async def test_text_of_users_stays_text_on_every_page(console):
         made = run.output("M" + ODD, name="o" + ODD, uri="u" + ODD)
     await md.alias("a" + ODD, made.artifact)
     version = await md.publish(await md.draft("dataset", "d" + ODD))
+    model = await md.publish(await md.draft("model", "m" + ODD))
+    await md.tag(model, {"synod.description": ODD, "synod.stage": ODD, ODD: ODD})
+    await md.alias(f"m{ODD}@{ODD}", model)
+    await md.log_params(run.id, {"q": ODD})
     (context,) = await md.contexts_of(run.id)
     paths = [
         "/runs", "/artifacts", "/experiments", "/versions", "/audit", f"/runs/{run.id}", f"/compare?runs={run.id}",
         f"/artifacts/{made.artifact.id}", f"/lineage/{made.artifact.id}", f"/experiments/{context.id}",
-        f"/artifacts/{version.id}",
+        f"/artifacts/{version.id}", "/models", f"/models/m{quote(ODD)}", f"/artifacts/{model.id}",
+        f"/artifacts/{made.artifact.id}/files", "/runs?group=params.q", f"/runs/{run.id}?metric={quote(ODD)}",
     ]  # fmt: skip
     for path in paths:
         page = await console.get(path)
         assert page.status_code == 200, path
         assert "<script>alert" not in page.text, path
         assert "alert(1)" in page.text, path
-        assert "\u202e" not in re.sub(r'(value|href|data-metrics)="[^"]*"', "", page.text), path
+        assert "\u202e" not in re.sub(r'(value|href|data-metrics)="[^"]*"|<textarea[^<]*', "", page.text), path
 
 
 async def test_a_failed_run_shows_its_error(console):
@@ -192,6 +197,15 @@ async def test_non_finite_metrics_keep_the_comparison_valid_json(console):
         ("/lineage/1?hops=0", 400),
         ("/lineage/1?direction=sideways", 400),
         ("/versions/none", 404),
+        ("/models/none", 404),
+        ("/runs?view=all", 400),
+        ("/runs?group=nonsense", 400),
+        ("/runs?experiment=77", 404),
+        ("/means.json?metric=loss", 409),
+        ("/runs.csv?filter=(", 409),
+        ("/runs.csv?column=nonsense", 409),
+        ("/files/99?path=a", 404),
+        ("/live.json?after=x", 400),
         ("/nowhere", 404),
         ("/runs?at=99999999", 409),
     ],

@@ -26,9 +26,11 @@ async def test_every_url_of_every_page_is_under_the_base_path(console):
         seen.add(shape)
         page = await console.get(url)
         assert page.status_code == 200, url
-        for attribute, value in re.findall(r'(href|src|action|data-live)="([^"#?][^"]*)"', page.text):
+        for attribute, value in re.findall(
+            r' (href|src|(?:form)?action|data-live|data-source)="([^"#?][^"]*)"', page.text
+        ):
             assert value.startswith("/tools/synod/"), (url, value)
-            if attribute != "action":
+            if not attribute.endswith("action"):
                 pending.append(html.unescape(value))
     assert len(seen) > 15
 

@@ -1,0 +1,102 @@
+"""Groups of runs that share the value of a field, and their mean curves."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from itertools import pairwise
+from typing import Any, Final
+
+import msgspec
+
+from replica.console.curves import moving_average
+from replica.console.rendering import format_value
+from replica.metadata.model import AnyObject
+
+MEAN_POINTS_MAX: Final = 1000
+"""Longer curves are averaged over buckets of steps."""
+
+
+class RunGroup(msgspec.Struct, frozen=True):
+    """The runs with one value of the grouping field."""
+
+    label: str
+    runs: list[AnyObject]
+
+
+def group_runs(runs: Sequence[AnyObject], values: Sequence[Any]) -> list[RunGroup]:
+    """Group runs by value: numbers in ascending order, then text, then the runs without a value."""
+    groups: dict[tuple[int, Any], RunGroup] = {}
+    for run, value in zip(runs, values, strict=True):
+        label = "(none)" if value is None else format_value(value)
+        key = (0, value) if is_finite_number(value) else (2 if value is None else 1, label)
+        groups.setdefault(key, RunGroup(label, [])).runs.append(run)
+    return [groups[key] for key in sorted(groups)]
+
+
+def is_finite_number(value: Any) -> bool:
+    """Return True for an integer or a finite float, but not for a boolean."""
+    return isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
+
+
+def mean_and_deviation(values: Iterable[Any]) -> tuple[float, float] | None:
+    """Return the mean and the sample standard deviation of the finite numbers, or None if there are none."""
+    numbers = [each for each in values if is_finite_number(each)]
+    if not numbers:
+        return None
+    mean = math.fsum(each / len(numbers) for each in numbers)
+    return mean, math.hypot(*(each - mean for each in numbers)) / math.sqrt(max(1, len(numbers) - 1))
+
+
+class MeanCurve:
+    """The mean, minimum and maximum of several runs' curves, added one at a time.
+
+    Runs may log at different steps, so each is interpolated linearly between its own points. It is never extrapolated:
+    beyond a run's last step, the mean is that of the others. Non-finite values are left out.
+    """
+
+    def __init__(self, last_step: int) -> None:
+        self._width = last_step // MEAN_POINTS_MAX + 1
+        self._curves: list[dict[int, float]] = []
+        self._steps: dict[int, int] = {}
+        """The highest logged step of each bucket."""
+        self._non_finite = 0
+
+    def add(self, steps: Sequence[int], values: Sequence[float]) -> None:
+        """Add one run's points, in step order."""
+        means: dict[int, float] = {}
+        count = 0
+        for step, value in zip(steps, values, strict=True):
+            if not math.isfinite(value):
+                self._non_finite += 1
+                continue
+            bucket = step // self._width
+            count = count + 1 if bucket in means else 1
+            means[bucket] = means.get(bucket, 0.0) * (1 - 1 / count) + value / count
+            self._steps[bucket] = max(step, self._steps.get(bucket, step))
+        if means:
+            self._curves.append(means)
+
+    def series(self, smoothing: float) -> dict[str, Any]:
+        """Return the curve as it is sent to a page."""
+        columns: dict[int, list[float]] = {bucket: [] for bucket in sorted(self._steps)}
+        for curve in self._curves:
+            for bucket, value in curve.items():
+                columns[bucket].append(value)
+            for (left, start), (right, end) in pairwise(curve.items()):
+                for bucket in filter(columns.__contains__, range(left + 1, right)):
+                    share = (bucket - left) / (right - left)
+                    columns[bucket].append(start * (1 - share) + end * share)
+
+        def line(values: list[float]) -> list[float]:
+            return moving_average(values, smoothing) if smoothing else values
+
+        return {
+            "steps": [self._steps[bucket] for bucket in columns],
+            "values": line([sum(value / len(each) for value in each) for each in columns.values()]),
+            "low": line([min(each) for each in columns.values()]),
+            "high": line([max(each) for each in columns.values()]),
+            "points": len(columns),
+            "runs": len(self._curves),
+            "non_finite": self._non_finite,
+        }

@@ -1,0 +1,128 @@
+"""CSV export of everything that a table's query matches, streamed from one revision."""
+
+from __future__ import annotations
+
+import csv
+import io
+import math
+import re
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import Any, Final
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
+
+from replica.client.errors import SynodError
+from replica.console.columns import Column, available_columns, cells, duration_ms
+from replica.console.pages.table_query import TableQuery
+from replica.console.related import read_experiments, read_related
+from replica.console.rendering import PLURALS, format_time
+from replica.metadata import AsyncMetadata, Execution
+from replica.metadata.mlflow.mapping import run_id_of
+from replica.metadata.model import AnyObject, Kind
+from replica.metadata.query.finder import LIMIT_MAX
+from replica.metadata.query.plan import parse_order
+from replica.output import json_text
+
+BATCH_ROWS: Final = 100
+"""Rows whose metrics, parameters and tags are in memory at once."""
+
+COLUMNS_MAX: Final = 16_000
+"""Spreadsheets end at 16,384."""
+
+HEADINGS: Final = {
+    "execution": ("id", "name", "type", "created", "state", "experiment", "duration_s", "mlflow_run_id"),
+    "artifact": ("id", "name", "type", "created", "state"),
+    "context": ("id", "name", "type", "created"),
+}
+
+_FORMULA: Final = re.compile(r"[\t\r\n]|[\s\0]*[-=+@\uff0d\uff1d\uff0b\uff20]")
+
+
+async def export(request: Request) -> Response:
+    """Stream the table with the URL's columns, or with all if it names none."""
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    name = request.url.path.strip("/").removesuffix(".csv")
+    kind: Kind = next(kind for kind, plural in PLURALS.items() if plural == name)
+    query = TableQuery.parse(request, kind)
+    for each in query.columns:
+        parse_order(each)
+    revision = await query.revision(metadata)
+    columns = [Column.of(each) for each in query.columns] or await _all_columns(metadata, query, revision)
+    return StreamingResponse(
+        _lines(metadata, query, columns, revision),
+        media_type="text/csv",
+        headers={"content-disposition": f'attachment; filename="{name}.csv"', "x-accel-buffering": "no"},
+    )
+
+
+async def _batches(metadata: AsyncMetadata, query: TableQuery, revision: int) -> AsyncIterator[Sequence[AnyObject]]:
+    token = None
+    while True:
+        page = await query.find(metadata, LIMIT_MAX, at=revision, page=token)
+        for start in range(0, len(page.items), BATCH_ROWS):
+            yield page.items[start : start + BATCH_ROWS]
+        if (token := page.next) is None:
+            return
+
+
+async def _all_columns(metadata: AsyncMetadata, query: TableQuery, revision: int) -> list[Column]:
+    """Read all matches once, because the header must name the columns of every row."""
+    types = await metadata.types_at(revision, query.kind)
+    columns: dict[str, Column] = {}
+    async for items in _batches(metadata, query, revision):
+        present = {each.type for each in items}
+        related = await read_related(metadata, items, revision)
+        found = available_columns([each for each in types if each.name in present], items, related)
+        columns.update((each.field, each) for each in found)
+        if len(columns) > COLUMNS_MAX:
+            raise HTTPException(
+                400, f"An export has at most {COLUMNS_MAX:,} columns: choose some, or narrow the filter"
+            )
+    return [columns[field] for field in sorted(columns)]
+
+
+async def _lines(
+    metadata: AsyncMetadata, query: TableQuery, columns: Sequence[Column], revision: int
+) -> AsyncIterator[str]:
+    fields = [parse_order(each.field)[0] for each in columns]
+    # The byte-order mark makes Excel read UTF-8.
+    yield "\ufeff" + format_rows([[*HEADINGS[query.kind], *(each.field for each in columns)]])
+    try:
+        async for items in _batches(metadata, query, revision):
+            related = await read_related(metadata, items, revision, fields if query.columns else None)
+            experiments = await read_experiments(metadata, items, revision) if query.kind == "execution" else {}
+            yield format_rows(
+                [*_attributes(item, experiments.get(item.id)), *values]
+                for item, values in zip(items, cells(items, columns, related), strict=True)
+            )
+    except SynodError as error:
+        # The status has been sent, and a proxy may hide that the connection broke.
+        yield format_rows([[f"This export is incomplete: {error}"]])
+        raise
+
+
+def _attributes(item: AnyObject, experiment: AnyObject | None) -> list[Any]:
+    values: list[Any] = [item.id, item.name, item.type, format_time(item.create_time_ms)]
+    if isinstance(item, Execution):
+        duration = duration_ms(item)
+        seconds = None if duration is None else duration / 1000
+        return [*values, item.state, experiment.name if experiment else None, seconds, run_id_of(item)]
+    return [*values, item.state] if hasattr(item, "state") else values
+
+
+def format_rows(rows: Iterable[Iterable[Any]]) -> str:
+    """Format rows as CSV. Text that a spreadsheet would evaluate gets a leading apostrophe; numbers stay numbers."""
+    text = io.StringIO()
+    csv.writer(text, quoting=csv.QUOTE_NONNUMERIC).writerows(map(_cell, row) for row in rows)
+    return text.getvalue()
+
+
+def _cell(value: Any) -> str | float:
+    if value is None:
+        return ""
+    if isinstance(value, int) or (isinstance(value, float) and math.isfinite(value)):
+        return value
+    text = str(value) if isinstance(value, str | float) else json_text(value)
+    return f"'{text}" if _FORMULA.match(text) else text

@@ -1,0 +1,124 @@
+"""The console's file browser for a run or an artifact, with previews of images and text."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, Literal
+
+import msgspec
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+from replica.console.artifacts.responses import file_response, image_type
+from replica.console.artifacts.root import ArtifactRoot, check_path
+from replica.console.artifacts.tree import FileTree, run_tree
+from replica.console.pages.query_params import integer_param
+from replica.console.related import read_experiments
+from replica.console.rendering import render_page
+from replica.datasets.content import ContentError, NoData, UnsafeName
+from replica.metadata import Artifact, AsyncMetadata, Execution
+from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.model import PURGED, AnyObject
+
+ENTRIES_PER_PAGE: Final = 200
+
+TEXT_BYTES_MAX: Final = 256 << 10
+"""A longer text is previewed from its start."""
+
+IMAGE_BYTES_MAX: Final = 20 << 20
+"""A larger image can only be downloaded."""
+
+
+class Preview(msgspec.Struct, frozen=True):
+    """What the page shows of one file."""
+
+    kind: Literal["image", "text", "large image", "binary"]
+    size: int
+    text: str = ""
+
+
+async def browse(request: Request) -> Response:
+    """List a directory, or preview a file beside the listing of its directory."""
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    revision = await metadata.revision()
+    owner = await metadata.get(request.path_params["id"], at=revision)
+    with _as_http_error():
+        path = check_path(request.query_params.get("path", ""))
+        tree = await _tree(request, owner)
+        located = await asyncio.to_thread(tree.locate, path) if path else None
+        directory = path if located is None else path.rpartition("/")[0]
+        entries = await asyncio.to_thread(tree.entries, directory)
+        preview = None if located is None else await asyncio.to_thread(_preview, tree.root, located, path)
+    if path and not entries:
+        raise HTTPException(404, f"There is no file {path!r}")
+    entries.sort(key=lambda entry: not entry.is_directory)
+    skipped = integer_param(request, "skip", 0)
+    return render_page(
+        request,
+        "files.html",
+        title=f"Files of {owner.label}",
+        of=owner,
+        experiment=(await read_experiments(metadata, [owner], revision)).get(owner.id),
+        selected=path,
+        directory=directory,
+        entries=entries[skipped : skipped + ENTRIES_PER_PAGE],
+        skipped=skipped,
+        total=len(entries),
+        per_page=ENTRIES_PER_PAGE,
+        preview=preview,
+        text_bytes_max=TEXT_BYTES_MAX,
+        outside=tree.outside,
+        at="",
+        revision=revision,
+    )
+
+
+async def download(request: Request) -> Response:
+    """Stream one file."""
+    owner = await request.state.visitor.metadata.get(request.path_params["id"])
+    path = request.query_params.get("path", "")
+    with _as_http_error():
+        tree = await _tree(request, owner)
+        if (located := await asyncio.to_thread(tree.locate, path)) is None:
+            raise HTTPException(404, f"There is no file {path!r}")
+        return await file_response(tree.root, located, name=path, byte_range=request.headers.get("range", ""))
+
+
+async def _tree(request: Request, owner: AnyObject) -> FileTree:
+    root: ArtifactRoot = request.app.state.artifacts
+    if isinstance(owner, Execution):
+        return await run_tree(root, MlflowStore(request.state.visitor.metadata, root.uri), owner)
+    if isinstance(owner, Artifact) and owner.state != PURGED:
+        return await asyncio.to_thread(FileTree.of_artifact, root, owner)
+    return FileTree(root, "", {})
+
+
+def _preview(root: ArtifactRoot, located: str, name: str) -> Preview:
+    file, size = root.open(located)
+    with file:
+        if image_type(name):
+            return Preview("image" if size <= IMAGE_BYTES_MAX else "large image", size)
+        file.seek(0)
+        start = file.read(TEXT_BYTES_MAX)
+    try:
+        # Incremental, because the limit may cut a character.
+        text = codecs.getincrementaldecoder("utf-8-sig")().decode(start, final=size <= TEXT_BYTES_MAX)
+    except UnicodeDecodeError:
+        return Preview("binary", size)
+    return Preview("binary", size) if "\0" in text else Preview("text", size, text.replace("\r\n", "\n"))
+
+
+@contextmanager
+def _as_http_error() -> Iterator[None]:
+    try:
+        yield
+    except UnsafeName as error:
+        raise HTTPException(400, str(error)) from None
+    except NoData as error:
+        raise HTTPException(404, str(error)) from None
+    except (ContentError, OSError) as error:
+        raise HTTPException(502, f"The artifact storage cannot be read: {error}") from None

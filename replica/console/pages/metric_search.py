@@ -1,0 +1,64 @@
+"""The metrics that a page shows: one page of the names that match the URL's search."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+from starlette.requests import Request
+
+from replica.console.columns import SYSTEM_METRICS
+from replica.console.pages.query_params import integer_param
+from replica.console.rendering import build_url
+from replica.metadata.model import MetricSummary
+
+METRICS_PER_PAGE: Final = 24
+
+
+class MetricPage(msgspec.Struct, frozen=True, kw_only=True):
+    """The shown names, and how many there are besides."""
+
+    search: str
+    names: list[str]
+    skipped: int
+    matching: int
+    total: int
+    previous: str
+    next: str
+    """The URLs of the adjacent pages; empty if there is none."""
+
+
+def search_metrics(request: Request, names: Iterable[str]) -> MetricPage:
+    """Select the names that contain every word of the parameter ``metric``, in any case."""
+    search = request.query_params.get("metric", "")
+    words, everything = search.casefold().split(), set(names)
+    matching = sorted((name for name in everything if all(word in name.casefold() for word in words)), key=_sort_key)
+    skipped = integer_param(request, "skip", 0)
+    skipped = skipped if skipped < len(matching) else 0
+
+    def link(skip: int) -> str:
+        kept = [(name, value) for name, value in request.query_params.multi_items() if name != "skip"]
+        return build_url(request.url.path, [*kept, ("skip", skip or "")])
+
+    return MetricPage(
+        search=search,
+        names=matching[skipped : skipped + METRICS_PER_PAGE],
+        skipped=skipped,
+        matching=len(matching),
+        total=len(everything),
+        previous=link(max(0, skipped - METRICS_PER_PAGE)) if skipped else "",
+        next=link(skipped + METRICS_PER_PAGE) if skipped + METRICS_PER_PAGE < len(matching) else "",
+    )
+
+
+def _sort_key(name: str) -> tuple[bool, bool, str, str]:
+    """Sort system metrics last and numbered families before them, so that `layer2` follows `loss`, not `layer19`."""
+    padded = re.sub(r"[0-9]+", lambda digits: digits[0].zfill(20), name.casefold())
+    return name.startswith(SYSTEM_METRICS), re.search(r"[0-9][/.]|[/._-][0-9]", name) is not None, padded, name
+
+
+def has_curve(summary: MetricSummary) -> bool:
+    """Return True if a metric has finite values at several steps, or several different ones."""
+    return summary.min is not None and (summary.min != summary.max or summary.min_step != summary.step)

@@ -1,0 +1,114 @@
+"""A table's settings, as encoded in its URL, and the `find` query that they stand for."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+from starlette.requests import Request
+
+from replica.console.columns import SELECTED_MAX
+from replica.console.pages.query_params import choice_param, integer_param
+from replica.console.rendering import PLURALS, build_url
+from replica.metadata import AsyncMetadata, FilterError, Page
+from replica.metadata.mlflow.mapping import ACTIVE_FILTER, DELETED_FILTER
+from replica.metadata.model import REGISTERED_MODEL_TYPE, Kind
+from replica.metadata.query.filters import Or, parse
+
+ROWS: Final = 100
+ROWS_MAX: Final = 1000
+"""Rows on a page."""
+
+NEWEST: Final = "-created"
+
+
+class TableQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """A table's settings."""
+
+    kind: Kind
+    experiment: int = 0
+    type: str = ""
+    filter: str = ""
+    deleted: bool = False
+    group: str = ""
+    order: str = NEWEST
+    rows: int = ROWS
+    at: int = 0
+    columns: tuple[str, ...] = ()
+
+    @classmethod
+    def parse(cls, request: Request, kind: Kind) -> TableQuery:
+        """Read the settings from a request's URL. Raises `HTTPException`."""
+        query = request.query_params
+        return cls(
+            kind=kind,
+            experiment=integer_param(request, "experiment", 0),
+            type=query.get("type", ""),
+            filter=query.get("filter", ""),
+            deleted=choice_param(request, "view", ("active", "deleted")) == "deleted",
+            group=query.get("group", "") if kind == "execution" else "",
+            order=query.get("order", "") or NEWEST,
+            rows=integer_param(request, "rows", ROWS, least=1, most=ROWS_MAX),
+            at=integer_param(request, "at", 0),
+            columns=tuple(dict.fromkeys(filter(None, query.getlist("column"))))[:SELECTED_MAX],
+        )
+
+    @property
+    def path(self) -> str:
+        """The table's path."""
+        return f"/{PLURALS[self.kind]}"
+
+    def link(self, path: str = "", *, page: str = "", **changes: Any) -> str:
+        """Return the URL of this table, or of another route that takes its settings, with some of them changed."""
+        query = msgspec.structs.replace(self, **changes)
+        return build_url(
+            path or self.path,
+            [
+                ("experiment", query.experiment or ""),
+                ("type", query.type),
+                ("filter", query.filter),
+                ("view", "deleted" if query.deleted else ""),
+                ("group", query.group),
+                ("order", query.order if query.order != NEWEST else ""),
+                ("rows", query.rows if query.rows != ROWS else ""),
+                ("at", query.at or ""),
+                *(("column", each) for each in query.columns),
+                ("page", page),
+            ],
+        )
+
+    def sorted_by(self, field: str) -> str:
+        """Return this table's URL sorted by ``field``, reversing the order if it already is."""
+        return self.link(order=field if self.order == f"-{field}" else f"-{field}")
+
+    def full_filter(self) -> str:
+        """Return the visitor's filter with the conditions of the other settings. Raises `FilterError`."""
+        node = parse(self.filter)
+        conditions = [] if node is None else [f"({self.filter})" if isinstance(node, Or) else self.filter]
+        if self.experiment:
+            conditions.append(f"context_id = {self.experiment}")
+        if self.kind != "artifact":
+            conditions.append(DELETED_FILTER if self.deleted else ACTIVE_FILTER)
+        if self.kind == "context" and not self.type:
+            conditions.append(f"type != '{REGISTERED_MODEL_TYPE}'")
+        return " AND ".join(conditions)
+
+    def position_of(self, error: FilterError) -> int:
+        """Return the position of an error in the visitor's filter, or -1 if it lies elsewhere."""
+        if error.source == self.filter:
+            return error.position
+        start = error.source.find(self.filter, 0, len(self.filter) + 1) if self.filter else -1
+        return error.position - start if start >= 0 else -1
+
+    async def find(self, metadata: AsyncMetadata, limit: int, *, at: int, page: str | None = None) -> Page:
+        """Return the first matches, or those after a page token. Raises as `find` does."""
+        return await metadata.find(
+            self.type or None, self.full_filter(), kind=self.kind, order_by=self.order, limit=limit, page=page, at=at
+        )
+
+    async def revision(self, metadata: AsyncMetadata) -> int:
+        """Return the revision to read: ``at``, or the newest at which the query can be answered."""
+        arguments = (self.type or None, self.full_filter())
+        return (
+            await metadata.find(*arguments, kind=self.kind, order_by=self.order, limit=1, at=self.at or None)
+        ).revision

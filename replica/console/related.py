@@ -1,0 +1,79 @@
+"""Reads of what pages show beside objects: metric summaries, parameters, tags and experiments."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+
+from replica.metadata import AsyncMetadata, Context
+from replica.metadata.errors import StaleRevision
+from replica.metadata.metrics.summaries import summarize
+from replica.metadata.model import EXPERIMENT, AnyObject, MetricSummary
+from replica.metadata.objects.params import read_params
+from replica.metadata.query.filters import Field
+from replica.metadata.query.plan import RelatedData
+from replica.metadata.storage.keys import EDGE_CODES, trailing_id
+
+
+async def read_summaries(
+    metadata: AsyncMetadata, ids: Sequence[int], revision: int, names: Sequence[str] | None = None
+) -> Mapping[int, Mapping[str, MetricSummary]]:
+    """Return the summaries of all metrics, or of the named ones.
+
+    A store of layout 1 has none, and viewing a page must not upgrade it, so they are computed from the points.
+    """
+    try:
+        return await metadata.summaries(ids, names=names, at=revision)
+    except StaleRevision:
+        return {each: await _summarize_points(metadata, each, revision, names) for each in ids}
+
+
+async def _summarize_points(
+    metadata: AsyncMetadata, identity: int, revision: int, names: Sequence[str] | None
+) -> dict[str, MetricSummary]:
+    summaries = {}
+    for name in await metadata.metric_names(identity, at=revision) if names is None else names:
+        if points := [point async for point in metadata.metric(identity, name, at=revision)]:
+            of = summarize(name, points)
+            summaries[name] = MetricSummary(
+                last=of.last, step=of.step, min=of.min, min_step=of.min_step, max=of.max, max_step=of.max_step
+            )
+    return summaries
+
+
+async def read_related(
+    metadata: AsyncMetadata, items: Sequence[AnyObject], revision: int, fields: Iterable[Field] | None = None
+) -> dict[int, RelatedData]:
+    """Return the metrics, tags and parameters of objects: all, or at least those that ``fields`` name."""
+    ids = [each.id for each in items]
+    wanted = None if fields is None else list(fields)
+
+    def names(namespace: str) -> list[str] | None:
+        return None if wanted is None else list(dict.fromkeys(each.name for each in wanted if each.of == namespace))
+
+    def ids_for(namespace: str) -> list[int]:
+        return [] if names(namespace) == [] else ids
+
+    metrics, tags, params = await asyncio.gather(
+        read_summaries(metadata, ids_for("metrics"), revision, names("metrics")),
+        metadata.tags_at(ids_for("tags"), revision),
+        read_params(metadata.backend.db, ids_for("params"), revision, names("params") or None),
+    )
+    return {
+        each: RelatedData((), metrics.get(each, {}), tags.get(each, {}), params=params.get(each, {})) for each in ids
+    }
+
+
+async def read_experiments(metadata: AsyncMetadata, items: Sequence[AnyObject], revision: int) -> dict[int, Context]:
+    """Return the experiment of each object that has one, or else its first context of any type."""
+    prefixes = [metadata.keys.edges_of(each.id, EDGE_CODES["member"][0]) for each in items]
+    memberships = [
+        [trailing_id(edge.key) for edge in edges] for edges in await metadata.fetch_behind(prefixes, revision)
+    ]
+    objects = await metadata.objects_at({identity for ids in memberships for identity in ids}, revision)
+    contexts = {each.id: each for each in objects if isinstance(each, Context)}
+    experiments = {}
+    for item, ids in zip(items, memberships, strict=True):
+        if own := [contexts[identity] for identity in ids if identity in contexts]:
+            experiments[item.id] = min(own, key=lambda each: each.type != EXPERIMENT)
+    return experiments

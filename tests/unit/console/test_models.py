@@ -1,0 +1,59 @@
+"""The model registry's pages agree with MLflow's API."""
+
+import html
+import re
+from urllib.parse import urljoin
+
+import pytest
+
+from tests.unit.console.test_pages import names_in
+from tests.unit.console.test_run_table import change
+
+API = "/api/2.0/mlflow"
+
+
+async def call(console, path, method="POST", **body):
+    response = await console.client.request(method, f"{API}/{path}", json=body)
+    assert response.status_code == 200, response.text
+    return response.json()
+
+
+@pytest.fixture
+async def versions(console):
+    """The native ids of three versions of the model ``a b``, which the run ``trainer`` produced."""
+    run = (await call(console, "runs/create", experiment_id="0", run_name="trainer"))["run"]["info"]
+    await call(console, "runs/log-metric", run_id=run["run_id"], key="acc", value=0.875, timestamp=1)
+    await call(console, "registered-models/create", name="a b", description="Sorts mail")
+    for _ in range(3):
+        await call(console, "model-versions/create", name="a b", source=run["artifact_uri"], run_id=run["run_id"])
+    return [each.id for each in await console.md.versions("a b")]
+
+
+async def test_the_pages_show_versions_stages_aliases_and_the_producing_run(console, versions):
+    await call(console, "registered-models/alias", name="a b", alias="champion", version="1")
+    await call(console, "model-versions/transition-stage", name="a b", version="1", stage="Production")
+    await call(console, "model-versions/delete", "DELETE", name="a b", version="3")
+    listing, page = await console.get("/models"), await console.get("/models/a b")
+    for text in ("@champion", "Production", "Sorts mail"):
+        assert text in listing.text
+    assert names_in(page) == ["v2", "v1"]
+    assert re.findall(r"<option selected>(\w+)", page.text) == ["None", "Production"]
+    assert page.text.count(">trainer</a>") == page.text.count(">0.875</td>") == 2
+    assert "a b" not in names_in(await console.get("/experiments"))
+    await call(console, "registered-models/delete", "DELETE", name="a b")
+    assert names_in(await console.get("/models")) == []
+
+
+async def test_mlflow_sees_the_stage_and_alias_that_the_console_sets(console, versions):
+    assert (await change(console, f"/change/{versions[1]}/stage", stage="Staging")).status_code == 303
+    assert (await change(console, f"/change/{versions[1]}/model-alias", alias="@best")).status_code == 303
+    assert (await change(console, f"/change/{versions[1]}/stage", stage="Unknown")).status_code == 409
+    found = (await console.get(f"{API}/registered-models/alias?name=a b&alias=best")).json()["model_version"]
+    assert (found["version"], found["current_stage"]) == ("2", "Staging")
+
+
+@pytest.mark.parametrize("name", ["..", "a//b", "a/b", "a?b#c"])
+async def test_a_native_model_with_any_name_has_a_page(console, name):
+    await console.md.publish(await console.md.draft("model", name))
+    (link,) = re.findall(r'<th scope="row"><a href="([^"]*)">', (await console.get("/models")).text)
+    assert names_in(await console.get(urljoin("http://127.0.0.1:8400/models", html.unescape(link)))) == ["v1"]
