@@ -11,7 +11,7 @@ import msgspec
 
 from replica.metadata import FilterError
 from replica.metadata.mlflow.mapping import SPELLING, end_time_of
-from replica.metadata.mlflow.models.mapping import DESCRIPTION_TAG
+from replica.metadata.mlflow.models.mapping import DESCRIPTION_TAG, DETAILS
 from replica.metadata.model import RUN_TYPE, RUNNING, AnyObject, Execution, TypeDef, now_ms
 from replica.metadata.objects.tags import NOTE
 from replica.metadata.query.filters import NAMESPACES, Field
@@ -41,7 +41,7 @@ NOTE_TAGS: Final = (NOTE, "mlflow.note.content", DESCRIPTION_TAG)
 
 INTERNAL_FIELDS: Final = (f"custom.{MANIFEST}", f"properties.{MANIFEST}", "custom.mlflow.", f"tags.{SPELLING}")
 
-UNLISTED_FIELDS: Final = (f"metrics.{SYSTEM_METRICS}", f"tags.{SYSTEM_TAGS}", "custom.mlflow")
+UNLISTED_FIELDS: Final = (f"metrics.{SYSTEM_METRICS}", f"tags.{SYSTEM_TAGS}")
 """Prefixes of columns that are offered, but hidden by default."""
 
 
@@ -69,7 +69,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
 
 def is_internal(field: str) -> bool:
     """Return True for bookkeeping that pages show in another form, or not at all."""
-    return field.startswith(INTERNAL_FIELDS)
+    return field == f"custom.{DETAILS}" or field.startswith(INTERNAL_FIELDS)
 
 
 def note_tag(tags: Mapping[str, str]) -> str:

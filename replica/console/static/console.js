@@ -155,7 +155,14 @@ function setUpTableSearch(form) {
   });
 }
 
+// MLflow's client prints links into MLflow's own UI. Only the browser sees their fragment.
+function followMlflowLink() {
+  const [, experiment, run = ""] = location.hash.match(/^#\/experiments\/(\w+)(?:\/runs\/(\w+))?/) ?? [];
+  if (experiment) location.replace(`${document.documentElement.dataset.base}/mlflow-link?experiment=${experiment}&run=${run}`);
+}
+
 document.addEventListener("DOMContentLoaded", () => {
+  followMlflowLink();
   localTimes(document);
   showSelection();
   all("form.search").forEach(setUpTableSearch);

@@ -122,6 +122,11 @@ async def test_uploaded_svg_and_html_are_shown_but_never_run(visit):
             assert (await stranger.get(page.home + path)).status_code == 401
 
 
+async def test_a_link_that_mlflows_client_prints_leads_to_the_run(visit):
+    await visit.page.open(f"/#/experiments/0/runs/{visit.last.id:032x}")
+    await visit.page.wait(f"location.pathname === '/synod/runs/{visit.last.id}'", "the run's page")
+
+
 async def test_a_model_version_gets_a_stage_and_an_alias(visit):
     page = visit.page
     version = await visit.md.publish(await visit.md.draft("model", "ranker"))

@@ -206,6 +206,8 @@ async def test_non_finite_metrics_keep_the_comparison_valid_json(console):
         ("/runs.csv?column=nonsense", 409),
         ("/files/99?path=a", 404),
         ("/live.json?after=x", 400),
+        ("/mlflow-link?experiment=5", 404),
+        ("/mlflow-link?run=none", 404),
         ("/nowhere", 404),
         ("/runs?at=99999999", 409),
     ],
