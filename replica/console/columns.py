@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import chain
@@ -26,7 +27,7 @@ OFFERED_MAX: Final = 100
 ATTRIBUTES: Final = {"execution": ("error",), "artifact": ("version", "uri", "digest"), "context": ()}
 
 PROVENANCE_FIELDS: Final = tuple(
-    f"properties.{name}" for name in ("command", "git_commit", "git_dirty", "host", "user")
+    f"properties.{name}" for name in ("command", "duration_s", "git_commit", "git_dirty", "host", "user")
 )
 """Recorded by `start_run` for every run, and hidden by default."""
 
@@ -79,6 +80,9 @@ def note_tag(tags: Mapping[str, str]) -> str:
 
 def duration_ms(run: Execution) -> int | None:
     """Return how long a run took, or has been running; None if its end is unknown."""
+    recorded = run.properties.get("duration_s") if run.type == RUN_TYPE and run.state != RUNNING else None
+    if isinstance(recorded, float) and math.isfinite(1000 * recorded):
+        return round(1000 * recorded)  # excludes the pauses of a resumed run
     end = now_ms() if run.state == RUNNING else end_time_of(run)
     return None if end is None or not run.create_time_ms else max(0, end - run.create_time_ms)
 

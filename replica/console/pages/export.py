@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from replica.client.errors import SynodError
+from replica.console.artifacts.responses import DOWNLOAD
 from replica.console.columns import Column, available_columns, cells, duration_ms
 from replica.console.pages.table_query import TableQuery
 from replica.console.related import read_experiments, read_related
@@ -53,7 +54,7 @@ async def export(request: Request) -> Response:
     return StreamingResponse(
         _lines(metadata, query, columns, revision),
         media_type="text/csv",
-        headers={"content-disposition": f'attachment; filename="{name}.csv"', "x-accel-buffering": "no"},
+        headers={"content-disposition": f'{DOWNLOAD}; filename="{name}.csv"', "x-accel-buffering": "no"},
     )
 
 
