@@ -84,17 +84,19 @@ class Reconfigurer:
     def switch_protocol(
         self, name: str, options: ProtocolOptions | None, *, reset: bool, dry_run: bool, timeout_s: float
     ) -> ProtocolSwitch:
+        members, name = self._members(), absolute_name(name)
         try:
             with cluster_errors():
-                done = self._members().switch_protocol(
-                    absolute_name(name), options, reset=reset, dry_run=dry_run, timeout_s=timeout_s
-                )
+                if name == self._directory.layout.protocol and _is_file(name):
+                    running = members.current().protocol
+                    name = running if _is_file(running) else name
+                done = members.switch_protocol(name, options, reset=reset, dry_run=dry_run, timeout_s=timeout_s)
         except ChangeRejected as rejection:
             raise ClusterError(str(rejection)) from None
         except ChangeInDoubt as error:
             raise ClusterError(f"{error}: {SWITCH_IN_DOUBT}") from None
         if not dry_run:
-            self._directory.layout.protocol, self._directory.layout.options = done.protocol, dict(done.options)
+            self._record_protocol(done.protocol, done.options)
             self._directory.save()
         return done
 
@@ -122,7 +124,7 @@ class Reconfigurer:
                     made = force_new_cluster(
                         data, self._directory.layout.successor, spec, [each.replica for each in left]
                     )
-                    self._directory.layout.protocol, self._directory.layout.options = made.protocol, dict(made.options)
+                    self._record_protocol(made.protocol, made.options)
         except (StorageError, ConfigurationError) as error:
             raise ClusterError(str(error)) from None
         self._directory.layout.cluster, self._directory.layout.successor = self._directory.layout.successor, ""
@@ -201,15 +203,26 @@ class Reconfigurer:
     def _members(self) -> Members:
         return Members([entry.client for entry in self._supervisor.running()], self._directory.access)
 
+    def _record_protocol(self, name: str, options: ProtocolOptions) -> None:
+        layout = self._directory.layout
+        layout.options = dict(options)
+        if not (_is_file(name) and _is_file(layout.protocol)):
+            layout.protocol = name
+
     def _finish(self) -> None:
         """Save the layout with the replicas' protocol and options, which may have changed."""
         from replica.node.config import parse_scalar
 
         with suppress(admin.AdminError):  # no replica responds
             current = self._members().current()
-            self._directory.layout.protocol = current.protocol
-            self._directory.layout.options = {name: parse_scalar(text) for name, text in current.options.items()}
+            options = {name: parse_scalar(text) for name, text in current.options.items()}
+            self._record_protocol(current.protocol, options)
         self._directory.save()
+
+
+def _is_file(protocol: str) -> bool:
+    """Return True for ``path.py:ATTRIBUTE``. Replicas in containers know the file by another path than the layout."""
+    return protocol.rpartition(":")[0].endswith(".py")
 
 
 def _join_request(entry: ReplicaLayout, options: ProtocolOptions | None) -> admin_pb2.ReplaceMemberRequest:

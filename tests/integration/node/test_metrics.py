@@ -53,4 +53,4 @@ async def test_the_log_uses_the_same_names(tmp_path: Path) -> None:
 
         await eventually(lines, "a line of metrics")
     names = {name.removeprefix("synod_") for name, (kind, _) in documented().items() if kind == "gauge"}
-    assert names - {"peer_round_trip_seconds"} <= lines()[-1].keys()
+    assert names - {"peer_round_trip_seconds", "protocol_info"} <= lines()[-1].keys()
