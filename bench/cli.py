@@ -22,8 +22,9 @@ from rich.console import Console
 
 from bench import results
 from bench.output import literal_text
+from bench.runs.hosts import HostsUnavailable
 from bench.runs.progress import ProgressDisplay
-from bench.runs.runner import Settings, SuiteInterrupted, default_command, run_suite
+from bench.runs.runner import HostLost, Settings, SuiteInterrupted, default_command, run_suite
 from bench.suites.config import (
     Suite,
     SuiteError,
@@ -105,6 +106,11 @@ def _common_options(command: Any) -> Any:
         ),
         click.option("--leader", metavar="REGION", help="Region in which to place the leader."),
         click.option("--image", help=f"Container image for --driver docker.  [default: {DEFAULT_IMAGE}]"),
+        click.option(
+            "--hosts",
+            metavar="FILE",
+            help="Run replicas and load generators in containers on the machines that this file lists.",
+        ),
         click.option("--etcd-image", help="Container image of etcd.  [default: built from the etcd on the PATH]"),
         click.option(
             "--for",
@@ -157,7 +163,9 @@ def _apply_overrides(suite: Suite, options: dict[str, Any]) -> Suite:
             msgspec.structs.replace(each, load=msgspec.structs.replace(each.load, seconds=seconds))
             for each in experiments
         ]
-    names = ("driver", "shaping", "leader", "image", "etcd_image")
+    names = ("driver", "shaping", "leader", "image", "etcd_image", "hosts")
+    if options.get("hosts") and options.get("driver") not in {None, "docker"}:
+        raise SuiteError(f"--hosts runs containers, so it cannot be combined with --driver {options['driver']}")
     where = {field: options[field] for field in names if options.get(field) is not None}
     if where:
         experiments = [
@@ -391,9 +399,11 @@ def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_table
             _run_interruptibly(run_suite(suite, settings, display))
     except (SuiteError, results.ResultsError) as error:
         raise click.UsageError(str(error)) from None
+    except HostsUnavailable as error:
+        raise click.ClickException(str(error)) from None
     except SuiteInterrupted as reason:
         say(f"Stopped: {reason}. Rerun with --into {settings.directory} to resume.")
-        status = INTERRUPTED
+        status = WRONG if isinstance(reason, HostLost) else INTERRUPTED
     result = results.read_results(settings.directory)
     if not result.runs:
         say("No run was completed.")

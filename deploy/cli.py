@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from deploy.cli_options import cli_errors, directory_option, json_option, open_cluster, parse_option, resolve_replica
 from deploy.cluster import BASE_PORT, READY_TIMEOUT_S, Cluster, ClusterError, ReplicaStatus, default_directory
-from deploy.drivers import DRIVERS
+from deploy.drivers import DRIVERS, DriverError
 from deploy.drivers.docker import DEFAULT_IMAGE
+from deploy.host_setup import prepare
 from deploy.image import build_image, find_checkout
 from deploy.member_cli import member
 from deploy.shaping import SHAPINGS
@@ -32,12 +35,13 @@ NOT_READY = 3
 
 @click.group()
 def cluster() -> None:
-    """Start, inspect and inject faults into a local cluster."""
+    """Start, inspect and inject faults into a cluster on this machine or on several."""
 
 
 @cluster.command()
 @directory_option
 @click.option("--driver", type=click.Choice(sorted(DRIVERS)), default="process", show_default=True, help="Runtime.")
+@click.option("--hosts", type=click.Path(dir_okay=False), help="Run containers on the machines that this file lists.")
 @click.option("--replicas", type=int, default=3, show_default=True, help="Number of replicas.")
 @click.option("--protocol", default="multipaxos", show_default=True, help="Protocol name, or path.py:ATTRIBUTE.")
 @click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="Protocol option (repeatable).")
@@ -45,7 +49,9 @@ def cluster() -> None:
 @click.option(
     "--shaping", type=click.Choice(SHAPINGS), default="auto", show_default=True, help="How to apply the topology."
 )
-@click.option("--image", default=DEFAULT_IMAGE, show_default=True, help="Container image for --driver docker.")
+@click.option(
+    "--image", default=DEFAULT_IMAGE, show_default=True, help="Container image for --driver docker or --hosts."
+)
 @click.option("--durability", type=click.Choice(["sync", "none"]), default="sync", show_default=True)
 @click.option("--sync-mode", type=click.Choice(["inline", "thread", "auto"]), default="auto", show_default=True)
 @click.option(
@@ -65,6 +71,7 @@ def up(
     *,
     folder: Path | None,
     driver: str,
+    hosts: str | None,
     replicas: int,
     protocol: str,
     options: tuple[str, ...],
@@ -85,6 +92,8 @@ def up(
     If the directory already holds a cluster, start its stopped replicas and ignore the other options. A new cluster
     that fails to start is deleted.
     """
+    if hosts:
+        _reject_with_hosts(driver)
     folder = folder or default_directory()
     node: dict[str, Any] = {"durability": durability, "sync_mode": sync_mode, "etcd": {"enabled": True}}
     if fault_injection:
@@ -106,12 +115,15 @@ def up(
             tls=tls,
             image=image,
             shaping=shaping,
+            hosts=hosts or "",
         )
     try:
+        if new and hosts:
+            prepare(found.layout.hosts, [image], lambda text: click.echo(printable(text), err=True))
         found.up(timeout_s=timeout_s)
-    except (ClusterError, KeyboardInterrupt):
+    except (ClusterError, DriverError, KeyboardInterrupt):
         if new:
-            found.abandon()
+            _abandon(found)
         raise
     for note in found.notes:
         click.echo(printable(note), err=True)
@@ -121,7 +133,9 @@ def up(
     else:
         # The layout does not know of a switch that was made by endpoints.
         protocol = max(found.status(), key=lambda each: each.epoch).protocol or found.layout.protocol
-        text = f"{len(found.endpoints)} replicas of {protocol} are ready; data and logs in {folder}"
+        names = dict.fromkeys(found.layout.host(each.engine).name for each in found.layout.replicas if each.engine)
+        where = f"on {', '.join(names)}, described in {folder}" if names else f"data and logs in {folder}"
+        text = f"{len(found.endpoints)} replicas of {protocol} are ready; {where}"
         click.echo(printable(text))
         if found.layout.shaped_by:
             click.echo(printable(f"topology {found.layout.topology}, shaped by: {found.layout.shaped_by}"))
@@ -133,6 +147,23 @@ def up(
                 click.echo(printable(f"  export SYNOD_TLS_{name.upper()}={file}"))
 
 
+def _reject_with_hosts(driver: str) -> None:
+    """Raise a usage error for the options that a hosts file replaces."""
+    source = click.get_current_context().get_parameter_source
+    if source("driver") is ParameterSource.COMMANDLINE and driver != "docker":
+        raise click.UsageError(f"--hosts runs containers, so it cannot be combined with --driver {driver}")
+    if source("base_port") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("with --hosts, set base_port in the hosts file instead of --base-port")
+
+
+def _abandon(found: Cluster) -> None:
+    """Delete a cluster that failed to start, without hiding the reason behind a second failure."""
+    try:
+        found.abandon()
+    except ClusterError as error:
+        click.echo(printable(f"{error}; `synod cluster down --wipe` finishes the clean-up"), err=True)
+
+
 @cluster.command()
 @directory_option
 @click.option("--wipe", is_flag=True, help="Delete the directory and all data.")
@@ -140,7 +171,15 @@ def up(
 def down(folder: Path | None, wipe: bool) -> None:
     """Shut all replicas down; the data is kept unless --wipe is given."""
     found = open_cluster(folder)
-    killed = found.down()
+    try:
+        killed = found.down()
+    except ClusterError as error:
+        if not found.layout.hosts:
+            raise
+        if wipe:
+            with suppress(ClusterError):  # the same hosts fail again
+                found.discard_volumes()
+        raise ClusterError(f"{error}; the other hosts are done: repeat the command once it is back") from None
     if wipe:
         found.remove()
     if killed:

@@ -26,12 +26,14 @@ from deploy.directory import (
 )
 from deploy.drivers import find_driver
 from deploy.etcd_reconfiguration import EtcdReconfigurer
+from deploy.hosts import load_hosts
 from deploy.layout import FILE_NAME, ClusterLayout, PlaceLayout, ReplicaLayout, load
 from deploy.members import ProtocolSwitch
 from deploy.network import ClusterNetwork
 from deploy.reconfiguration import Reconfigurer
 from deploy.shaping import LinkRoundTrip, parse_shaping
 from deploy.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Supervisor
+from deploy.topology import load_topology
 
 if TYPE_CHECKING:
     from replica.node.config import NodeConfig
@@ -82,12 +84,16 @@ class Cluster:
         shaping: str = "auto",
         system: Literal["synod", "etcd"] = "synod",
         etcd_image: str = "",
+        hosts: str | Path = "",
     ) -> Self:
         """Create a cluster's directory and validate the configuration of every replica, without starting any.
 
         ``base_port`` is the first client port (peer ports are 100 higher, metrics ports 200); 0 picks free ports.
         ``node`` holds further configuration fields for every replica. ``tls`` enables mutual TLS with a CA in the
         directory. ``image`` is the container image, and ``shaping`` one of `deploy.shaping.SHAPINGS`.
+
+        ``hosts`` names a hosts file (`deploy.hosts`), which replaces ``driver`` and ``base_port``. The hosts must have
+        the image: see `deploy.host_setup.prepare`.
 
         With ``system="etcd"`` the replicas are etcd members, from ``etcd_image`` or else the ``PATH``, and ``options``
         are their flags. That is for benchmarks: there is no TLS, and only netem can shape the links.
@@ -107,7 +113,7 @@ class Cluster:
         with cluster_errors():
             layout = ClusterLayout(
                 cluster=uuid.uuid4().hex,
-                driver=driver,
+                driver="hosts" if hosts else driver,
                 protocol=absolute_name(protocol),
                 options=dict(options or {}),
                 topology=absolute_name(topology),
@@ -118,6 +124,7 @@ class Cluster:
                 shaping=parse_shaping(shaping),
                 system=system,
                 etcd_image=etcd_image,
+                hosts=load_hosts(hosts, load_topology(topology) if topology else None) if hosts else [],
             )
             place_replicas(layout, base_port=base_port, metrics=metrics)
         cluster = cls(folder, layout)
@@ -201,13 +208,13 @@ class Cluster:
         shutil.rmtree(self.folder)
 
     def discard_volumes(self) -> None:
-        """Delete the data outside the cluster's directory. All replicas must be down."""
+        """Delete the data outside the cluster's directory, killing the replicas that run in containers."""
         self._supervisor.release(wipe=True)
 
     def abandon(self) -> None:
         """Kill all replicas and delete the cluster, after a failed start."""
         for replica in self.layout.replicas:
-            self._supervisor.stop(replica, 0.0)
+            self._supervisor.retire(replica, 0.0)
         self.remove()
 
     def status(self) -> list[ReplicaStatus]:
@@ -293,9 +300,13 @@ class Cluster:
         """
         return self._network.place_clients(regions)
 
-    def python_in(self, region: str, arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-        """Return the command that runs Python on the region's client host; see `Driver.python_in`."""
-        place = next(place for place in self.layout.places if place.region == region)
+    def python_in(
+        self, region: str, arguments: Sequence[str], environment: Mapping[str, str], client: int = 0
+    ) -> list[str]:
+        """Return the command that runs Python on the client host of a region's ``client``; see `Driver.python_in`."""
+        place = self.layout.place(region, client)
+        if place is None:
+            raise ClusterError(f"there is no client host in region {region!r}")
         with cluster_errors():
             return self._driver.python_in(place, arguments, environment)
 

@@ -13,6 +13,7 @@ from deploy import admin
 from deploy.claims import Claim
 from deploy.drivers import DriverError, find_driver
 from deploy.drivers.base import HOST
+from deploy.hosts import HostsError
 from deploy.layout import CERTIFICATES, FILE_NAME, ClusterLayout, LayoutError, ReplicaLayout, load, save, save_endpoints
 from deploy.node_config import render
 from deploy.shaping import ShapingError
@@ -38,7 +39,15 @@ def cluster_errors() -> Iterator[None]:
     """Convert the errors of the layers below `Cluster` to `ClusterError`."""
     try:
         yield
-    except (LayoutError, DriverError, TopologyError, ConfigurationError, ShapingError, admin.AdminError) as error:
+    except (
+        LayoutError,
+        DriverError,
+        HostsError,
+        TopologyError,
+        ConfigurationError,
+        ShapingError,
+        admin.AdminError,
+    ) as error:
         raise ClusterError(str(error)) from error
 
 

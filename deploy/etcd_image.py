@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import tempfile
@@ -40,23 +41,38 @@ def image_version(image: str) -> str:
         return ""
 
 
-@lru_cache(maxsize=8)
-def build_etcd_image(base: str) -> str:
-    """Add the installed etcd to Synod's image ``base``, and return the new image's name. Raises `DriverError`."""
+def build_etcd_image() -> str:
+    """Build an image that holds only the installed etcd, and return its name. Raises `DriverError`."""
     program = shutil.which(PROGRAM)
     if program is None:
         raise DriverError("the program etcd is not installed: name an image with --etcd-image")
-    image = f"synod-etcd:{installed_version().replace('+', '-')}"
+    return _build(program)
+
+
+@lru_cache(maxsize=8)
+def _build(program: str) -> str:
+    image = f"synod-etcd:{_program_version(program).replace('+', '-')}"
+    files = {f"/usr/local/bin/{PROGRAM}": program, **{path: path for path in _libraries(program)}}
     with tempfile.TemporaryDirectory(prefix="synod-etcd-") as context:
-        shutil.copy(program, Path(context, PROGRAM))
-        Path(context, PROGRAM).chmod(0o755)
-        Path(context, "Dockerfile").write_text(f"FROM {base}\nCOPY {PROGRAM} /usr/local/bin/\nHEALTHCHECK NONE\n")
+        for inside, source in files.items():
+            path = Path(context, "root", inside.lstrip("/"))
+            path.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(source, path)
+        Path(context, "Dockerfile").write_text("FROM scratch\nCOPY root /\n")
         docker("build", "--quiet", "--force-rm", "--tag", image, context, timeout_s=BUILD_TIMEOUT_S)
     try:
         _run_version(image)
     except DriverError as error:
         raise DriverError(f"{program} does not run in a container ({error}): name an image with --etcd-image") from None
     return image
+
+
+def _libraries(program: str) -> list[str]:
+    """Return the paths of the program's shared libraries and loader; none if it is static."""
+    if shutil.which("ldd") is None:
+        return []
+    listed = subprocess.run(["ldd", program], capture_output=True, text=True, check=False, timeout=VERSION_TIMEOUT_S)
+    return re.findall(r"(/\S+) \(0x", listed.stdout)
 
 
 def _run_version(image: str) -> str:

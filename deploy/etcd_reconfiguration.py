@@ -70,7 +70,7 @@ class EtcdReconfigurer:
         if len(self._directory.layout.replicas) == 1:
             raise ClusterError(f"replica {replica} is the last member: nothing was changed")
         self._change(leaving, "remove", lambda member: _by_id(member) if member else None, timeout_s)
-        self._supervisor.stop(leaving, 0.0)
+        self._supervisor.retire(leaving, 0.0)
         self._directory.layout.replicas.remove(leaving)
         self._directory.save()
 

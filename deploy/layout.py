@@ -13,6 +13,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from deploy.hosts import Host
 from replica.platforms import flush
 from replica.textfiles import TextFileError, read_text
 
@@ -53,6 +54,8 @@ class ReplicaLayout(msgspec.Struct, kw_only=True):
     """Name of the container or network namespace, if any."""
     internal: str = ""
     """Client address within the cluster's private network; empty if it is ``client``."""
+    engine: str = ""
+    """The Docker endpoint of its host; empty for this machine."""
 
     @property
     def address(self) -> str:
@@ -61,7 +64,7 @@ class ReplicaLayout(msgspec.Struct, kw_only=True):
 
     def client_from(self, place: PlaceLayout | None) -> str:
         """Return the client address as seen from a client host, or from this machine."""
-        return self.internal if place is not None and self.internal else self.client
+        return self.internal if place is not None and self.internal and place.engine == self.engine else self.client
 
 
 class PlaceLayout(msgspec.Struct, kw_only=True):
@@ -72,6 +75,8 @@ class PlaceLayout(msgspec.Struct, kw_only=True):
     """Its address in the cluster's private network."""
     unit: str
     """The name of the container or network namespace."""
+    engine: str = ""
+    """The Docker endpoint of its host; empty for this machine."""
 
 
 class ClusterLayout(msgspec.Struct, kw_only=True):
@@ -107,6 +112,8 @@ class ClusterLayout(msgspec.Struct, kw_only=True):
     """The program that the replicas run. For etcd, ``options`` holds command-line flags."""
     etcd_image: str = ""
     """The image of etcd's containers. Client hosts and network scripts still use ``image``."""
+    hosts: list[Host] = []
+    """The machines of the driver ``hosts``, as listed when the cluster was created."""
 
     @property
     def replica_image(self) -> str:
@@ -119,6 +126,10 @@ class ClusterLayout(msgspec.Struct, kw_only=True):
             return []
         side = next((group for group in self.groups if replica in group), [replica])
         return [entry.replica for entry in self.replicas if entry.replica not in side]
+
+    def host(self, engine: str) -> Host:
+        """Return the host with this Docker endpoint."""
+        return next(host for host in self.hosts if host.docker == engine)
 
     def place(self, region: str, client: int = 0) -> PlaceLayout | None:
         """Return the client host of a region, or None. Clients are spread round-robin if it has several."""

@@ -45,6 +45,9 @@ DELAY_TOLERANCE_MS: Final = 0.01
 LOSS_TOLERANCE: Final = 1e-4
 RATE_TOLERANCE: Final = 0.01
 
+RULE_PRIORITY: Final = 100
+"""Identifies the routing rules of a partition."""
+
 _MARK: Final = "--filters--"
 _MISSING: Final = ("qdisc kind is unknown", "qdisc not found", "No such file or directory", "is unknown")
 
@@ -171,3 +174,14 @@ def block_script(blocked: Collection[str], others: Collection[str]) -> str:
     lines += [f"ip route del blackhole {address}/32 2>/dev/null || true" for address in sorted(others)]
     lines += [f"ip route replace blackhole {address}/32" for address in sorted(blocked)]
     return "\n".join(lines)
+
+
+def block_ports_script(endpoints: Collection[str], hosts: Collection[str], own_port: int) -> str:
+    """Return a script that blocks TCP to ``endpoints``, and from ``own_port`` to ``hosts``, and unblocks all else.
+
+    This is for peers that share their addresses with clients. It needs Linux 4.17.
+    """
+    rules = [f"to {host}/32 ipproto tcp sport {own_port}" for host in sorted(hosts)]
+    rules += [f"to {host}/32 ipproto tcp dport {port}" for host, _, port in (e.rpartition(":") for e in endpoints)]
+    lines = ["set -e", f"while ip rule del priority {RULE_PRIORITY} 2>/dev/null; do :; done"]
+    return "\n".join([*lines, *(f"ip rule add priority {RULE_PRIORITY} {rule} blackhole" for rule in rules)])

@@ -47,21 +47,23 @@ class ClusterNetwork:
     def place_clients(self, regions: Sequence[str]) -> str:
         if not self._driver.device:
             return f"replicas under driver {self._directory.layout.driver!r} share the network of this machine"
-        known = {place.region: place for place in self._directory.layout.places}
+        layout = self._directory.layout
+        known = {(place.region, place.engine): place for place in layout.places}
         with cluster_errors():
             for region in regions:
-                if region not in known:
-                    number = len(known)
-                    known[region] = PlaceLayout(
-                        region=region,
-                        address=place_address(self._directory.layout, number),
-                        unit=f"synod-{self._directory.layout.cluster[:8]}-clients-{number + 1}",
-                    )
-            added = len(known) > len(self._directory.layout.places)
+                for engine in self._driver.client_engines(layout, region):
+                    if (region, engine) not in known:
+                        known[region, engine] = PlaceLayout(
+                            region=region,
+                            address=place_address(layout, len(known)),
+                            unit=f"synod-{layout.cluster[:8]}-clients-{len(known) + 1}",
+                            engine=engine,
+                        )
+            added = len(known) > len(layout.places)
             for place in known.values():
-                if reason := self._driver.make_place(self._directory.layout, place):
+                if reason := self._driver.make_place(layout, place):
                     return reason
-        self._directory.layout.places = list(known.values())
+        layout.places = list(known.values())
         self._directory.save()
         if added:
             self.apply_topology()
@@ -107,8 +109,7 @@ class ClusterNetwork:
         try:
             if not self._driver.device and self._supervisor.alive(entry):
                 self._supervisor.wait_responding(entry, RESPONSE_TIMEOUT_S)
-            if self._supervisor.alive(entry):
-                self._block([entry])
+            self._block([entry])
         except ClusterError as error:
             if self._supervisor.alive(entry):
                 return f"replica {entry.replica}: {error}"

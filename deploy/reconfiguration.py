@@ -51,7 +51,7 @@ class Reconfigurer:
                 ) from None
             self._discard(entry)
             raise ClusterError(f"{rejection}: nothing was changed, replica {old} is still a member") from None
-        self._supervisor.stop(leaving)
+        self._supervisor.retire(leaving)
         self._directory.layout.replicas.remove(entry)
         self._directory.layout.replicas[self._directory.layout.replicas.index(leaving)] = entry
         entry.replaces = 0
@@ -77,7 +77,7 @@ class Reconfigurer:
             self._change(admin_pb2.ReplaceMemberRequest(remove=replica), timeout_s, f"synod member remove {replica}")
         except ChangeRejected as rejection:
             raise ClusterError(f"{rejection} (replica {replica} is still a member)") from None
-        self._supervisor.stop(leaving)
+        self._supervisor.retire(leaving)
         self._directory.layout.replicas.remove(leaving)
         self._finish()
 
@@ -107,7 +107,7 @@ class Reconfigurer:
         from replica.storage.inspection import inspect_directory
         from replica.storage.quorum_loss import force_new_cluster
 
-        if self._directory.layout.driver == "docker":
+        if self._directory.layout.driver in {"docker", "hosts"}:
             raise ClusterError("the data is in the containers' volumes: run `synod recover` on each survivor's")
         left = [self._directory.replica(replica) for replica in sorted(set(survivors))]
         if not left:

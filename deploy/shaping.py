@@ -68,7 +68,7 @@ def choose(driver: Driver, folder: Path, layout: ClusterLayout) -> tuple[str, st
         return "netem", ""
     if layout.shaping in {"none", "transport"}:
         return layout.shaping, ""
-    missing = _probe_replica(driver, folder, layout)
+    missing = why_no_netem(driver, layout) if layout.hosts else _probe_replica(driver, folder, layout)
     if not missing:
         return "netem", ""
     if layout.shaping == "netem":
@@ -163,7 +163,7 @@ def _shape_kernel(
     if not links:
         return
     label = f"replica {host.replica}" if isinstance(host, ReplicaLayout) else f"clients in {host.region}"
-    wanted = {other.address: link for other, link in links}
+    wanted = {address: link for other, link in links for address in driver.destinations(layout, host, other)}
     show = netem.show_script(driver.device)
 
     def read(script: str) -> dict[str, netem.LinkShape]:
@@ -201,10 +201,7 @@ def partition(
         cut = set(layout.cut_off(replica.replica))
         others = [other for other in layout.replicas if other.replica != replica.replica]
         if driver.device:
-            script = netem.block_script(
-                {other.address for other in others if other.replica in cut}, {other.address for other in others}
-            )
-            driver.in_network(folder, layout, replica, script)
+            driver.in_network(folder, layout, replica, driver.block_script(layout, replica))
         else:
             request = admin_pb2.InjectFaultsRequest(heal=not cut)
             for other in others:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 
 import msgspec
 
 from deploy import admin, etcd
 from deploy.directory import ClusterDirectory, ClusterError, cluster_errors
-from deploy.drivers import Driver
+from deploy.drivers import Driver, EngineUnreachable
 from deploy.layout import ReplicaLayout
 
 READY_TIMEOUT_S = 60.0
@@ -51,7 +52,15 @@ class Supervisor:
         self._driver = driver
 
     def alive(self, replica: ReplicaLayout) -> bool:
-        return self._driver.alive(self._directory.path, replica)
+        """Return True if the replica is running or paused. One on an unreachable host counts as down."""
+        return not self._why_down(replica)
+
+    def _why_down(self, replica: ReplicaLayout) -> str:
+        with cluster_errors():
+            try:
+                return "" if self._driver.alive(self._directory.path, replica) else "not running"
+            except EngineUnreachable as error:
+                return str(error)
 
     def running(self) -> list[ReplicaLayout]:
         return [each for each in self._directory.layout.replicas if self.alive(each)]
@@ -70,9 +79,15 @@ class Supervisor:
         with cluster_errors():
             return self._driver.stop(self._directory.path, replica, timeout_s)
 
+    def retire(self, replica: ReplicaLayout, timeout_s: float = STOP_TIMEOUT_S) -> bool:
+        """Like `stop`, but skip an unreachable host, whose containers `release` removes or reports."""
+        with cluster_errors(), suppress(EngineUnreachable):
+            return self._driver.stop(self._directory.path, replica, timeout_s)
+        return True
+
     def stop_all(self, timeout_s: float = STOP_TIMEOUT_S) -> list[int]:
         """Stop all replicas and release their resources. Return the ids of those that had to be killed."""
-        killed = [replica.replica for replica in self._directory.layout.replicas if not self.stop(replica, timeout_s)]
+        killed = [replica.replica for replica in self._directory.layout.replicas if not self.retire(replica, timeout_s)]
         self.release(wipe=False)
         return killed
 
@@ -131,21 +146,22 @@ class Supervisor:
         """Query one replica, and add the alarms that it reports about others to ``alarms``."""
         found = ReplicaStatus(
             replica=replica.replica,
-            running=self.alive(replica),
+            running=True,
             client=replica.client,
             peer=replica.peer,
             region=replica.region,
         )
-        if not found.running:
-            found.problem = "not running"
-            return found
+        # A Docker command on another host takes far longer than a status call, so there it comes second.
+        if not replica.engine and (down := self._why_down(replica)):
+            return msgspec.structs.replace(found, running=False, problem=down)
         try:
             if self._directory.layout.system == "etcd":
                 _query_etcd(found)
             else:
                 self._query_synod(found, alarms)
         except admin.AdminError as error:
-            found.problem = str(error)
+            down = self._why_down(replica) if replica.engine else ""
+            found.running, found.problem = not down, down or str(error)
         return found
 
     def _query_synod(self, found: ReplicaStatus, alarms: dict[int, str]) -> None:

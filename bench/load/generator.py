@@ -4,6 +4,8 @@ It reads a `GeneratorSpec` as one line of JSON from standard input, connects, pr
 ``ready``, waits for the start time and drives the load. Its results follow the ``done`` line on standard output, so it
 can also run in a container or a network namespace.
 
+On another host it also replies to `CLOCK_REQUEST` lines, before the spec and after its results (`bench.load.clocks`).
+
 It ignores SIGINT, which the parent handles, and exits when standard input closes, so it never outlives the parent.
 """
 
@@ -15,6 +17,7 @@ import gc
 import resource
 import signal
 import sys
+import time
 from typing import Any
 
 import msgspec
@@ -32,6 +35,8 @@ from replica.platforms import keep_freed_memory
 
 OPEN_ATTEMPTS = 20
 OPEN_PAUSE_S = 0.25
+
+CLOCK_REQUEST = b"clock"
 
 
 class GeneratorSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,10 +85,12 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     """A status line from a generator to its parent."""
 
     state: str
-    """``ready``, ``done`` or ``failed``."""
+    """``ready``, ``done``, ``failed`` or ``clock``."""
     error: str = ""
     size_bytes: int = 0
     """Size of the msgpack-encoded `GeneratorResult` that follows the line."""
+    now: float = 0.0
+    """The generator's monotonic clock, in reply to a `CLOCK_REQUEST`."""
 
 
 class GeneratorResult(msgspec.Struct, kw_only=True):
@@ -172,7 +179,8 @@ async def _main() -> None:
     loop = asyncio.get_running_loop()
     stdin = asyncio.StreamReader(limit=1 << 24)
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdin), sys.stdin)
-    spec = msgspec.json.decode(await stdin.readline(), type=GeneratorSpec)
+    line, requests = await _answer_clock_requests(stdin)
+    spec = msgspec.json.decode(line, type=GeneratorSpec)
     start_line: asyncio.Future[bytes] = loop.create_future()
     work = asyncio.create_task(_generate(spec, start_line))
     orphaned = asyncio.create_task(_watch_stdin(stdin, start_line))
@@ -190,6 +198,18 @@ async def _main() -> None:
         return
     packed = msgspec.msgpack.encode(result)
     _report(Progress(state="done", size_bytes=len(packed)), packed)
+    if requests:
+        await asyncio.wait({orphaned})  # only one task may read
+        await _answer_clock_requests(stdin)
+
+
+async def _answer_clock_requests(stdin: asyncio.StreamReader) -> tuple[bytes, int]:
+    """Reply to clock requests until another line arrives. Return that line, and the number of requests."""
+    requests = 0
+    while (line := await stdin.readline()).rstrip() == CLOCK_REQUEST:
+        requests += 1
+        _report(Progress(state="clock", now=time.monotonic()))
+    return line, requests
 
 
 async def _watch_stdin(stdin: asyncio.StreamReader, start_line: asyncio.Future[bytes]) -> None:

@@ -2,7 +2,8 @@
 
 `GeneratorPool` starts one or more processes per region, waits until all have connected, gives them a common start time,
 and collects their results. Each exits when its standard input closes, so none outlives this process. They run locally
-or wherever a `Launcher` starts them, and all use this kernel's monotonic clock.
+or wherever a `Launcher` starts them. If they have their own clocks, the pool converts all times to and from this
+machine's (`bench.load.clocks`).
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from typing import Final, Self, TypeAlias
 
 import msgspec
 
-from bench.load.generator import GeneratorResult, GeneratorSpec, Progress, Start, window_of
+from bench.load import clocks
+from bench.load.generator import CLOCK_REQUEST, GeneratorResult, GeneratorSpec, Progress, Start, window_of
 from bench.load.measurements import Window
 from bench.suites.config import Load
 from replica.children import python_command
@@ -30,6 +32,9 @@ GRACE_S: Final = 30.0
 """Extra time for the last responses and for a generator's post-processing."""
 
 STDERR_BYTES_MAX: Final = 16_384
+
+CLOCK_EXCHANGES: Final = 20
+"""Readings of a generator's clock per measurement; the fastest counts."""
 
 
 MODULE: Final = ("-m", "bench.load.generator")
@@ -50,8 +55,14 @@ class LoadError(Exception):
 class GeneratorPool:
     """The generators of one run. As an async context manager, it kills them all on exit."""
 
-    def __init__(self, specs: list[GeneratorSpec], launch: Launcher = launch_locally, *, hint: str = "") -> None:
-        """``hint`` is appended to the error message if a generator dies."""
+    def __init__(
+        self, specs: list[GeneratorSpec], launch: Launcher = launch_locally, *, hint: str = "", own_clocks: bool = False
+    ) -> None:
+        """``hint`` is appended to the error message if a generator dies. ``own_clocks``: they run on other hosts."""
+        self._own_clocks = own_clocks
+        self._before: list[clocks.Offset] = []
+        self.offsets: list[tuple[clocks.Offset, clocks.Offset]] = []
+        """Each generator's clock offset before and after the run; empty unless they have their own clocks."""
         self._specs = specs
         self._launch = launch
         self._hint = hint
@@ -83,15 +94,17 @@ class GeneratorPool:
 
     async def ready(self) -> None:
         """Send the specs, and wait until all generators have connected and preloaded. Raises `LoadError`."""
+        self._before = await self._measure_clocks(READY_TIMEOUT_S)  # first, because preloading is recorded too
         for process, spec in zip(self._processes, self._specs, strict=True):
             self._send(process, msgspec.json.encode(spec))
         await asyncio.gather(*(self._expect(process, "ready", READY_TIMEOUT_S) for process in self._processes))
 
     def start(self, load: Load) -> Window:
         """Schedule the start of the load, and return its window."""
-        at = time.monotonic() + START_DELAY_S
-        for process in self._processes:
-            self._send(process, msgspec.json.encode(Start(at=at)))
+        at = time.monotonic() + START_DELAY_S + 2 * max((each.uncertainty for each in self._before), default=0.0)
+        for index, process in enumerate(self._processes):
+            offset = self._before[index].middle if self._before else 0.0
+            self._send(process, msgspec.json.encode(Start(at=at + offset)))
         self.window = window_of(load, at)
         return self.window
 
@@ -99,7 +112,29 @@ class GeneratorPool:
         """Wait for the end of the window and return the results. ``timeout_s`` is the per-operation timeout."""
         assert self.window is not None
         timeout = max(0.0, self.window.end - time.monotonic()) + timeout_s + GRACE_S
-        return list(await asyncio.gather(*(self._collect(process, timeout) for process in self._processes)))
+        found = list(await asyncio.gather(*(self._collect(process, timeout) for process in self._processes)))
+        self.offsets = list(zip(self._before, await self._measure_clocks(GRACE_S), strict=True))
+        for result, (before, after) in zip(found, self.offsets, strict=False):
+            offset = clocks.during(before, after)
+            result.recording, result.loaded = (
+                clocks.widen(result.recording, offset),
+                clocks.widen(result.loaded, offset),
+            )
+        return found
+
+    async def _measure_clocks(self, timeout_s: float) -> list[clocks.Offset]:
+        """Return each generator's clock offset, or nothing if they share this machine's clock."""
+
+        async def exchange(process: asyncio.subprocess.Process) -> clocks.Exchange:
+            sent = time.monotonic()
+            self._send(process, CLOCK_REQUEST)
+            reply = await self._expect(process, "clock", timeout_s)
+            return clocks.Exchange(sent, reply.now, time.monotonic())
+
+        async def measure(process: asyncio.subprocess.Process) -> clocks.Offset:
+            return clocks.estimate([await exchange(process) for _ in range(CLOCK_EXCHANGES)])
+
+        return list(await asyncio.gather(*map(measure, self._processes))) if self._own_clocks else []
 
     def _send(self, process: asyncio.subprocess.Process, line: bytes) -> None:
         assert process.stdin is not None
@@ -119,7 +154,7 @@ class GeneratorPool:
         try:
             line = await asyncio.wait_for(process.stdout.readline(), timeout_s)
         except TimeoutError:
-            raise LoadError(f"a generator was not {state} after {timeout_s:.0f} s") from None
+            raise LoadError(f"a generator did not report {state!r} within {timeout_s:.0f} s") from None
         if not line:
             assert process.stderr is not None
             message = (await process.stderr.read(STDERR_BYTES_MAX)).decode(errors="replace").strip().splitlines()

@@ -51,6 +51,7 @@ from bench.results.records import (
     LOG_LINES,
     Answer,
     Ceiling,
+    Clock,
     Deployment,
     Durability,
     Failure,
@@ -92,6 +93,7 @@ __all__ = [
     # the manifest
     "FORMAT",
     "Ceiling",
+    "Clock",
     "Machine",
     "Manifest",
     "PlannedRun",

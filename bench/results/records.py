@@ -124,7 +124,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     """The requested leader region; empty if none was requested or there is no single leader."""
     simulated: bool = False
     driver: str = "process"
-    """Where the replicas ran: ``process``, ``docker``, ``namespace``."""
+    """Where the replicas ran: ``process``, ``docker``, ``namespace``, ``hosts``."""
     placed: bool = False
     """True if the load generators ran inside the replicas' network rather than on the host."""
     version: str = ""
@@ -272,6 +272,19 @@ class Network(msgspec.Struct, kw_only=True):
     problems: list[str] = []
 
 
+class Clock(msgspec.Struct, kw_only=True):
+    """The monotonic clock of a generator on another host, relative to that of the machine that ran the benchmark."""
+
+    generator: int
+    host: str
+    offset_before_ms: float
+    uncertainty_before_ms: float
+    offset_after_ms: float
+    uncertainty_after_ms: float
+    widened_ms: float
+    """How much longer each of its operations is in the history than it was measured."""
+
+
 class RunVerdict(msgspec.Struct, kw_only=True):
     """The result of a run's consistency checks. ``sampled`` is the fraction of operations checked."""
 
@@ -356,6 +369,8 @@ class RunResult(msgspec.Struct, kw_only=True):
     errors: dict[str, int] = {}
     """Error counts by exception type."""
     notes: list[str] = []
+    clocks: list[Clock] = []
+    """Empty if all generators used this machine's clock."""
 
     @property
     def usable(self) -> bool:

@@ -100,6 +100,8 @@ class Observer:
                 self.counters[name] = self.counters.get(name, 0) + count
             stages.extend(stages_between(before, now, quorum=quorum))
             resources.append(resources_between(before, now))
+        if self._cluster.layout.hosts:
+            return stages, resources
         resources.append(
             Resources(
                 name="machine",

@@ -30,6 +30,8 @@ def missing_ceilings(plans: list[Plan], ceilings: list[Ceiling]) -> list[Plan]:
     result = []
     for plan in plans:
         rpc = find_target(plan.entry.target).rpc
+        if plan.shape.hosts:
+            continue  # this machine's ceiling says nothing about the hosts'
         if plan.shape.topology or plan.load.loop == "open" or _plan_key(plan) in known:
             continue
         if plan.load.request:
@@ -71,7 +73,7 @@ async def measure_ceiling(plan: Plan, directory: Path) -> Ceiling:
 
 def ceiling_of(plan: Plan, ceilings: list[Ceiling]) -> float:
     """Return the ceiling for the plan's load in operations per second, or 0 if it is unknown."""
-    if plan.load.loop == "open" or plan.load.request:
+    if plan.load.loop == "open" or plan.load.request or plan.shape.hosts:
         return 0.0
     for each in ceilings:
         if each.responder == "instant" and _ceiling_key(each) == _plan_key(plan):

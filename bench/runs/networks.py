@@ -30,6 +30,7 @@ from bench.results import Link, Network
 from bench.runs.threads import run_to_completion
 from bench.shaping import shaped_port, shaped_url
 from deploy import Cluster, ClusterError, admin
+from deploy.drivers import hosts
 from deploy.layout import ReplicaLayout
 from deploy.topology import Topology, load_topology
 from replica.client.port import ClientStream, Port, PortOptions, StreamLost
@@ -110,6 +111,8 @@ class Shaper:
 
     def _path(self) -> str:
         """Return the topology's name or absolute path, valid from any working directory."""
+        if self._cluster.layout.hosts and is_toml_name(self._name):
+            return hosts.TOPOLOGY
         return str(Path(self._name).resolve()) if is_toml_name(self._name) else self._name
 
     async def measure(self) -> Network:

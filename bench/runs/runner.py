@@ -28,6 +28,7 @@ from bench.results import (
     Manifest,
     RunResult,
 )
+from bench.runs import hosts
 from bench.runs.ceilings import CEILING_S, ceiling_of, measure_ceiling, missing_ceilings, record_null_baseline
 from bench.runs.planning import Plan, SuitePlan, plan_suite
 from bench.runs.progress import ProgressListener
@@ -41,16 +42,16 @@ from deploy.leftovers import remove_leftovers
 from replica.children import python_command
 from replica.client import SynodError
 
-__all__ = ["SuiteInterrupted", "Settings", "default_command", "run_suite"]
+__all__ = ["HostLost", "SuiteInterrupted", "Settings", "default_command", "run_suite"]
 
 INTERLEAVED: Final = (
     "Runs are interleaved: each repetition runs every target at each point, with the same operations, on the same "
-    "machine and, unless a label says otherwise, with the same durability."
+    "hardware and, unless a label says otherwise, with the same durability."
 )
 
 ONE_BY_ONE: Final = (
     "Each repetition runs the targets sequentially, each at all its points, with the same operations, on the same "
-    "machine and, unless a label says otherwise, with the same durability."
+    "hardware and, unless a label says otherwise, with the same durability."
 )
 
 STALLED_STEPS: Final = 2
@@ -64,6 +65,10 @@ CALIBRATION_S: Final = 30.0
 
 class SuiteInterrupted(Exception):
     """The time limit was reached or a signal arrived. The suite can be resumed."""
+
+
+class HostLost(SuiteInterrupted):
+    """A host became unreachable during the suite."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,13 +90,15 @@ async def run_suite(suite: Suite, settings: Settings, progress: ProgressListener
 
     Raises:
         SuiteError: The suite is invalid, or the directory holds the results of a different one.
-        SuiteInterrupted: The time limit was reached. Completed runs are stored.
+        HostsUnavailable: A host of a hosts file cannot be used. Nothing was started.
+        SuiteInterrupted: The time limit was reached, or a host was lost. Completed runs are stored.
     """
     for message in remove_leftovers():
         progress.message(message)
     planned = plan_suite(suite)
     _check_plans(planned.plans)
-    return await _SuiteRunner(suite, planned, settings, progress).run()
+    notes = await run_to_completion(hosts.prepare_hosts, planned, progress.message)
+    return await _SuiteRunner(suite, planned, settings, progress).run(notes)
 
 
 def _check_plans(plans: list[Plan]) -> None:
@@ -176,7 +183,8 @@ class _SuiteRunner:
             notes=[INTERLEAVED if self._suite.turns == "points" else ONE_BY_ONE],
         )
 
-    async def run(self) -> Manifest:
+    async def run(self, notes: list[str]) -> Manifest:
+        self._manifest.notes += [note for note in notes if note not in self._manifest.notes]
         self._directory.mkdir(parents=True, exist_ok=True)
         self._save()
         done = self._done()
@@ -237,6 +245,8 @@ class _SuiteRunner:
         results.write_run(self._directory, run)
         self._track_saturation(run)
         self._progress.ended(run, plan.seconds)
+        if run.failure is not None and plan.shape.hosts and (lost := await asyncio.to_thread(hosts.lost, plan.shape)):
+            raise HostLost(lost)
 
     def _track_saturation(self, run: RunResult) -> None:
         """End a saturation search when throughput stops growing or latency exceeds its bound.
@@ -338,10 +348,16 @@ class _SuiteRunner:
         targets = [*self._idle.values(), *([] if self._target is None else [self._target])]
         self._idle, self._target, self._deployed = {}, None, ""
         if targets:
-            await asyncio.gather(*(run_to_completion(target.stop) for target in targets))
+            await asyncio.gather(*(self._stop(target) for target in targets))
             if self._scratch is not None and not self._settings.keep_data:
                 for directory in self._scratch.iterdir():
                     await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+
+    async def _stop(self, target: Target) -> None:
+        try:
+            await run_to_completion(target.stop)
+        except ClusterError as error:
+            self._progress.message(f"{error}; the next benchmark there removes them")
 
     # ----------------------------------------------------------------------------------------------------- one run
 
@@ -379,6 +395,8 @@ class _SuiteRunner:
             results.ResultsError,
         ) as error:
             run.failure = await self._describe_failure(str(error))
+        if plan.shape.hosts and self._target is not None:
+            await asyncio.to_thread(hosts.collect_logs, self._target, self._directory, run.id)
         if run.failure is not None or plan.experiment.fresh or plan.experiment.faults:
             await self._undeploy()
         return run

@@ -19,6 +19,7 @@ from bench.load.measurements import Window, merge
 from bench.results import Resources, RunResult, RunVerdict, Stage
 from bench.runs.attribution import Observer
 from bench.runs.faults import Timeline, make_timeline
+from bench.runs.hosts import clock_records
 from bench.runs.networks import Shaper
 from bench.runs.planning import Plan
 from bench.runs.process_usage import Meter
@@ -47,6 +48,9 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
             run.faults = timeline.events()
     run.stages, run.resources, run.counters = probe.stages, probe.resources, probe.counters
     run.leader, run.leader_at_end = probe.leader, probe.leader_at_end
+    if probe.clocks:
+        run.clocks, widest = probe.clocks, max(each.widened_ms for each in probe.clocks)
+        run.notes.append(f"the hosts' clocks differ, so the history's intervals were widened by up to {widest:.1f} ms")
     run.resources += [
         Resources(
             name=f"generator {number}",
@@ -86,7 +90,7 @@ async def _set_up_network(plan: Plan, target: Target, run: RunResult) -> Shaper 
     if target.cluster is None:
         return None
     shaper = Shaper(target.cluster)
-    if plan.shape.driver != "process":
+    if plan.shape.runtime != "process":
         refused = await run_to_completion(target.cluster.place_clients, plan.regions)
         if refused:
             run.notes.append(f"load generators ran on this machine: {refused}")
@@ -128,6 +132,8 @@ async def generate(
         if timeline is not None:
             await timeline.start(window.start)
         outputs = await pool.finish(plan.load.timeout_s)
+        if probe is not None and target.cluster is not None:
+            probe.clocks = clock_records(pool.offsets, specs, target.cluster.layout)
         if watching is not None:
             await watching  # on a busy machine the probe may outlast the load
     finally:
@@ -146,7 +152,8 @@ def _generator_pool(specs: list[GeneratorSpec], target: Target) -> GeneratorPool
     image = cluster.layout.image
     return GeneratorPool(
         specs,
-        lambda spec, arguments, environment: cluster.python_in(spec.region, arguments, environment),
+        lambda spec, arguments, environment: cluster.python_in(spec.region, arguments, environment, spec.client),
+        own_clocks=bool(cluster.layout.hosts),
         hint=f" (in image {image}: rebuild it with `synod cluster image`)" if image else "",
     )
 
@@ -251,6 +258,7 @@ class Probe:
         self.resources: list[Resources] = []
         self.counters: dict[str, int] = {}
         self.leader = self.leader_at_end = ""
+        self.clocks: list[results.Clock] = []
         self._meter = Meter(target.processes())
         self._observer: Observer | None = None
         if target.cluster is not None:

@@ -156,6 +156,13 @@ class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """Container image; empty for the one that `synod cluster image` builds."""
     etcd_image: str = ""
     """Container image of the etcd target; empty to build one from the ``etcd`` on the ``PATH``."""
+    hosts: str = ""
+    """A hosts file. Replicas and load generators then run in containers on those machines, whatever ``driver`` says."""
+
+    @property
+    def runtime(self) -> str:
+        """The name of the deployment driver in effect."""
+        return "hosts" if self.hosts else self.driver
 
 
 class HistoryOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -50,6 +50,9 @@ class Target(ABC):
     simulated: bool = False
     """True if it generates its own load in virtual time (`generate`), without any process."""
 
+    deployable: bool = False
+    """True if it can be deployed on other hosts."""
+
     cluster: Cluster | None = None
     """The Synod or etcd cluster, for fault injection, shaping and attribution. None for other targets."""
 
@@ -71,6 +74,10 @@ class Target(ABC):
     @abstractmethod
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
         """Return why the workload or faults are unsupported, or "". Raises `TargetUnavailable` if it cannot run."""
+
+    def images(self) -> list[str]:
+        """Return the images that other hosts need, Synod's first. May build them, and raise `DriverError`."""
+        return []
 
     def check(self, folder: Path) -> None:
         """Validate the configuration without starting anything; may write under ``folder``. Raises `TargetError`."""

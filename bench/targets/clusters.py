@@ -11,7 +11,9 @@ from bench.targets.base import TargetError, TargetUnavailable
 from deploy import Cluster, ClusterError, ClusterLayout
 from deploy.drivers import DriverError, find_driver
 from deploy.drivers.docker import DEFAULT_IMAGE
+from deploy.hosts import load_hosts, regions_of
 from deploy.shaping import ShapingError, why_no_netem
+from deploy.supervisor import STOP_TIMEOUT_S
 from deploy.topology import load_topology
 
 POLL_S: Final = 0.1
@@ -24,12 +26,12 @@ DEFAULT_PLACE_TIMEOUT_S: Final = 5.0
 
 
 def in_containers(shape: ClusterShape) -> bool:
-    return shape.driver == "docker"
+    return shape.runtime in {"docker", "hosts"}
 
 
 def check_driver(shape: ClusterShape, *, etcd_image: str = "") -> None:
-    """Raise `TargetUnavailable` if the requested driver cannot run here."""
-    wanted = _layout(shape.driver, shape.image)
+    """Raise `TargetUnavailable` if the requested driver cannot run here. Hosts are checked when the suite starts."""
+    wanted = _layout(shape.runtime, shape.image)
     wanted.etcd_image = etcd_image
     try:
         find_driver(wanted.driver).check(wanted)
@@ -37,15 +39,27 @@ def check_driver(shape: ClusterShape, *, etcd_image: str = "") -> None:
         raise TargetUnavailable(str(error)) from None
 
 
+def is_shaped(shape: ClusterShape) -> bool:
+    """Return True if the links get delays."""
+    return bool(shape.topology) and shape.shaping != "none" and load_topology(shape.topology).shaped
+
+
 def netem_refusal(shape: ClusterShape, links: str) -> str:
     """Return why ``links``, which only netem can shape, cannot get the topology's delays; or ""."""
-    if not shape.topology or shape.shaping == "none" or not load_topology(shape.topology).shaped:
+    if not is_shaped(shape):
         return ""
+    if shape.hosts and shape.shaping != "transport":
+        return ""  # the hosts have no image yet; `bench.runs.hosts` probes them
     try:
         missing = "the transport was requested" if shape.shaping == "transport" else _netem(shape.driver, shape.image)
     except ShapingError as error:
         missing = str(error)
-    return missing and f"only netem can shape {links}, and {missing} (--shaping none runs without the delays)"
+    return missing and without_netem(links, missing)
+
+
+def without_netem(links: str, reason: str) -> str:
+    """Return the reason for skipping a target whose ``links`` need netem."""
+    return f"only netem can shape {links}, and {reason} (--shaping none runs without the delays)"
 
 
 @lru_cache(maxsize=16)
@@ -60,7 +74,11 @@ def _layout(driver: str, image: str) -> ClusterLayout:
 
 def leading_region(shape: ClusterShape) -> str:
     """Return the region for the leader, or "". It defaults to the first region, so that targets are comparable."""
-    return shape.leader or (load_topology(shape.topology).regions.names[0] if shape.topology else "")
+    if shape.leader:
+        return shape.leader
+    if shape.topology:
+        return load_topology(shape.topology).regions.names[0]
+    return regions_of(load_hosts(shape.hosts), "replicas")[0] if shape.hosts else ""
 
 
 def place_leader(cluster: Cluster, shape: ClusterShape) -> None:
@@ -103,7 +121,20 @@ def logs(cluster: Cluster | None, lines: int) -> dict[str, list[str]]:
     """Return the last ``lines`` of each replica's log, by name."""
     if cluster is None:
         return {}
-    return {f"replica {each.replica}": cluster.log_tail(each.replica, lines) for each in cluster.layout.replicas}
+    found = {}
+    for each in cluster.layout.replicas:
+        try:
+            found[f"replica {each.replica}"] = cluster.log_tail(each.replica, lines)
+        except ClusterError as error:
+            found[f"replica {each.replica}"] = [f"(the log cannot be read: {error})"]
+    return found
+
+
+def destroy(cluster: Cluster, *, timeout_s: float = STOP_TIMEOUT_S) -> None:
+    """Stop the replicas, and delete their data outside the cluster's directory. Raises `ClusterError`."""
+    if not cluster.layout.hosts:  # there it would only add remote commands
+        cluster.down(timeout_s=timeout_s)
+    cluster.discard_volumes()
 
 
 def processes(cluster: Cluster | None) -> dict[str, int]:

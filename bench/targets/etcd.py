@@ -41,6 +41,7 @@ class EtcdTarget(Target):
     """An etcd cluster. The target's own ``cluster.options`` are further flags of its members."""
 
     rpc = "etcd"
+    deployable = True
 
     def describe(self) -> Deployment:
         shape, version = self.shape, self._version()
@@ -55,7 +56,7 @@ class EtcdTarget(Target):
             consistency=shape.consistency,
             topology=shape.topology,
             leader=shape.leader,
-            driver=shape.driver,
+            driver=shape.runtime,
             placed=self.cluster is not None and bool(self.cluster.layout.places),
             version=version,
         )
@@ -70,11 +71,14 @@ class EtcdTarget(Target):
     def _flags(self) -> dict[str, Any]:
         return dict(self.entry.cluster.get("options", {}))  # the experiment's options are those of Synod's protocols
 
-    def image(self) -> str:
+    def images(self) -> list[str]:
+        return [self.shape.image or DEFAULT_IMAGE, self._image()]
+
+    def _image(self) -> str:
         """Return the members' image, built if none was named; empty outside containers. Raises `DriverError`."""
         if not clusters.in_containers(self.shape):
             return ""
-        return self.shape.etcd_image or build_etcd_image(self.shape.image or DEFAULT_IMAGE)
+        return self.shape.etcd_image or build_etcd_image()
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
         if not self._given_image and not installed_version():
@@ -86,7 +90,7 @@ class EtcdTarget(Target):
             return "the etcd target supports only durability = sync"
         if lacking := sorted(kinds & FAULTS_INSIDE):
             return f"the etcd target has no fault {lacking[0]}, which Synod's replicas inject themselves"
-        if "partition" in kinds and self.shape.driver == "process":
+        if "partition" in kinds and self.shape.runtime == "process":
             return "etcd can be partitioned only with --driver docker or namespace, or with --hosts"
         if self.shape.consistency not in {"linearizable", "stale"}:
             return f"etcd has no reads by {self.shape.consistency}"
@@ -110,7 +114,8 @@ class EtcdTarget(Target):
                 driver=shape.driver,
                 shaping=shape.shaping,
                 image=shape.image,
-                etcd_image=self.image(),
+                etcd_image=self._image(),
+                hosts=shape.hosts,
             )
             self.cluster.claim()
             self.cluster.up()
@@ -129,8 +134,7 @@ class EtcdTarget(Target):
         if self.cluster is not None:
             cluster, self.cluster = self.cluster, None
             # On SIGTERM the leader spends 7 s handing over to members that are stopping too.
-            cluster.down(timeout_s=0.0)
-            cluster.discard_volumes()
+            clusters.destroy(cluster, timeout_s=0.0)
 
     def dead(self) -> list[str]:
         return clusters.dead(self.cluster)

@@ -32,6 +32,7 @@ class SimulatedTarget(SynodTarget):
 
     rpc = "simulated"
     simulated = True
+    deployable = False
 
     def __init__(self, entry: TargetEntry, shape: ClusterShape) -> None:
         super().__init__(entry, shape)

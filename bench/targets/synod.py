@@ -23,6 +23,7 @@ from bench.verdicts.agreement import (
 )
 from bench.workloads.config import TRANSACTIONAL, Workload
 from deploy import Cluster, ClusterError, admin
+from deploy.drivers.docker import DEFAULT_IMAGE
 from replica import __version__
 from replica.client.port import StreamLost
 from replica.consensus.interface import ConfigurationError, ProtocolSpec
@@ -60,6 +61,7 @@ class SynodTarget(Target):
     """A cluster of replicas in processes of this machine, in containers or in network namespaces."""
 
     rpc = "session"
+    deployable = True
 
     def __init__(self, entry: TargetEntry, shape: ClusterShape) -> None:
         super().__init__(entry, shape)
@@ -93,7 +95,7 @@ class SynodTarget(Target):
             consistency=shape.consistency,
             topology=shape.topology,
             leader=shape.leader if self.led else "",
-            driver=shape.driver,
+            driver=shape.runtime,
             placed=self.cluster is not None and bool(self.cluster.layout.places),
             version=__version__,
             node=shape.node,
@@ -133,6 +135,9 @@ class SynodTarget(Target):
             return f"{name} does not recover from a crash"
         return ""
 
+    def images(self) -> list[str]:
+        return [self.shape.image or DEFAULT_IMAGE]
+
     def check(self, folder: Path) -> None:
         try:
             self._create(folder, "process")
@@ -141,7 +146,7 @@ class SynodTarget(Target):
 
     def start(self, folder: Path) -> None:
         try:
-            self.cluster = self._create(folder, self.shape.driver)
+            self.cluster = self._create(folder, self.shape.runtime)
             self.cluster.claim()
             self.cluster.up()
             mode = next((s.sync_mode for s in self.cluster.status() if s.sync_mode), self.shape.sync_mode)
@@ -164,8 +169,9 @@ class SynodTarget(Target):
             base_port=0,
             node=node,
             driver=driver,
-            shaping=shape.shaping if driver == shape.driver else "auto",
+            shaping=shape.shaping if driver == shape.runtime else "auto",
             image=shape.image,
+            hosts=shape.hosts if driver == "hosts" else "",
         )
 
     @property
@@ -185,8 +191,7 @@ class SynodTarget(Target):
     def stop(self) -> None:
         if self.cluster is not None:
             cluster, self.cluster = self.cluster, None
-            cluster.down()
-            cluster.discard_volumes()
+            clusters.destroy(cluster)
 
     def dead(self) -> list[str]:
         return clusters.dead(self.cluster)

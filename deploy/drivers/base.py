@@ -11,6 +11,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import ClassVar, Final
 
+from deploy import netem
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 
 HOST: Final = "127.0.0.1"
@@ -27,6 +28,10 @@ _random: Final = random.SystemRandom()
 
 class DriverError(Exception):
     """A driver operation failed; the message says which and why."""
+
+
+class EngineUnreachable(DriverError):
+    """Another host's Docker engine did not respond. Whether the command took effect is unknown."""
 
 
 class Driver(ABC):
@@ -87,6 +92,21 @@ class Driver(ABC):
     def in_scratch_network(self, layout: ClusterLayout, script: str) -> None:
         """Like `in_network`, in a temporary network on each kernel that would run a replica."""
         raise DriverError(f"replicas under driver {layout.driver!r} share the network of this machine")
+
+    def destinations(
+        self, layout: ClusterLayout, source: ReplicaLayout | PlaceLayout, other: ReplicaLayout | PlaceLayout
+    ) -> list[str]:
+        """Return the destination addresses of the packets that ``source`` sends to ``other``."""
+        return [other.address]
+
+    def block_script(self, layout: ClusterLayout, replica: ReplicaLayout) -> str:
+        """Return the script for `in_network` that blocks exactly the links that ``layout.groups`` cuts."""
+        cut = {layout.replica(each).address for each in layout.cut_off(replica.replica)}
+        return netem.block_script(cut, {each.address for each in layout.replicas if each.replica != replica.replica})
+
+    def client_engines(self, layout: ClusterLayout, region: str) -> list[str]:
+        """Return the ``engine`` of each client host that a region gets. Raises `DriverError`."""
+        return [""]
 
     def make_place(self, layout: ClusterLayout, place: PlaceLayout) -> str:
         """Create a client host in the cluster's network unless it exists; `release` removes it.

@@ -14,12 +14,10 @@ which can be memory-mapped on every system.
 from __future__ import annotations
 
 import json
-import os
-import shlex
 import shutil
 import socket
-import subprocess
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -27,6 +25,7 @@ import msgspec
 
 from deploy import etcd, user_protocol
 from deploy.drivers.base import HOST, Driver, DriverError, routed_subnets
+from deploy.drivers.engine import docker, docker_command, run
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.node_config import render
 from replica.consensus.registry import BUILT_IN
@@ -56,11 +55,8 @@ LAST_HOST: Final = 254
 BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 """Identifies the running kernel."""
 
-ENGINE_TIMEOUT_S: Final = 120.0
-"""Timeout of one Docker command."""
-
 STOP_SLACK_S: Final = 30.0
-_ALIVE: Final = frozenset({"running", "paused", "restarting"})
+ALIVE: Final = frozenset({"running", "paused", "restarting"})
 
 
 class DockerDriver(Driver):
@@ -77,11 +73,11 @@ class DockerDriver(Driver):
             )
         docker("version", "--format", "{{.Server.Version}}")
         _compose_program()
-        if _run(["docker", "image", "inspect", "--format", "{{.Id}}", layout.image]).returncode:
+        if not _has_image(layout.image):
             raise DriverError(
                 f"image {layout.image} is missing: `synod cluster image` builds it, --image names another"
             )
-        if layout.etcd_image and _run(["docker", "image", "inspect", layout.etcd_image]).returncode:
+        if layout.etcd_image and not _has_image(layout.etcd_image):
             raise DriverError(f"image {layout.etcd_image} is missing: `docker pull {layout.etcd_image}` fetches it")
 
     def plan(self, layout: ClusterLayout, taken: Collection[str]) -> None:
@@ -97,7 +93,7 @@ class DockerDriver(Driver):
 
     def start(self, folder: Path, layout: ClusterLayout, replica: ReplicaLayout) -> None:
         state, _ = _state(replica)
-        if state in _ALIVE:
+        if state in ALIVE:
             raise DriverError(f"replica {replica.replica} is running already (container {replica.unit})")
         for published in filter(None, (replica.client, replica.metrics)):
             _assert_free(replica, published)
@@ -106,7 +102,7 @@ class DockerDriver(Driver):
             docker("start", replica.unit)
         else:
             command = [*_compose_program(), "-f", str(compose_file(folder)), "up", "-d", "--no-deps", "--no-build"]
-            _checked([*command, f"replica-{replica.replica}"], cwd=folder)
+            run([*command, f"replica-{replica.replica}"], cwd=folder)
         replica.formatted = True
         replica.process = _process_of(layout, replica)
 
@@ -123,64 +119,51 @@ class DockerDriver(Driver):
         (folder / ".env").write_text(f"COMPOSE_PROJECT_NAME=synod-{layout.cluster[:8]}\n")
 
     def alive(self, folder: Path, replica: ReplicaLayout) -> bool:
-        return _state(replica)[0] in _ALIVE
+        return _state(replica)[0] in ALIVE
 
     def stop(self, folder: Path, replica: ReplicaLayout, timeout_s: float) -> bool:
         state, _ = _state(replica)
         replica.process = 0
-        if state not in _ALIVE:
+        if state not in ALIVE:
             return True
         if state == "paused":
-            docker("unpause", replica.unit)
-        docker("stop", "-t", str(round(timeout_s)), replica.unit, timeout_s=timeout_s + STOP_SLACK_S)
+            docker("unpause", replica.unit, engine=replica.engine)
+        docker(
+            "stop", "-t", str(round(timeout_s)), replica.unit, engine=replica.engine, timeout_s=timeout_s + STOP_SLACK_S
+        )
         return _state(replica)[1] != 128 + 9
 
     def kill(self, folder: Path, replica: ReplicaLayout) -> None:
         self._assert_alive(folder, replica)
-        docker("kill", "--signal", "KILL", replica.unit)
-        docker("wait", replica.unit)
+        docker("kill", "--signal", "KILL", replica.unit, engine=replica.engine)
+        docker("wait", replica.unit, engine=replica.engine)
         replica.process = 0
 
     def pause(self, folder: Path, replica: ReplicaLayout) -> None:
         self._assert_alive(folder, replica)
-        docker("pause", replica.unit)
+        docker("pause", replica.unit, engine=replica.engine)
 
     def resume(self, folder: Path, replica: ReplicaLayout) -> None:
         self._assert_alive(folder, replica)
-        docker("unpause", replica.unit)
+        docker("unpause", replica.unit, engine=replica.engine)
 
     def log_tail(self, folder: Path, replica: ReplicaLayout, lines: int) -> list[str]:
         if not _state(replica)[0]:
             return []
-        output = _run(["docker", "logs", "--tail", str(lines), replica.unit], stderr=subprocess.STDOUT)
-        return output.stdout.splitlines()[-lines:]
+        output = docker("logs", "--tail", str(lines), replica.unit, engine=replica.engine, with_stderr=True)
+        return output.splitlines()[-lines:]
 
     def in_network(self, folder: Path, layout: ClusterLayout, unit: ReplicaLayout | PlaceLayout, script: str) -> str:
         if isinstance(unit, ReplicaLayout):
             self._assert_alive(folder, unit)
-        return docker(
-            *("run", "--rm", "--network", f"container:{unit.unit}", "--cap-add", "NET_ADMIN", "--user", "0"),
-            *("--label", f"{LABEL}={layout.cluster}", "--entrypoint", "sh", layout.image, "-c", script),
-        )
+        return run_in_network(layout, f"container:{unit.unit}", script, engine=unit.engine)
 
     def in_scratch_network(self, layout: ClusterLayout, script: str) -> None:
-        docker(
-            *("run", "--rm", "--network", "none", "--cap-add", "NET_ADMIN", "--user", "0"),
-            *("--entrypoint", "sh", layout.image, "-c", script),
-        )
+        run_in_network(layout, "none", script)
 
     def make_place(self, layout: ClusterLayout, place: PlaceLayout) -> str:
-        state, _ = _state(place)
-        if state and state != "running":
-            docker("rm", "--force", place.unit)
-        if state != "running":
-            docker(
-                *("run", "--detach", "--init", "--name", place.unit, "--label", f"{LABEL}={layout.cluster}"),
-                *("--network", _network(layout), "--ip", place.address),
-                *("--cap-drop", "ALL", "--security-opt", "no-new-privileges:true"),
-                *("--tmpfs", "/data", "--no-healthcheck", *_topology_mount(layout)),
-                *("--entrypoint", "sleep", layout.image, "infinity"),
-            )
+        if container_state(place) != "running":
+            start_client_host(layout, place, *_topology_mount(layout))
         try:
             here = Path(BOOT_ID).read_text()
         except OSError:  # not Linux: Docker runs in a virtual machine
@@ -191,18 +174,14 @@ class DockerDriver(Driver):
 
     def python_in(self, place: PlaceLayout, arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
         variables = [word for name, value in environment.items() for word in ("--env", f"{name}={value}")]
-        return ["docker", "exec", "--interactive", *variables, place.unit, "python3", *arguments]
+        return docker_command(
+            "exec", "--interactive", *variables, place.unit, "python3", *arguments, engine=place.engine
+        )
 
     def release(self, folder: Path, layout: ClusterLayout, *, wipe: bool) -> None:
-        ours = ("--filter", f"label={LABEL}={layout.cluster}")
         for replica in layout.replicas:
             replica.process = 0
-        if containers := docker("ps", "--all", "--quiet", *ours).split():
-            docker("rm", "--force", "--volumes", *containers)  # named volumes stay
-        if networks := docker("network", "ls", "--quiet", *ours).split():
-            docker("network", "rm", *networks)
-        if wipe and (volumes := docker("volume", "ls", "--quiet", *ours).split()):
-            docker("volume", "rm", "--force", *volumes)
+        remove_resources(layout.cluster, wipe=wipe)
 
     def _assert_alive(self, folder: Path, replica: ReplicaLayout) -> None:
         if not self.alive(folder, replica):
@@ -235,7 +214,7 @@ def compose_file(folder: Path) -> Path:
 
 def compose(layout: ClusterLayout) -> str:
     """Render the Compose file. JSON strings and lists are valid YAML."""
-    name = _network(layout)
+    name = network_name(layout)
     label = json.dumps({LABEL: layout.cluster})
     lines = [
         "# Written by `synod cluster`, which runs it; `docker compose up` in this directory does the same.",
@@ -297,7 +276,8 @@ def place_address(layout: ClusterLayout, number: int) -> str:
     return f"{layout.subnet}.{host}"
 
 
-def _network(layout: ClusterLayout) -> str:
+def network_name(layout: ClusterLayout) -> str:
+    """Return the name of the cluster's network, which is also the prefix of its containers."""
     return f"synod-{layout.cluster[:8]}"
 
 
@@ -326,80 +306,77 @@ def _candidates(cluster: str) -> Iterator[str]:
         yield f"10.{201 + number // 256}.{number % 256}"
 
 
-# ------------------------------------------------------------------------------------------------------ Docker commands
+def label_flags(layout: ClusterLayout) -> list[str]:
+    """Return the flags that label a resource as the cluster's."""
+    return ["--label", f"{LABEL}={layout.cluster}"]
 
 
-def docker(*arguments: str, timeout_s: float = ENGINE_TIMEOUT_S) -> str:
-    """Run ``docker`` and return its output. Raises `DriverError` with a one-line reason."""
-    return _checked(["docker", *arguments], timeout_s=timeout_s)
+def run_in_network(layout: ClusterLayout, network: str, script: str, *, engine: str = "") -> str:
+    """Run a shell script with network privileges in a short-lived container, and return its output."""
+    return docker(
+        *("run", "--rm", "--network", network, "--cap-add", "NET_ADMIN", "--user", "0", *label_flags(layout)),
+        *("--entrypoint", "sh", layout.image, "-c", script),
+        engine=engine,
+    )
 
 
-def _checked(command: Sequence[str], *, timeout_s: float = ENGINE_TIMEOUT_S, cwd: Path | None = None) -> str:
-    result = _run(command, timeout_s=timeout_s, cwd=cwd)
-    if result.returncode:
-        raise DriverError(_explain(command, result.stderr or result.stdout))
-    return result.stdout
+def start_client_host(layout: ClusterLayout, place: PlaceLayout, *flags: str) -> None:
+    """Start a client host's container, replacing one that has stopped."""
+    if _state(place)[0]:
+        docker("rm", "--force", place.unit, engine=place.engine)
+    docker(
+        *("run", "--detach", "--init", "--name", place.unit, *label_flags(layout)),
+        *("--network", network_name(layout), "--ip", place.address),
+        *("--cap-drop", "ALL", "--security-opt", "no-new-privileges:true"),
+        *("--tmpfs", "/data", "--no-healthcheck", *flags),
+        *("--entrypoint", "sleep", layout.image, "infinity"),
+        engine=place.engine,
+    )
 
 
-def _run(
-    command: Sequence[str],
-    *,
-    timeout_s: float = ENGINE_TIMEOUT_S,
-    stderr: int = subprocess.PIPE,
-    cwd: Path | None = None,
-) -> subprocess.CompletedProcess[str]:
+def remove_resources(cluster: str, *, wipe: bool, engine: str = "") -> None:
+    """Remove a cluster's containers and networks from an engine; with ``wipe``, its volumes too."""
+    ours = ("--quiet", "--filter", f"label={LABEL}={cluster}")
+    if containers := docker("ps", "--all", *ours, engine=engine).split():
+        docker("rm", "--force", "--volumes", *containers, engine=engine)  # named volumes stay
+    if networks := docker("network", "ls", *ours, engine=engine).split():
+        docker("network", "rm", *networks, engine=engine)
+    if wipe and (volumes := docker("volume", "ls", *ours, engine=engine).split()):
+        docker("volume", "rm", "--force", *volumes, engine=engine)
+
+
+def container_state(unit: ReplicaLayout | PlaceLayout) -> str:
+    """Return the container's state, such as ``running``; empty if it does not exist."""
+    return _state(unit)[0]
+
+
+def _has_image(image: str) -> bool:
     try:
-        return subprocess.run(
-            command,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=stderr,
-            text=True,
-            errors="replace",
-            timeout=timeout_s,
-            check=False,
-            cwd=cwd,
-            env=_environment(),
-            start_new_session=True,  # a terminal's signals must not abort a command halfway, or a clean-up
-        )
-    except FileNotFoundError:
-        raise DriverError(f"the program {command[0]} is not installed: containers need a Docker engine") from None
-    except subprocess.TimeoutExpired:
-        raise DriverError(f"`{shlex.join(command[:3])} …` did not end within {timeout_s:g} s") from None
-
-
-def _environment() -> dict[str, str]:
-    """Return the environment without the variables that would override the cluster's Compose file."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("COMPOSE_")}
-
-
-def _explain(command: Sequence[str], output: str) -> str:
-    if "permission denied" in output and "docker" in output:
-        return "no permission to talk to the Docker engine: join the group docker, or run as root"
-    if "Cannot connect to the Docker daemon" in output or "error during connect" in output:
-        return "no Docker engine is running (or DOCKER_HOST points to none)"
-    lines = [line.strip() for line in output.splitlines() if line.strip()]
-    errors = [line for line in lines if "rror" in line or "cannot" in line.lower()]
-    return f"`{shlex.join(command[:3])} …` failed: {(errors or lines or ['no output'])[-1]}"
+        docker("image", "inspect", "--format", "{{.Id}}", image)
+    except DriverError:
+        return False
+    return True
 
 
 def _compose_program() -> list[str]:
     """Return the Compose command: the ``docker`` plug-in, or the standalone program."""
-    if not _run(["docker", "compose", "version"]).returncode:
+    with suppress(DriverError):
+        docker("compose", "version")
         return ["docker", "compose"]
     if shutil.which("docker-compose"):
         return ["docker-compose"]
     raise DriverError("neither `docker compose` nor `docker-compose` is installed")
 
 
-def _state(replica: ReplicaLayout | PlaceLayout) -> tuple[str, int]:
+def _state(unit: ReplicaLayout | PlaceLayout) -> tuple[str, int]:
     """Return the container's state and exit status; the state is empty if it does not exist."""
-    found = _run(["docker", "container", "inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", replica.unit])
-    if found.returncode:
-        if "o such container" in found.stderr.lower():
+    fields = "{{.State.Status}} {{.State.ExitCode}}"
+    try:
+        state, status = docker("container", "inspect", "--format", fields, unit.unit, engine=unit.engine).split()
+    except DriverError as error:
+        if "no such container" in str(error).lower():
             return "", 0
-        raise DriverError(_explain(["docker", "container", "inspect"], found.stderr))
-    state, status = found.stdout.split()
+        raise
     return state, int(status)
 
 
