@@ -132,7 +132,7 @@ async def generate(
         if timeline is not None:
             await timeline.start(window.start)
         outputs = await pool.finish(plan.load.timeout_s)
-        if probe is not None and target.cluster is not None:
+        if probe is not None and target.cluster is not None and plan.shape.hosts:
             probe.clocks = clock_records(pool.offsets, specs, target.cluster.layout)
         if watching is not None:
             await watching  # on a busy machine the probe may outlast the load
