@@ -14,15 +14,17 @@ import time
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 import msgspec
 from rich.console import Console
 
 from bench import results
+from bench.load.clients import ANONYMOUS, Credentials
 from bench.output import literal_text
 from bench.runs.hosts import HostsUnavailable
+from bench.running_cli import reject_cluster_options, running_cluster, running_options
 from bench.runs.progress import ProgressDisplay
 from bench.runs.runner import HostLost, Settings, SuiteInterrupted, default_command, run_suite
 from bench.suites.config import (
@@ -63,6 +65,7 @@ LINE_WIDTH = 130
     cls=LazyGroup,
     core={
         "calibrate": "bench.calibration.cli:calibrate_simulation",
+        "clean": "bench.running_cli:clean",
         "compare": "bench.report.cli:compare",
         "export": "bench.report.cli:export",
         "report": "bench.report.cli:report",
@@ -265,13 +268,23 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
 @click.option(
     "--sample", type=float, default=0.02, show_default=True, help="Fraction of the keys to check for linearizability."
 )
+@running_options
+@click.option("--reuse", metavar="NAME", help="With --endpoints: load the keys once, and keep them under this name.")
 def run_command(folder: Path | None, **options: Any) -> None:
-    """Run one experiment, defined by options, at one or more load levels."""
+    """Run one experiment, defined by options, at one or more load levels.
+
+    It starts clusters of its own, unless --endpoints names a running one.
+    """
+    reject_cluster_options(running=options["endpoints"] is not None)
     try:
         suite = _apply_overrides(_suite_from_options(options), options)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
-    _run(suite, folder, options)
+    if options["endpoints"] is None:
+        _run(suite, folder, options)
+    directory = folder or default_directory(suite.name)
+    with running_cluster(suite, directory, options) as (suite, credentials):
+        _run(suite, directory, options, credentials)
 
 
 def _suite_from_options(options: dict[str, Any]) -> Suite:
@@ -370,7 +383,9 @@ def default_directory(name: str) -> Path:
     return Path("results") / f"{file_name}-{time.strftime('%Y%m%d-%H%M%S')}"
 
 
-def _run(suite: Suite, directory: Path | None, options: dict[str, Any]) -> None:
+def _run(
+    suite: Suite, directory: Path | None, options: dict[str, Any], credentials: Credentials = ANONYMOUS
+) -> NoReturn:
     target = directory or default_directory(suite.name)
     settings = Settings(
         directory=target,
@@ -379,6 +394,7 @@ def _run(suite: Suite, directory: Path | None, options: dict[str, Any]) -> None:
         ceilings=not options["no_ceilings"],
         keep_data=options["keep_data"],
         check_perf=options["check_perf"],
+        credentials=credentials,
     )
     sys.exit(execute(suite, settings, wants_report=options["wants_report"]))
 

@@ -10,8 +10,11 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, cast
+
+import msgspec
 
 from bench.load import etcd_messages as etcd
 from bench.load.pipeline import BareClient
@@ -23,6 +26,7 @@ from replica.kv.operations import (
     Compare,
     Delete,
     Deleted,
+    DeleteRange,
     Get,
     Got,
     KeyValue,
@@ -35,6 +39,7 @@ from replica.kv.operations import (
     Written,
 )
 from replica.rpc import Channel, RpcError, Status
+from replica.rpc.tls import TlsFiles
 
 Outcome = Literal["fail", "unknown"]
 
@@ -47,6 +52,41 @@ RECONNECT_PAUSE_S = 0.05
 
 SWEEP_S = 0.05
 """Interval between deadline checks."""
+
+
+class Credentials(msgspec.Struct, frozen=True, kw_only=True):
+    """What a client needs to connect to a secured cluster. Never stored with the results."""
+
+    tls_authority: str = ""
+    tls_certificate: str = ""
+    tls_key: str = ""
+    token: str = ""
+    """Synod's access token, or the password of ``user``."""
+    user: str = ""
+    """The etcd user to log in as."""
+
+    def connect(self, url: str, **options: Any) -> AsyncStore:
+        """Return Synod's client with these credentials."""
+        return connect_async(
+            url,
+            tls_authority=self.tls_authority,
+            tls_certificate=self.tls_certificate,
+            tls_key=self.tls_key,
+            token=self.token,
+            **options,
+        )
+
+    @property
+    def tls(self) -> TlsFiles | None:
+        """The TLS files of a channel, or None for plain text."""
+        return (
+            TlsFiles(certificate=self.tls_certificate, key=self.tls_key, authority=self.tls_authority)
+            if self.tls_authority
+            else None
+        )
+
+
+ANONYMOUS = Credentials()
 
 
 class Client(ABC):
@@ -89,12 +129,22 @@ def _notify(waiter: Waiter, future: asyncio.Future[Any]) -> None:
 class SessionClient(Client):
     """Synod's client library: one session, with concurrent operations batched."""
 
-    def __init__(self, url: str, *, region: str, consistency: Consistency, timeout_s: float) -> None:
-        self._store: AsyncStore = connect_async(url, region=region, consistency=consistency, timeout_s=timeout_s)
+    def __init__(
+        self,
+        url: str,
+        *,
+        region: str,
+        consistency: Consistency,
+        timeout_s: float,
+        prefix: str = "",
+        credentials: Credentials = ANONYMOUS,
+    ) -> None:
+        self._store = credentials.connect(url, region=region, consistency=consistency, timeout_s=timeout_s)
+        self._prefix = prefix.encode()
 
     async def open(self) -> None:
         # A write that changes nothing, so that the session is open before measuring.
-        await self._store.delete(b"bench/open")
+        await self._store.delete(self._prefix + b"open")
 
     def issue(self, operation: Any) -> asyncio.Future[Any]:
         kind = operation.__class__
@@ -124,7 +174,11 @@ class EtcdClient(Client):
     unavailable or a call times out, the client fails over to the next.
     """
 
-    def __init__(self, url: str, *, consistency: str, timeout_s: float, in_flight: int) -> None:
+    def __init__(
+        self, url: str, *, consistency: str, timeout_s: float, in_flight: int, credentials: Credentials = ANONYMOUS
+    ) -> None:
+        self._credentials = credentials
+        self._metadata = (("token", credentials.token),) if credentials.token and not credentials.user else ()
         self._addresses = url.split(",")
         self._serializable = consistency == "stale"
         self._timeout_s = timeout_s
@@ -141,8 +195,9 @@ class EtcdClient(Client):
         for _ in self._addresses:
             self._connect()
             try:
+                await self._log_in()
                 for channel in self._channels:
-                    await channel.unary(etcd.STATUS, b"", timeout_s=self._timeout_s)
+                    await self._probe(channel)
             except RpcError as error:
                 last = error
                 await self._fail_over()
@@ -150,10 +205,28 @@ class EtcdClient(Client):
             return
         raise ConnectionError(str(last))
 
+    async def _log_in(self) -> None:
+        credentials = self._credentials
+        if credentials.user:
+            request = etcd.AuthenticateRequest(name=credentials.user, password=credentials.token).SerializeToString()
+            reply = await self._channels[0].unary(etcd.AUTHENTICATE, request, timeout_s=self._timeout_s)
+            self._metadata = (("token", etcd.AuthenticateResponse.FromString(reply).token),)
+
+    async def _probe(self, channel: Channel) -> None:
+        try:
+            await channel.unary(etcd.STATUS, b"", metadata=self._metadata, timeout_s=self._timeout_s)
+        except RpcError as error:
+            if error.status is not Status.PERMISSION_DENIED:  # some releases show their status only to root
+                raise
+
+    async def call(self, path: str) -> bytes:
+        """Call a method that takes no arguments, and return the encoded response. Raises `RpcError`."""
+        return await self._channels[0].unary(path, b"", metadata=self._metadata, timeout_s=self._timeout_s)
+
     def _connect(self) -> None:
         address = self._addresses[self._address_index % len(self._addresses)]
         # etcd rejects frequent keepalive pings.
-        self._channels = [Channel(address, keepalive_s=None) for _ in range(self._count)]
+        self._channels = [Channel(address, self._credentials.tls, keepalive_s=None) for _ in range(self._count)]
 
     async def _fail_over(self) -> None:
         channels = self._channels
@@ -165,7 +238,7 @@ class EtcdClient(Client):
     def issue(self, operation: Any) -> asyncio.Future[Any]:
         self._calls += 1
         path, request = _encode(operation, serializable=self._serializable)
-        future = self._channels[self._calls % self._count].ask(path, request)
+        future = self._channels[self._calls % self._count].ask(path, request, metadata=self._metadata)
         loop = future.get_loop()
         self._deadlines.append((loop.time() + self._timeout_s, future))
         if self._sweeper is None:
@@ -182,6 +255,10 @@ class EtcdClient(Client):
                 future.set_exception(RpcError(Status.DEADLINE_EXCEEDED, "deadline exceeded"))
         self._sweeper = loop.call_later(SWEEP_S, self._sweep) if deadlines else None
 
+    async def _log_in_again(self) -> None:
+        with suppress(RpcError):  # the next rejected call tries again
+            await self._log_in()
+
     async def _fail_over_soon(self) -> None:
         await asyncio.sleep(RECONNECT_PAUSE_S)
         await self._fail_over()
@@ -192,8 +269,11 @@ class EtcdClient(Client):
     def outcome(self, error: Exception) -> Outcome:
         if not isinstance(error, RpcError):
             return "unknown"
-        if error.status in _UNRESPONSIVE and (self._failover is None or self._failover.done()):
-            self._failover = asyncio.ensure_future(self._fail_over_soon())
+        if self._failover is None or self._failover.done():
+            if error.status in _UNRESPONSIVE:
+                self._failover = asyncio.ensure_future(self._fail_over_soon())
+            elif error.status is Status.UNAUTHENTICATED:  # the login has expired
+                self._failover = asyncio.ensure_future(self._log_in_again())
         # These were not proposed; anything else may have been.
         return "fail" if error.status in _NOT_PROPOSED else "unknown"
 
@@ -238,13 +318,25 @@ class PipelineClient(Client):
 
 
 def open_client(
-    rpc: str, url: str, *, region: str, consistency: Consistency, timeout_s: float, in_flight: int
+    rpc: str,
+    url: str,
+    *,
+    region: str,
+    consistency: Consistency,
+    timeout_s: float,
+    in_flight: int,
+    prefix: str = "",
+    credentials: Credentials = ANONYMOUS,
 ) -> Client:
     """Create the client for an RPC interface."""
     makers: dict[str, Callable[[], Client]] = {
-        "session": lambda: SessionClient(url, region=region, consistency=consistency, timeout_s=timeout_s),
+        "session": lambda: SessionClient(
+            url, region=region, consistency=consistency, timeout_s=timeout_s, prefix=prefix, credentials=credentials
+        ),
         "bare": lambda: PipelineClient(url),
-        "etcd": lambda: EtcdClient(url, consistency=consistency, timeout_s=timeout_s, in_flight=in_flight),
+        "etcd": lambda: EtcdClient(
+            url, consistency=consistency, timeout_s=timeout_s, in_flight=in_flight, credentials=credentials
+        ),
     }
     return makers[rpc]()
 
@@ -261,6 +353,9 @@ def _encode(operation: AnyOperation, *, serializable: bool) -> tuple[str, bytes]
             return etcd.RANGE, _encode_range(operation, serializable=serializable).SerializeToString()
         case Delete():
             return etcd.DELETE_RANGE, etcd.DeleteRangeRequest(key=operation.key).SerializeToString()
+        case DeleteRange():
+            deletion = etcd.DeleteRangeRequest(key=operation.first, range_end=operation.last)
+            return etcd.DELETE_RANGE, deletion.SerializeToString()
         case Transaction():
             request = etcd.TxnRequest(
                 compare=[_encode_compare(each) for each in operation.conditions if isinstance(each, Compare)],
@@ -322,7 +417,7 @@ def _decode(operation: AnyOperation, answer: bytes) -> AnyResult:
             return Written(etcd.PutResponse.FromString(answer).header.revision)
         case Get() | Range():
             return _decode_range(operation, etcd.RangeResponse.FromString(answer), 0)
-        case Delete():
+        case Delete() | DeleteRange():
             deleted = etcd.DeleteRangeResponse.FromString(answer)
             return Deleted(deleted.header.revision, deleted.deleted)
         case Transaction():

@@ -25,6 +25,7 @@ from bench.load.closed_loop import PAUSE_AFTER_FAILURE_S, keep_outstanding
 from bench.load.history import Recorder
 from bench.load.measurements import LatencyCollector, Window
 from bench.workloads.operations import OperationStream, PlannedOperation
+from replica.kv.operations import Delete
 from replica.transport.timers import FineTimers
 
 TICK_S: Final = 0.000_25
@@ -137,8 +138,11 @@ class LoadDriver:
 
     # --------------------------------------------------------------------------------------------------------- loading
 
-    async def load(self, regions: Collection[int] | None = None) -> None:
+    async def load(self, regions: Collection[int] | None = None, *, reuse: bool = False) -> None:
         """Write every key once, or only the keys of ``regions``.
+
+        With ``reuse`` the keys exist already. Only the recorded ones are written, and deleted first, so that the
+        history holds everything that can be read from them.
 
         Raises the client's error when a key cannot be written after `PRELOAD_ATTEMPTS`.
         """
@@ -146,6 +150,11 @@ class LoadDriver:
 
         async def worker() -> None:
             for put, sampled in keys:
+                if reuse and not sampled:
+                    continue
+                if reuse:
+                    # Not retried: a delete with an unknown outcome could still take effect during the run.
+                    await self._client.issue(Delete(put.key))
                 for attempt in range(PRELOAD_ATTEMPTS):
                     started = time.monotonic()
                     recorded = sampled and self._recorder.admit(started)

@@ -18,6 +18,8 @@ DELETE_RANGE: Final = "/etcdserverpb.KV/DeleteRange"
 TXN: Final = "/etcdserverpb.KV/Txn"
 STATUS: Final = "/etcdserverpb.Maintenance/Status"
 HASH: Final = "/etcdserverpb.Maintenance/HashKV"
+MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
+AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
 
 EQUAL, GREATER, LESS, NOT_EQUAL = 0, 1, 2, 3
 VERSION, CREATE, MOD, VALUE = 0, 1, 2, 3
@@ -64,6 +66,9 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, int | str]]]] = {
     "PutRequest": {"key": (1, _BYTES), "value": (2, _BYTES)},
     "PutResponse": {"header": (1, "Header"), "prev_kv": (2, "KeyValue")},
     "DeleteRangeRequest": {"key": (1, _BYTES), "range_end": (2, _BYTES)},
+    "AuthenticateRequest": {"name": (1, _STRING), "password": (2, _STRING)},
+    "AuthenticateResponse": {"token": (2, _STRING)},
+    "MemberCount": {"*members": (2, _BYTES)},  # a MemberListResponse whose members stay encoded
     "DeleteRangeResponse": {"header": (1, "Header"), "deleted": (2, _INT64)},
     "RequestOp": {
         "|request_range": (1, "RangeRequest"),
@@ -134,3 +139,6 @@ StatusRequest: Any = _CLASSES["StatusRequest"]
 StatusResponse: Any = _CLASSES["StatusResponse"]
 HashRequest: Any = _CLASSES["HashRequest"]
 HashResponse: Any = _CLASSES["HashResponse"]
+AuthenticateRequest: Any = _CLASSES["AuthenticateRequest"]
+AuthenticateResponse: Any = _CLASSES["AuthenticateResponse"]
+MemberCount: Any = _CLASSES["MemberCount"]

@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from bench.load.clients import open_client
+from bench.load.clients import Credentials, open_client
 from bench.load.driver import LoadDriver
 from bench.load.event_loop import run
 from bench.load.history import Recorder, Recording
@@ -60,6 +60,11 @@ class GeneratorSpec(msgspec.Struct, frozen=True, kw_only=True):
     operations_max: int = 0
     preload: tuple[int, ...] = ()
     """Indexes of the regions whose keys it writes before the start."""
+    head: int = 0
+    """The number of its first operations that it records whatever their keys."""
+    reuse: bool = False
+    """The keys exist already, so the preload resets only those that are recorded."""
+    credentials: Credentials = Credentials()
 
     def operations(self) -> OperationStream:
         """Return this generator's operation stream."""
@@ -72,6 +77,7 @@ class GeneratorSpec(msgspec.Struct, frozen=True, kw_only=True):
             regions=self.regions,
             prefix=self.prefix.encode(),
             fraction=self.fraction,
+            head=self.head,
         )
 
 
@@ -120,15 +126,18 @@ async def _generate(spec: GeneratorSpec, start_line: asyncio.Future[bytes]) -> G
         consistency=spec.consistency,
         timeout_s=spec.load.timeout_s,
         in_flight=spec.in_flight,
+        prefix=spec.prefix,
+        credentials=spec.credentials,
     )
     await _open(client)
     try:
-        loaded = Recorder(stream, spec.operations_max)
+        loaded = Recorder(stream, sys.maxsize)
         if spec.preload:
             unmeasured = Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0)
             await LoadDriver(
                 client, stream, LatencyCollector(unmeasured, 1.0, open_loop=False), loaded, unmeasured
-            ).load(spec.preload)
+            ).load(spec.preload, reuse=spec.reuse)
+        preload = loaded.finish(client.result)
         _report(Progress(state="ready"))
         start = msgspec.json.decode(await start_line, type=Start).at
         window = window_of(spec.load, start)
@@ -148,7 +157,7 @@ async def _generate(spec: GeneratorSpec, start_line: asyncio.Future[bytes]) -> G
         return GeneratorResult(
             measured=collector.finish(),
             recording=recorder.finish(client.result),
-            loaded=loaded.finish(client.result),
+            loaded=preload,
             cpu_user_s=used.ru_utime - usage.ru_utime,
             cpu_system_s=used.ru_stime - usage.ru_stime,
             memory_bytes=used.ru_maxrss * 1024,

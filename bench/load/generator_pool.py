@@ -25,6 +25,9 @@ from replica.children import python_command
 READY_TIMEOUT_S: Final = 120.0
 """Timeout for connecting and preloading keys."""
 
+PRELOAD_KEY_S: Final = 0.002
+"""Added to that timeout for each preloaded key."""
+
 START_DELAY_S: Final = 0.3
 """Time for the start message to reach every generator."""
 
@@ -97,7 +100,10 @@ class GeneratorPool:
         self._before = await self._measure_clocks(READY_TIMEOUT_S)  # first, because preloading is recorded too
         for process, spec in zip(self._processes, self._specs, strict=True):
             self._send(process, msgspec.json.encode(spec))
-        await asyncio.gather(*(self._expect(process, "ready", READY_TIMEOUT_S) for process in self._processes))
+        timeout_s = READY_TIMEOUT_S + PRELOAD_KEY_S * max(
+            spec.workload.keys * bool(spec.preload) for spec in self._specs
+        )
+        await asyncio.gather(*(self._expect(process, "ready", timeout_s) for process in self._processes))
 
     def start(self, load: Load) -> Window:
         """Schedule the start of the load, and return its window."""

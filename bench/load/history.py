@@ -5,6 +5,9 @@ when it is full. `to_history` cuts all recordings at the earliest stop: later in
 still in flight get an unknown outcome. The history stays sound, because it contains everything that a kept response may
 have observed.
 
+The head of each operation stream is recorded beyond the sample. If no generator got further and the run is small,
+`checked_part` keeps all of it, and the run is checked whole.
+
 A scan is clipped to the key group (`bench.workloads.config`) of its first key, so that groups can be checked
 independently. This is sound: a complete result for a range is also complete for any part of it.
 
@@ -45,6 +48,9 @@ from replica.verification.history import (
 
 STALE_READS: Final = frozenset({"get", "range"})
 
+WHOLE_MAX: Final = 5_000
+"""A run of up to this many operations is checked whole. The default sample of a longer one has a hundred or more."""
+
 
 class RecordedOperation(msgspec.Struct, kw_only=True, omit_defaults=True):
     """One operation in the terms of the history format, with times of the monotonic clock."""
@@ -58,6 +64,8 @@ class RecordedOperation(msgspec.Struct, kw_only=True, omit_defaults=True):
     result: dict[str, Any] = {}
     error: str = ""
     intended: float | None = None
+    sampled: bool = True
+    """False if it was recorded only as part of a stream's head."""
 
 
 class Recording(msgspec.Struct, kw_only=True):
@@ -65,10 +73,12 @@ class Recording(msgspec.Struct, kw_only=True):
 
     operations: list[RecordedOperation] = []
     until: float | None = None
+    whole: bool = False
+    """True if it holds every operation of the generator."""
 
 
 class Recorder:
-    """Collects up to ``operations_max`` operations."""
+    """Collects the head of a stream, and then up to ``operations_max`` operations."""
 
     def __init__(self, stream: OperationStream, operations_max: int) -> None:
         self._stream = stream
@@ -78,6 +88,8 @@ class Recorder:
 
     def admit(self, now: float) -> bool:
         """Reserve space for an operation invoked at ``now``. Return False if the recording is full."""
+        if self._stream.within_head:
+            return True
         if self._left <= 0:
             if self.until is None:
                 self.until = now
@@ -94,7 +106,13 @@ class Recorder:
     def finish(self, result: Callable[[Any, Any], Any]) -> Recording:
         """Convert the operations to the history format. ``result`` decodes a raw response."""
         recorded = []
-        for operation, invoked, completed, outcome, answer, intended in self._raw:
+        whole = self._stream.within_head
+        in_sample = self._stream.sampled([each[0] for each in self._raw])
+        for (operation, invoked, completed, outcome, answer, intended), sampled in zip(
+            self._raw, in_sample, strict=True
+        ):
+            if not (sampled or whole):
+                continue
             clipped: Any = operation
             described: dict[str, Any] = {}
             if outcome == "ok":
@@ -116,9 +134,20 @@ class Recorder:
                     result=described,
                     error="" if outcome == "ok" else str(answer),
                     intended=intended,
+                    sampled=sampled,
                 )
             )
-        return Recording(operations=recorded, until=self.until)
+        return Recording(operations=recorded, until=self.until, whole=whole)
+
+
+def checked_part(recordings: list[tuple[str, Recording]], *, total: int) -> list[tuple[str, Recording]]:
+    """Return everything that a small run of ``total`` operations recorded, or the sample of a longer run."""
+    if total <= WHOLE_MAX and all(recording.whole for _, recording in recordings):
+        return recordings
+    return [
+        (client, Recording(operations=[each for each in recording.operations if each.sampled], until=recording.until))
+        for client, recording in recordings
+    ]
 
 
 def _within_group(operation: Range, result: Ranged, stream: OperationStream) -> tuple[Range, Ranged]:

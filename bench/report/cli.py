@@ -147,6 +147,7 @@ def compare(first: str, second: str, as_json: bool, strict: bool) -> None:
                 "p50": each.p50,
                 "p99": each.p99,
                 "verdict": each.verdict,
+                "checked": [each.first.checked, each.second.checked],
                 "differences": each.differences,
             }
             for each in result

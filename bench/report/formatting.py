@@ -7,7 +7,7 @@ from typing import Final
 from bench.report.views import Mark, PointView
 from bench.results import Estimate, RunResult
 
-__all__ = ["SYMBOLS", "interval", "number", "ratio_text", "share_text", "verdict_short", "verdict_text"]
+__all__ = ["SYMBOLS", "count_text", "interval", "number", "ratio_text", "share_text", "verdict_short", "verdict_text"]
 
 SYMBOLS: Final[dict[Mark, str]] = {
     "checked": "✓",
@@ -23,6 +23,11 @@ def number(value: float) -> str:
     if value >= 1000:
         return f"{value:,.0f}".replace(",", "\N{NARROW NO-BREAK SPACE}")
     return f"{value:.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def count_text(count: int) -> str:
+    """Format an integer with thin spaces."""
+    return f"{count:,}".replace(",", "\N{NARROW NO-BREAK SPACE}")
 
 
 def interval(estimate: Estimate | None) -> str:
@@ -61,10 +66,10 @@ def _share(value: float) -> str:
 
 
 def verdict_text(point: PointView) -> str:
-    """Format a verdict with the percentage of operations checked."""
+    """Format a verdict with the number and the percentage of operations checked."""
     mark = point.mark
     if mark == "checked":
-        return f"{SYMBOLS[mark]} linearizable ({_share(point.sampled)} checked)"
+        return f"{SYMBOLS[mark]} linearizable ({count_text(point.checked)} operations checked, {_share(point.sampled)})"
     texts = {
         "violation": "VIOLATION",
         "unknown": "unknown",
@@ -76,8 +81,9 @@ def verdict_text(point: PointView) -> str:
 
 def verdict_short(point: PointView) -> str:
     """Format a verdict for a narrow column."""
-    text = verdict_text(point)
-    return text.replace("linearizable (", "").replace(" checked)", "")
+    if point.mark == "checked":
+        return f"{SYMBOLS['checked']} {count_text(point.checked)} ({_share(point.sampled)})"
+    return verdict_text(point)
 
 
 def gap_text(run: RunResult) -> str:
@@ -94,4 +100,5 @@ def gap_text(run: RunResult) -> str:
         return gap
     if verdict.until_s is not None and any(fault.at_s >= verdict.until_s for fault in run.faults):
         return f"{gap}; data loss is unknown: the checked history ends at {verdict.until_s:.2g} s"
-    return f"{gap}; no acknowledged write was lost in the {_share(verdict.sampled)} of operations checked"
+    checked = f"{count_text(verdict.checked)} operations checked ({_share(verdict.sampled)})"
+    return f"{gap}; no acknowledged write was lost in the {checked}"

@@ -58,6 +58,7 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
             result_set=folder,
             sections=sections,
             totals=_totals(views),
+            checked=sum(point.checked for view in views for point in view.points if point.mark == "checked"),
             suite=msgspec.json.format(msgspec.json.encode(folder.manifest.suite), indent=2).decode(),
             verdict_text=verdict_text,
         )
@@ -121,7 +122,7 @@ def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
         ("sync", all_of("sync_mode")),
         ("maximum operations per command", all_of("batch_max")),
         ("reads", all_of("consistency")),
-        ("network", all_of("topology") or "this machine"),
+        ("network", all_of("topology") or ("a running cluster" if all_of("driver") == "running" else "this machine")),
         ("leader", _leaders(view)),
         ("clients in", ", ".join(filter(None, run.regions))),
         ("load", described),

@@ -9,8 +9,9 @@ The columns are:
 - Metrics: ``operations``, ``throughput`` per second, ``mean_ms``, ``p50_ms`` to ``p9999_ms``, ``max_ms``, and
   ``latency_from`` (``intended`` for open loops, else ``sent``). Operations may be summed over rows; percentiles may
   not.
-- Per-run values, repeated in each row: ``failed``, ``unknown``, ``verdict``, ``digests``, ``harness_limited`` and
-  ``failure``. A run without measurements has one row, with the reason.
+- Per-run values, repeated in each row: ``failed``, ``unknown``, ``verdict``, ``digests``, ``harness_limited``,
+  ``failure``, ``checked`` (the operations behind the verdict), and each metric over all regions and kinds, as
+  ``run_p99_ms`` and so on. A run without measurements has one row, with the reason.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-from bench.results import Latencies, ResultsError, ResultSet, RunResult, decode_histogram, percentile_ms
+from bench.results import ResultsError, ResultSet, RunResult, decode_histogram, merged_latencies, percentile_ms
 from replica.extras import install_command
 
 __all__ = ["as_csv", "rows_of", "write_parquet"]
@@ -71,6 +72,8 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
         "digests": run.verdict.digests,
         "harness_limited": run.harness_limited,
         "failure": run.failure.reason if run.failure else "",
+        "checked": run.verdict.checked,
+        **{f"run_{name}": value for name, value in _metrics(run, merged_latencies(run)).items()},
     }
     intended = any(entry.origin == "intended" for entry in run.latencies)
     origin = "intended" if intended else "sent"
@@ -79,7 +82,7 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
         yield (
             head
             | {"region": entry.region, "kind": entry.kind}
-            | _metrics(run, entry)
+            | _metrics(run, decode_histogram(entry.hdr))
             | {"latency_from": origin}
             | totals
         )
@@ -87,8 +90,7 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
         yield head | {"region": "", "kind": ""} | dict.fromkeys(METRICS) | {"latency_from": ""} | totals
 
 
-def _metrics(run: RunResult, entry: Latencies) -> Row:
-    histogram = decode_histogram(entry.hdr)
+def _metrics(run: RunResult, histogram: Any) -> Row:
     operations = histogram.get_total_count()
     seconds = run.measured_s[1] - run.measured_s[0]
     result: Row = {

@@ -64,7 +64,7 @@ def table(view: ExperimentView) -> Table:
             grid.add_row(*cells, _verdict(point), *([literal_text(", ".join(point.flags()))] if flagged else []))
         if several:
             grid.add_section()
-    grid.caption = f"✓ linearizable, with the percentage of operations checked; latencies {view.latencies_from}"
+    grid.caption = f"✓ linearizable, with the number and share of operations checked; latencies {view.latencies_from}"
     grid.caption_justify = "left"
     return grid
 
@@ -114,7 +114,8 @@ def _mean(result: Estimate | None) -> str:
 
 
 def _verdict(point: PointView) -> Text:
-    return Text(verdict_short(point), style=_STYLES[point.mark])
+    thin = point.mark == "checked" and any(run.verdict.thin for run in point.usable)
+    return Text(verdict_short(point), style=_STYLES["unknown" if thin else point.mark])
 
 
 def _console() -> Console:
@@ -145,6 +146,9 @@ def print_tables(folder: ResultSet, console: Console | None = None, predictor: P
         result = model_errors([(folder.path.name, folder, predictor)])
         if result.rows:
             print_model_errors(result, out, rows_max=MODEL_ERRORS_SHOWN)
+    for fallback in dict.fromkeys(run.network.fallback for run in folder.runs if run.network is not None):
+        if fallback:
+            out.print(literal_text(f"without netem: {fallback}", "yellow"))
     for skipped in folder.manifest.skipped:
         out.print(literal_text(f"skipped: {skipped.experiment}: {skipped.label}: {skipped.reason}", "yellow"))
     for problem in folder.problems:
@@ -177,7 +181,10 @@ def comparison_table(comparisons: Sequence[Comparison], first: str, second: str)
             ratio_text(each.throughput),
             ratio_text(each.p50),
             ratio_text(each.p99),
-            Text(each.verdict, style=_STYLES[_worse(each)]),
+            Text(
+                f"{each.verdict} ({each.first.checked} and {each.second.checked} operations)",
+                style=_STYLES[_worse(each)],
+            ),
             literal_text("; ".join(each.differences), "yellow"),
         )
     return grid

@@ -263,6 +263,11 @@ class PointView(msgspec.Struct, kw_only=True):
         return math.fsum(shares) / len(shares) if shares else 0.0
 
     @property
+    def checked(self) -> int:
+        """The number of operations that were checked, over all repetitions."""
+        return sum(run.verdict.checked for run in self.usable)
+
+    @property
     def reasons(self) -> list[str]:
         """The explanations of failed runs and of verdicts other than "ok"."""
         result: dict[str, None] = {}
@@ -310,6 +315,10 @@ class PointView(msgspec.Struct, kw_only=True):
             result.append(f"checked up to {min(ends):.2g} s")
         if any(run.leader_astray for run in self.usable):
             result.append("leader outside requested region")
+        if any(run.verdict.thin for run in self.usable):
+            result.append("few operations checked")
+        if any(run.network is not None and run.network.fallback for run in self.usable):
+            result.append("no netem")
         if self.network_differs:
             result.append("RTT deviates from topology")
         others = max((run.cores_of_others for run in self.usable), default=0.0)

@@ -12,6 +12,9 @@ FORMAT: Final = 1
 CEILING_FACTOR: Final = 1.5
 """A throughput within this factor of the generator's ceiling is client-bound."""
 
+CHECKED_MIN: Final = 50
+"""A verdict on a sample of fewer operations is flagged."""
+
 LOG_LINES: Final = 20
 """Trailing lines of each replica's log that are stored with a failure."""
 
@@ -270,6 +273,8 @@ class Network(msgspec.Struct, kw_only=True):
     links: list[Link] = []
     as_declared: bool = True
     problems: list[str] = []
+    fallback: str = ""
+    """Why the links were not shaped by netem, where that was expected."""
 
 
 class Clock(msgspec.Struct, kw_only=True):
@@ -299,6 +304,18 @@ class RunVerdict(msgspec.Struct, kw_only=True):
     digests: Literal["agree", "differ", "not compared"] = "not compared"
     """Whether the replicas' final states match, compared at the same frontier."""
     digest_detail: str = ""
+    preloaded: int = 0
+    """How many of ``operations`` are writes of the preload."""
+
+    @property
+    def checked(self) -> int:
+        """The number of the run's own operations that were checked."""
+        return max(0, self.operations - self.preloaded)
+
+    @property
+    def thin(self) -> bool:
+        """True if "linearizable" rests on a sample that is too small to mean much."""
+        return self.answer == "ok" and self.checked < CHECKED_MIN and self.sampled < 1
 
     @property
     def good(self) -> bool:

@@ -60,6 +60,7 @@ class ProgressDisplay:
         self._runs = self._progress.add_task("runs", total=None)
         self._done = 0
         self._total = 0
+        self._fallbacks = {""}
 
     def __enter__(self) -> Self:
         self._progress.start()
@@ -84,6 +85,9 @@ class ProgressDisplay:
     def ended(self, run: RunResult | None, seconds: float) -> None:
         self._done += 1
         self._progress.update(self._runs, completed=self._done)
+        if run is not None and run.network is not None and run.network.fallback not in self._fallbacks:
+            self._fallbacks.add(run.network.fallback)
+            self.message(f"without netem: {run.network.fallback}")
         if run is not None and run.failure is not None:
             self.message(f"{run.id} failed: {run.failure.reason}")
         elif run is not None and run.verdict.bad:

@@ -22,6 +22,7 @@ import msgspec
 from msgspec.structs import replace
 
 from bench import results
+from bench.load.clients import Credentials
 from bench.load.generator_pool import LoadError
 from bench.results import (
     Failure,
@@ -83,6 +84,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Keep the clusters' data directories."""
     check_perf: bool = False
     """Also run ``etcdctl check perf`` once against etcd, which takes a minute."""
+    credentials: Credentials = Credentials()
+    """For a cluster that is already running."""
 
 
 async def run_suite(suite: Suite, settings: Settings, progress: ProgressListener) -> Manifest:
@@ -339,7 +342,7 @@ class _SuiteRunner:
         else:
             await self._undeploy()
         target = kind(plan.entry, plan.shape)
-        target.seed = 1 + plan.repetition
+        target.seed, target.credentials = 1 + plan.repetition, self._settings.credentials
         self._target, self._deployed = target, wanted
         await run_to_completion(target.start, self._new_data_directory())
         return target
@@ -455,8 +458,13 @@ def _comparable(configuration: dict[str, Any]) -> object:
 
 
 def default_command() -> list[str]:
-    """Return the command line to store in the manifest."""
+    """Return the command line to store in the manifest, without any token."""
     program = Path(sys.argv[0]).name
     given = ["synod" if program == "__main__.py" else program, *sys.argv[1:]]
+    for index, word in enumerate(given):
+        if word.startswith("--token="):
+            given[index] = "--token=…"
+        elif word == "--token":
+            given[index + 1 : index + 2] = ["…"]
     # Bytes that are not valid UTF-8, as in some paths, are escaped.
     return [os.fsencode(each).decode("utf-8", "backslashreplace") for each in given]

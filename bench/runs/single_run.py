@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from contextlib import AsyncExitStack
 from pathlib import Path
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -14,7 +15,7 @@ from bench import results
 from bench.load import etcd_client
 from bench.load.generator import GeneratorResult, GeneratorSpec
 from bench.load.generator_pool import GeneratorPool
-from bench.load.history import Recording
+from bench.load.history import WHOLE_MAX, Recording
 from bench.load.measurements import Window, merge
 from bench.results import Resources, RunResult, RunVerdict, Stage
 from bench.runs.attribution import Observer
@@ -26,6 +27,9 @@ from bench.runs.process_usage import Meter
 from bench.runs.threads import run_to_completion
 from bench.targets import Target
 from bench.verdicts.linearizability import check_history
+
+HEAD_BYTES_MAX: Final = 256 << 20
+"""Approximate limit of the values that a generator keeps beyond the sample."""
 
 
 async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float, directory: Path) -> None:
@@ -100,6 +104,8 @@ async def _set_up_network(plan: Plan, target: Target, run: RunResult) -> Shaper 
     await shaper.start()
 
     run.network = await shaper.measure()
+    if run.network.shaper == "transport":
+        run.network.fallback = "; ".join(target.cluster.notes)
     return shaper
 
 
@@ -122,8 +128,10 @@ async def generate(
             probe.resources, probe.counters = target.used(), target.counted()
             probe.leader, probe.leader_at_end = target.led_by()
         return outputs, window
+    specs = await asyncio.to_thread(target.prepare, specs)
     pool = await stack.enter_async_context(_generator_pool(specs, target))
     await pool.ready()
+    await asyncio.to_thread(target.preloaded)
     window = pool.start(plan.load)
     watching: asyncio.Task[None] | None = None
     if probe is not None:
@@ -170,6 +178,9 @@ def _urls(target: Target, shaper: Shaper | None, regions: list[str]) -> list[str
 
 def _spec(plan: Plan, target: Target, url: str, region: str, client: int) -> GeneratorSpec:
     share, rest = divmod(plan.load.in_flight, plan.clients)
+    fraction = plan.experiment.history.fraction
+    if plan.workload.preload:  # the preload of the sampled keys is recorded too, and must fit
+        fraction = min(fraction, plan.experiment.history.operations_max / plan.workload.keys)
     return GeneratorSpec(
         rpc=target.rpc,
         url=url,
@@ -185,10 +196,18 @@ def _spec(plan: Plan, target: Target, url: str, region: str, client: int) -> Gen
         regions=len(plan.regions),
         prefix=plan.prefix,
         consistency=plan.shape.consistency,
-        fraction=plan.experiment.history.fraction,
+        fraction=fraction,
+        head=_head(plan) if 0 < fraction < 1 else 0,
         operations_max=plan.experiment.history.operations_max // plan.clients,
         preload=plan.preloads(client),
     )
+
+
+def _head(plan: Plan) -> int:
+    """Return how many of its first operations a generator records, so that a small run can be checked whole."""
+    workload = plan.workload
+    values = workload.scans.length if "scan" in workload.shares else 1
+    return min(WHOLE_MAX, plan.experiment.history.operations_max, HEAD_BYTES_MAX // (values * workload.value.bytes))
 
 
 def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], window: Window, ceiling: float) -> None:
@@ -200,6 +219,11 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
     for each in outputs:
         for name, count in each.measured.errors.items():
             run.errors[name] = run.errors.get(name, 0) + count
+    if window.measured_s > plan.load.seconds * 1.001:
+        run.notes.append(
+            f"{plan.label}{f' at {plan.point.value}' if plan.point.axis else ''}: measured for "
+            f"{window.measured_s:.3g} s instead of {plan.load.seconds:g} s, which is too short for its latency"
+        )
     if open_loop:
         late = max(each.measured.late_ms for each in outputs)
         run.notes.append(f"half of the operations were sent within {late:.2f} ms of their intended time")

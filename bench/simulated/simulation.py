@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import sys
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -248,7 +249,7 @@ class Simulation:
             client.open(opened)
         self._until(lambda: not waiting, "a session was opened for every client")
         streams = [spec.operations() for spec in specs]
-        loaded = [Recorder(stream, spec.operations_max) for stream, spec in zip(streams, specs, strict=True)]
+        loaded = [Recorder(stream, sys.maxsize) for stream in streams]
         for spec, client, stream, recorder in zip(specs, clients, streams, loaded, strict=True):
             if spec.preload:
                 self._preload(client, stream, recorder, spec.preload)

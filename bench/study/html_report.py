@@ -136,6 +136,7 @@ def write_page(
             result_set=result_set,
             marks={mark: sum(point.mark == mark for point in points) for mark in ("checked", "violation", "failed")},
             points=len(points),
+            checked=[point.checked for point in points if point.mark == "checked"],
             simulated=any(point.simulated for point in points),
             costs=_costs(points),
             verdict=verdict_text,

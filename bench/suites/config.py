@@ -154,6 +154,14 @@ class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """
     image: str = ""
     """Container image; empty for the one that `synod cluster image` builds."""
+    endpoints: str = ""
+    """The addresses of a running cluster. This field and the next three are set by `synod bench run --endpoints`."""
+    prefix: str = ""
+    """The prefix of all keys that are touched in that cluster."""
+    key_space: str = ""
+    """The name of this benchmark's keys under the prefix."""
+    reuse: bool = False
+    """Keep the loaded keys for later runs."""
     etcd_image: str = ""
     """Container image of the etcd target; empty to build one from the ``etcd`` on the ``PATH``."""
     hosts: str = ""
@@ -169,9 +177,11 @@ class HistoryOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     """Sampling and budget of the linearizability check."""
 
     fraction: float = 0.02
-    """Fraction of the key groups to record. With 0, the verdict is unknown."""
+    """Fraction of the key groups to record. With 0, the verdict is unknown. Otherwise a run of up to 5 000
+    operations is checked whole.
+    """
     operations_max: int = 20_000
-    """Maximum operations recorded per run. Later operations are not checked."""
+    """Maximum sampled operations per run. Later operations are not checked."""
     states_max: int = 1_000_000
     """Maximum states that the checker explores before the verdict is unknown."""
     seconds_max: float = 20.0

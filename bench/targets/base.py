@@ -14,6 +14,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final, Literal
 
+from bench.load.clients import ANONYMOUS
 from bench.load.generator import GeneratorResult, GeneratorSpec
 from bench.load.measurements import Window
 from bench.results import Deployment, Network, Resources
@@ -66,6 +67,8 @@ class Target(ABC):
         self.shape = shape
         self.seed = 1
         """Seed of a simulated target; set before it starts."""
+        self.credentials = ANONYMOUS
+        """For a cluster that the benchmark does not start itself; set before `start`."""
 
     @abstractmethod
     def describe(self) -> Deployment:
@@ -89,6 +92,14 @@ class Target(ABC):
 
     def place_leader(self) -> None:
         """Move the leader to the configured region, if any. Raises `TargetError`."""
+        return
+
+    def prepare(self, specs: list[GeneratorSpec]) -> list[GeneratorSpec]:
+        """Make the system ready for a run, and return the generators' configurations. Raises `TargetError`."""
+        return specs
+
+    def preloaded(self) -> None:
+        """Record that the generators of the prepared run have loaded their keys. Raises `TargetError`."""
         return
 
     @abstractmethod
@@ -151,6 +162,8 @@ _TARGETS: Final[Mapping[str, str]] = MappingProxyType(
         "gateway": "bench.targets.gateway:GatewayTarget",
         "bare": "bench.targets.pipeline:PipelineTarget",
         "simulated": "bench.targets.simulated:SimulatedTarget",
+        "running": "bench.targets.running:RunningTarget",
+        "running-etcd": "bench.targets.running:RunningEtcdTarget",
         "instant": "bench.targets.stub:StubTarget",
         "instant-etcd": "bench.targets.stub:StubEtcdTarget",
     }

@@ -26,6 +26,12 @@ from replica.simulation.environment.world import RunawayWorld
 COSTS_VARIABLE = "SYNOD_BENCH_COSTS"
 """Environment variable that overrides the path ``data/costs.json``."""
 
+LATENCIES_MIN = 2
+LATENCIES = 4
+"""A measurement interval of less than `LATENCIES_MIN` mean latencies is lengthened to this many."""
+
+REPEATS_MAX = 3
+
 
 class SimulatedTarget(SynodTarget):
     """Runs the real protocol code in virtual time; see `bench.simulated`."""
@@ -80,6 +86,26 @@ class SimulatedTarget(SynodTarget):
             raise TargetError(str(error)) from None
 
     def generate(self, specs: Sequence[GeneratorSpec]) -> tuple[list[GeneratorResult], Window]:
+        """Simulate a run. A closed loop whose window turns out too short for its latency is repeated with a longer one.
+
+        Latency follows the costs, and a calibration on a busy machine makes them several times higher.
+        """
+        outputs, window = self._generate(specs)
+        load, in_flight = specs[0].load, sum(spec.in_flight for spec in specs)
+        for _ in range(REPEATS_MAX if load.loop == "closed" else 0):
+            total = sum(each.measured.total for each in outputs)
+            if not total or sum(each.measured.operations for each in outputs) >= LATENCIES_MIN * in_flight:
+                break
+            assert self._simulation is not None
+            latency_s = in_flight * (self._simulation.world.now - window.start) / total  # Little's law
+            warm_up_s, seconds = max(load.warm_up_s, latency_s), max(2 * load.seconds, LATENCIES * latency_s)
+            load = msgspec.structs.replace(load, warm_up_s=warm_up_s, seconds=seconds)
+            self.start(Path())
+            self.place_leader()
+            outputs, window = self._generate([msgspec.structs.replace(spec, load=load) for spec in specs])
+        return outputs, window
+
+    def _generate(self, specs: Sequence[GeneratorSpec]) -> tuple[list[GeneratorResult], Window]:
         assert self._simulation is not None
         try:
             return self._simulation.generate(specs)

@@ -9,7 +9,7 @@ from typing import Any, Literal, TypeAlias
 import msgspec
 
 from bench import results
-from bench.load.history import Recording, to_history
+from bench.load.history import Recording, checked_part, to_history
 from bench.results import FaultEvent, RunVerdict
 from bench.suites.config import HistoryOptions
 from replica.verification.checker import check
@@ -43,7 +43,7 @@ def check_history(
     With ``stale`` reads the verdict is "not applicable", unless the writes alone are a violation. For an ``eventual``
     system it is always "not applicable", and only replica agreement counts.
     """
-    everything = [*recordings, *loaded]
+    everything = checked_part([*recordings, *loaded], total=total)
     if not any(recording.operations for _, recording in everything):
         return RunVerdict(answer="unknown", reason="no operation was recorded")
     try:
@@ -54,7 +54,9 @@ def check_history(
     path = results.history_path(directory, run_id)
     path.parent.mkdir(parents=True, exist_ok=True)
     write_history(history, path)
-    measured = sum(len(recording.operations) for _, recording in recordings)
+    loaders = {client for client, _ in loaded}
+    preloaded = sum(each.client in loaders for each in history.operations)
+    measured = len(history.operations) - preloaded
     sampled = min(1.0, measured / total) if total else 0.0
     relative = str(path.relative_to(directory))
     try:
@@ -69,6 +71,8 @@ def check_history(
         answer = "violation"
     elif stale:
         answer, reason = "not applicable", "stale reads are not linearizable by design"
+    elif not measured:
+        reason = "only the preload was recorded"
     elif report.verdict is Verdict.OK:
         answer = "ok"
     ends = [recording.until for _, recording in recordings if recording.until is not None]
@@ -77,6 +81,7 @@ def check_history(
         reason=reason,
         sampled=sampled,
         operations=report.operations,
+        preloaded=preloaded,
         history=relative,
         until_s=round(min(ends) - start, 3) if ends else None,
     )

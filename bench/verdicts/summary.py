@@ -36,7 +36,10 @@ def summarize(result_set: ResultSet) -> tuple[str, int]:
         reason = failed[0].failure.reason if failed[0].failure is not None else ""
         return f"VERDICT: {len(failed)} of {len(result_set.runs)} runs failed: {failed[0].id}: {reason}", WRONG
     counts = {answer: sum(run.verdict.answer == answer for run in result_set.runs) for answer in _ANSWERS}
-    message = ", ".join(f"{count} {_ANSWERS[answer]}" for answer, count in counts.items() if count)
+    checked = [run.verdict.checked for run in result_set.runs if run.verdict.answer == "ok"]
+    least = f", at least {min(checked)} in each run" if len(checked) > 1 else ""
+    names = {**_ANSWERS, "ok": f"linearizable ({sum(checked)} operations checked{least})"}
+    message = ", ".join(f"{count} {names[answer]}" for answer, count in counts.items() if count)
     compared = sum(run.verdict.digests != "not compared" for run in result_set.runs)
     agreed = f"; at the end the replicas agreed in all {compared} that could be compared" if compared else ""
     sentence = f"VERDICT: of {len(result_set.runs)} runs {message or 'none was checked'}{agreed}"

@@ -11,7 +11,8 @@ Every written value starts with 16 bytes that identify the client, n and the val
 writes are distinct, and a read identifies its writer.
 
 A key is the prefix plus ten digits. Each client inserts its own keys after the initial ones. `KeySample` selects the
-key groups whose operations are *recorded*: the same for all clients, and including the most contended ones.
+key groups whose operations are *recorded*: the same for all clients, and including the most contended ones. The *head*
+of each stream is recorded whatever its keys, so that a run that ends within it can be checked whole.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Collection, Iterator, Sequence
 from functools import lru_cache
-from itertools import chain, compress, count, repeat
+from itertools import chain, compress, count, islice, repeat
 from typing import Final
 
 import msgspec
@@ -92,6 +93,15 @@ def operation_of(value: bytes) -> OperationId | None:
     return OperationId(*_HEADER.unpack_from(value)) if len(value) >= _HEADER.size else None
 
 
+def _first_key(operation: AnyOperation) -> bytes:
+    if isinstance(operation, Transaction):
+        return _first_key(operation.then[0])
+    if isinstance(operation, Range):
+        return operation.first
+    assert isinstance(operation, Get | Put | Delete | Add), "workloads have no other operations"
+    return operation.key
+
+
 class OperationStream:
     """The deterministic operation sequence of one client.
 
@@ -100,6 +110,7 @@ class OperationStream:
         region, regions: Its region's index, and the number of regions.
         prefix: The key prefix, which separates runs that share a cluster.
         fraction: The fraction of key groups to record.
+        head: The number of initial operations that are all recorded.
 
     Raises `WorkloadError` if the workload cannot be divided among the clients.
     """
@@ -115,6 +126,7 @@ class OperationStream:
         regions: int = 1,
         prefix: bytes = b"",
         fraction: float = 0.0,
+        head: int = 0,
     ) -> None:
         check_sharing(workload, clients)
         self.workload = workload
@@ -129,6 +141,10 @@ class OperationStream:
         self._sampler = OperationSampler(
             workload, self.sample, seed=seed, client=client, clients=clients, region=region, regions=regions
         )
+        self._head = head
+        self.within_head = head > 0
+        """True until the iterator yields an operation beyond the head."""
+        self._seed, self._clients, self._regions = seed, clients, regions
         self._blocks: dict[int, Block] = {}
         self._filler = np.random.Generator(np.random.Philox(key=seed & ((1 << 64) - 1))).bytes(
             _FILLER_BYTES + max(workload.value.maximum, workload.value.bytes)
@@ -140,7 +156,37 @@ class OperationStream:
     # --------------------------------------------------------------------------------------------------- operations
 
     def __iter__(self) -> Iterator[PlannedOperation]:
-        return chain.from_iterable(map(self._operations_of, count()))
+        operations = chain.from_iterable(map(self._operations_of, count()))
+        return chain(self._recorded_head(operations), operations) if self._head else operations
+
+    def _recorded_head(self, operations: Iterator[PlannedOperation]) -> Iterator[PlannedOperation]:
+        for planned in islice(operations, self._head):
+            yield PlannedOperation(planned.kind, planned.operation, True, planned.after)
+        self.within_head = False
+
+    def sampled(self, operations: Sequence[AnyOperation]) -> list[bool]:
+        """Return, for each operation of this stream or of its preload, whether its key group is in the sample."""
+        if not self._head:
+            return [True] * len(operations)
+        digits = [_first_key(each)[len(self.prefix) :].removeprefix(b"n").partition(b"/")[0] for each in operations]
+        return self.sample.holds(np.array([*map(int, digits)], dtype=np.int64))
+
+    def _head_groups(self) -> set[int]:
+        """Return the key groups that the heads of all clients touch."""
+        groups: set[int] = set()
+        for client in range(self._clients):
+            sampler = OperationSampler(
+                self.workload,
+                self.sample,
+                seed=self._seed,
+                client=client,
+                clients=self._clients,
+                region=client * self._regions // self._clients,
+                regions=self._regions,
+            )
+            keys = chain.from_iterable(sampler.draw(block).keys for block in count())
+            groups.update(key // self.sample.size for key in islice(keys, self._head))
+        return groups
 
     def _operations_of(self, block: int) -> Iterator[PlannedOperation]:
         """Return the operations of a block, built lazily.
@@ -226,11 +272,13 @@ class OperationStream:
 
         With ``regions``, yield only the keys of those home regions, so that clients can share the work.
         """
+        touched = self._head_groups()
         for first in range(0, self._keys, BLOCK):
             keys = np.arange(first, min(first + BLOCK, self._keys), dtype=np.int64)
             if regions is not None:
                 keys = keys[np.isin(self._sampler.home(keys), list(regions))]
-            for key, recorded in zip(keys.tolist(), self.sample.holds(keys), strict=True):
+            for key, sampled in zip(keys.tolist(), self.sample.holds(keys), strict=True):
+                recorded = sampled or key // self.sample.size in touched
                 header = _HEADER.pack(LOADER, key, 0)
                 size = self.workload.value.bytes
                 yield Put(self.key(key), header + self._filler[: size - _HEADER.size]), recorded

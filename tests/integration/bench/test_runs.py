@@ -13,6 +13,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from bench.cli import INTERRUPTED, WRONG, bench
+from bench.load.history import WHOLE_MAX
 from bench.results import LOG_LINES, ResultSet, read_results
 from bench.verdicts.agreement import KEYS_READ, Contents, describe_difference, read_through
 from deploy import Cluster
@@ -98,7 +99,8 @@ def test_a_run_leaves_measurements_and_a_checked_history_and_no_processes(tmp_pa
     assert run.summary.throughput > 0
     assert run.verdict.answer == "ok"
     assert run.verdict.digests == "agree"
-    assert 0 < run.verdict.sampled < 0.5
+    whole = sum(run.series.completed) <= WHOLE_MAX
+    assert run.verdict.sampled == 1 if whole else 0 < run.verdict.sampled < 0.5
     assert sum(run.series.completed) >= run.summary.operations
     assert {entry.kind for entry in run.latencies} == {"read", "write"}
     assert len([entry for entry in run.resources if entry.replica]) == 3
