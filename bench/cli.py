@@ -12,7 +12,6 @@ import signal
 import sys
 import time
 from collections.abc import Coroutine, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -36,7 +35,7 @@ from bench.suites.config import (
     parse_suite,
     scaled,
 )
-from bench.suites.faults import FaultError, parse_fault
+from bench.suites.faults import FaultError, parse_fault, parse_scalar
 from bench.targets import known_targets
 from bench.verdicts.summary import UNCHECKED, WRONG, summarize
 from bench.workloads.config import available_workloads, load_workload
@@ -339,16 +338,7 @@ def _parse_assignment(option: str, text: str) -> tuple[str, Any]:
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise SuiteError(f"{option}: {text!r} is not NAME=VALUE")
-    return name, _parse_scalar(value)
-
-
-def _parse_scalar(text: str) -> Any:
-    if text in {"true", "false"}:
-        return text == "true"
-    for kind in (int, float):
-        with suppress(ValueError):
-            return kind(text)
-    return text
+    return name, parse_scalar(value)
 
 
 def _parse_faults(texts: Sequence[str]) -> list[dict[str, Any]]:

@@ -1,8 +1,8 @@
 """Runs deterministic tasks on the workers of a Dask cluster, with the results that this machine would get.
 
-Each task runs in a new Python process on its worker. A long-lived worker therefore never runs a protocol that it imported
-before the last edit, and its threads use a core each. The process first compares its code with the client's, by
-checksums, because a version number does not tell two commits apart.
+Each task runs in a new Python process on its worker. A long-lived worker therefore never runs a protocol that it
+imported before the last edit, and its threads use a core each. The process first compares its code with the client's,
+by checksums, because a version number does not tell two commits apart.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class DaskPool:
             else:
                 break
         if not status:
-            return pickle.loads(output)
+            return pickle.loads(output)  # noqa: S301 - Dask itself unpickles what its workers send
         reason = (errors.decode(errors="replace").strip().splitlines() or [f"exit status {status}"])[-1]
         if "No module named 'replica" in reason:
             reason = f"it has no Synod, or an earlier release: install Synod {__version__} there"
@@ -191,5 +191,5 @@ def serve_task() -> None:
             sys.exit(f"it has {name} {found[name]}, and this machine {wanted}: results would differ, so update it")
     with os.fdopen(os.dup(1), "wb") as output:
         os.dup2(2, 1)  # a plug-in may print
-        function, task = pickle.load(sys.stdin.buffer)
+        function, task = pickle.load(sys.stdin.buffer)  # noqa: S301 - and they execute what its clients send
         pickle.dump(function(task), output)

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterable
+from heapq import nlargest
+from math import inf
 from struct import Struct
 from typing import Any, Final
 
@@ -22,6 +24,10 @@ from bench.workloads.distributions import KINDS
 
 SAMPLES_MAX: Final = 2_000_000
 """Samples that are buffered before they are folded into the totals."""
+
+PAUSE_S_MIN: Final = 0.002
+PAUSES_MAX: Final = 1_000
+"""A generator reports this many of its longest pauses between completions, if they last at least `PAUSE_S_MIN`."""
 
 _pack_sample: Final = Struct("3d").pack
 _SAMPLE_BYTES: Final = 24
@@ -67,6 +73,8 @@ class Measurements(msgspec.Struct, kw_only=True):
     """Operations that an open loop scheduled in the measurement interval."""
     late_ms: float = 0.0
     """Median delay between the intended and the actual send time in an open loop."""
+    pauses: list[tuple[float, float]] = []
+    """The longest pauses in the measurement interval, in order, in seconds from the start of the run."""
 
 
 class LatencyCollector:
@@ -88,6 +96,7 @@ class LatencyCollector:
         self._total = 0
         self._last = window.measured_from
         self._gap = 0.0
+        self._pauses: list[tuple[float, float]] = []
         self._late: list[Reals] = []
         self._offered = 0
         self.errors: dict[str, int] = {}
@@ -145,7 +154,12 @@ class LatencyCollector:
 
     def _widen_gap(self, ends: Reals) -> None:
         if len(ends):
-            self._gap = max(self._gap, float(np.max(np.diff(ends, prepend=self._last))))
+            gaps = np.diff(ends, prepend=self._last)
+            self._gap = max(self._gap, float(np.max(gaps)))
+            long = np.flatnonzero(gaps >= PAUSE_S_MIN)
+            over = ends[long] - self._window.start
+            pauses = [*self._pauses, *zip((over - gaps[long]).tolist(), over.tolist(), strict=True)]
+            self._pauses = nlargest(PAUSES_MAX, pauses, key=_length)
             self._last = float(ends[-1])
 
     def finish(self) -> Measurements:
@@ -174,6 +188,7 @@ class LatencyCollector:
             errors=self.errors,
             offered=self._offered,
             late_ms=float(np.median(late)) * 1e3 if len(late) else 0.0,
+            pauses=[*sorted(self._pauses), (self._last - window.start, window.measured_to - window.start)],
         )
 
     def _count_by_window(self, times: Reals) -> list[int]:
@@ -238,6 +253,20 @@ def merge(
         for (region, kind, origin), encoded in sorted(grouped.items())
     ]
     return _summary(parts, window, latencies, open_loop=open_loop), series, latencies
+
+
+def _length(pause: tuple[float, float]) -> float:
+    return pause[1] - pause[0]
+
+
+def longest_pause(parts: Iterable[Measurements], from_s: float, to_s: float) -> tuple[float, float]:
+    """Return the longest time without a completion at any generator that overlaps ``from_s`` to ``to_s``."""
+    common = [(-inf, inf)]
+    for part in parts:
+        overlapping = [(start, end) for start, end in part.pauses if start < to_s and end > from_s]
+        shared = ((max(one[0], other[0]), min(one[1], other[1])) for one in common for other in overlapping)
+        common = [each for each in shared if _length(each) > 0]
+    return max(common, key=_length, default=(from_s, from_s))
 
 
 def _mean_ms(histograms: Iterable[str]) -> float | None:

@@ -7,7 +7,17 @@ from typing import Final
 from bench.report.views import Mark, PointView
 from bench.results import Estimate, RunResult
 
-__all__ = ["SYMBOLS", "count_text", "interval", "number", "ratio_text", "share_text", "verdict_short", "verdict_text"]
+__all__ = [
+    "SYMBOLS",
+    "count_text",
+    "fault_lines",
+    "interval",
+    "number",
+    "ratio_text",
+    "share_text",
+    "verdict_short",
+    "verdict_text",
+]
 
 SYMBOLS: Final[dict[Mark, str]] = {
     "checked": "✓",
@@ -84,6 +94,18 @@ def verdict_short(point: PointView) -> str:
     if point.mark == "checked":
         return f"{SYMBOLS['checked']} {count_text(point.checked)} ({_share(point.sampled)})"
     return verdict_text(point)
+
+
+def fault_lines(run: RunResult) -> list[str]:
+    """Describe each fault of a run with the pause that clients saw, or with the reason why it failed."""
+    lines = []
+    for fault in run.faults:
+        what = f"{run.deployment.label}: {fault.detail or fault.kind} at {fault.at_s:.1f} s"
+        if fault.error:
+            lines.append(f"{what} failed: {fault.error}")
+        elif fault.pause_ms is not None:
+            lines.append(f"{what}: the longest pause was {fault.pause_ms:,.0f} ms")
+    return lines
 
 
 def gap_text(run: RunResult) -> str:

@@ -15,7 +15,7 @@ import msgspec
 
 from bench.report.bottlenecks import explain
 from bench.report.convergence import convergence_rows
-from bench.report.formatting import verdict_text
+from bench.report.formatting import fault_lines, verdict_text
 from bench.report.model_error import model_errors
 from bench.report.plot_selection import file_name, middle_value, select_plots
 from bench.report.style import Palette, render
@@ -85,6 +85,7 @@ def _section(
         "parameters": _parameters(view),
         "resources": _resources(view),
         "reasons": list(dict.fromkeys(reason for point in view.points for reason in point.reasons)),
+        "faults": [line for run in view.runs for line in fault_lines(run)],
         "slow_paths": view.has_slow_paths,
         "convergence": [row for point in view.points for row in convergence_rows(point)],
         "notes": list(dict.fromkeys(note for run in view.runs for note in run.notes)),

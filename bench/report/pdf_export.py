@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import math
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from matplotlib.text import Text
 
-from bench.report.plot_selection import file_name, select_plots
+from bench.report.plot_selection import PlotSpec, file_name, select_plots
 from bench.report.style import Palette, in_column, render
 from bench.report.views import experiments_of
 from bench.results import ResultSet
@@ -32,18 +32,20 @@ MARKER_WIDTH_CHARACTERS: Final = 6
 """Width of a legend entry's marker and gap."""
 
 
-def write_figures(result_set: ResultSet, target: Path, column_mm: float = COLUMN_MM) -> Sequence[Path]:
-    """Write the plots of all experiments as PDF files, and return their paths."""
+def write_figures(
+    result_set: ResultSet, target: Path, column_mm: float = COLUMN_MM, further: Iterable[PlotSpec] = ()
+) -> Sequence[Path]:
+    """Write the plots of all experiments and the ``further`` ones as PDF files, and return their paths."""
     views = experiments_of(result_set)
     palette = Palette(list(dict.fromkeys(label for view in views for label in view.labels)))
     target.mkdir(parents=True, exist_ok=True)
+    plots = [(f"{file_name(view.name)}-{each.kind}", each) for view in views for each in select_plots(view, palette)]
     written = []
-    for view in views:
-        for drawing in select_plots(view, palette):
-            path = target / f"{file_name(view.name)}-{drawing.kind}.pdf"
-            with in_column(column_mm / MM_PER_INCH):
-                path.write_bytes(render(_fit_to_column(without_title(drawing.draw())), "pdf"))
-            written.append(path)
+    for name, drawing in [*plots, *((f"figure-{each.kind}", each) for each in further)]:
+        path = target / f"{name}.pdf"
+        with in_column(column_mm / MM_PER_INCH):
+            path.write_bytes(render(_fit_to_column(without_title(drawing.draw())), "pdf"))
+        written.append(path)
     return written
 
 
@@ -52,7 +54,8 @@ def without_title(fig: Any) -> Any:
     if fig.get_suptitle():
         fig.suptitle("")
         return fig
-    for axes in fig.axes:
+    panels = len(fig.axes) > 1 and all(axes.get_title(loc="left") for axes in fig.axes)
+    for axes in [] if panels else fig.axes:
         for place in ("left", "center"):
             axes.set_title("", loc=place)
     return fig

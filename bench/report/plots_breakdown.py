@@ -83,6 +83,15 @@ def timeline(run: RunResult, palette: Palette) -> Any:
                 axes.axvline(event.at_s, color=FAULT, linewidth=1.1, linestyle="-" if not event.error else ":")
                 if event.until_s is not None and event.until_s > event.at_s:
                     axes.axvspan(event.at_s, event.until_s, color=FAULT, alpha=0.07, linewidth=0)
+            if event.pause_s is not None and event.pause_ms:
+                # Drawn to scale: a pause that is shorter than a window would otherwise be only a dip.
+                throughput.axvspan(
+                    *event.pause_s, facecolor="white", edgecolor=INK, hatch="////", linewidth=0.6, zorder=3
+                )
+                throughput.annotate(
+                    f"pause {event.pause_ms:,.0f} ms", (event.pause_s[1], top * 1.12), xytext=(14, 0),
+                    textcoords="offset points", fontsize=9, va="center",
+                )  # fmt: skip
             throughput.annotate(
                 f"{number}", (event.at_s, top * 1.25), xytext=(3, -11), textcoords="offset points", fontsize=9,
                 fontweight="bold", color=FAULT,
@@ -94,6 +103,8 @@ def timeline(run: RunResult, palette: Palette) -> Any:
             Patch(color="#CC79A7", label="outcome unknown"),
             Line2D([], [], color=INK, linewidth=3, label="measurement interval"),
         ]
+        if any(event.pause_ms for event in run.faults):
+            handles.append(Patch(facecolor="white", edgecolor=INK, hatch="////", label="no operation completed"))
         handles += [
             Line2D([], [], color=FAULT, label=f"{number}: {fault_text(event)}")
             for number, event in enumerate(sorted(run.faults, key=lambda event: event.at_s), start=1)

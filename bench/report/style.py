@@ -112,6 +112,8 @@ def figure(width: float, height: float, rows: int = 1, columns: int = 1, **optio
     import matplotlib as mpl
     from matplotlib.figure import Figure
 
+    from bench.report.overlaps import reveal_overlaps
+
     column = _column.get()
     if column:
         wanted = column if columns == 1 else 2.1 * column
@@ -119,6 +121,8 @@ def figure(width: float, height: float, rows: int = 1, columns: int = 1, **optio
     with mpl.rc_context(_STYLE | (_PRINT_STYLE if column else {})):
         fig = Figure(figsize=(width, height), layout="constrained")
         yield fig, fig.subplots(rows, columns, squeeze=False, **options)
+        for axes in fig.axes:
+            reveal_overlaps(axes)
 
 
 _METADATA: Final[dict[str, Any]] = {

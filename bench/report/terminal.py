@@ -12,7 +12,7 @@ from rich.text import Text
 from bench.output import literal_text
 from bench.report.compare import Comparison
 from bench.report.convergence import Convergence, convergence_rows
-from bench.report.formatting import gap_text, interval, number, ratio_text, share_text, verdict_short
+from bench.report.formatting import fault_lines, gap_text, interval, number, ratio_text, share_text, verdict_short
 from bench.report.model_error import model_errors, print_model_errors
 from bench.report.views import ExperimentView, Mark, PointView, Predictor, experiments_of
 from bench.results import Estimate, ResultSet
@@ -42,7 +42,7 @@ def table(view: ExperimentView) -> Table:
     grid.add_column("p50 ms", justify="right", no_wrap=True)
     grid.add_column("p99 ms", justify="right", no_wrap=True)
     if several:
-        grid.add_column(literal_text(f"× {view.baseline}"), justify="right")
+        grid.add_column(literal_text(f"throughput vs {view.baseline}"), justify="right")
     slow = view.has_slow_paths
     if slow:
         grid.add_column("slow paths", justify="right", no_wrap=True)
@@ -139,6 +139,8 @@ def print_tables(folder: ResultSet, console: Console | None = None, predictor: P
             out.print(convergence_table(view, converged))
         for run in (run for point in view.points for run in point.usable if run.faults):
             out.print(literal_text(f"  {run.deployment.label}: {gap_text(run)}"))
+            for line in fault_lines(run):
+                out.print(literal_text(f"  {line}"))
         for reason in dict.fromkeys(reason for point in view.points for reason in point.reasons):
             wrong = any(point.mark in {"violation", "failed"} for point in view.points)
             out.print(literal_text(f"  {reason}", "red" if wrong else ""))

@@ -47,6 +47,9 @@ Mark: TypeAlias = Literal["checked", "violation", "unknown", "not applicable", "
 BACKGROUND_CORES_MIN: Final = 0.5
 """Background load, in cores, from which a run is flagged."""
 
+KNEE_SLOPE: Final = 0.5
+"""Past the knee, throughput grows more slowly than the load to this power."""
+
 LOAD_AXES: Final = frozenset({"load.in_flight", "load.rate", "in_flight", "rate"})
 """Axes that are plotted as a latency-throughput curve."""
 
@@ -304,6 +307,8 @@ class PointView(msgspec.Struct, kw_only=True):
             result.append("client-bound")
         elif any(run.near_null for run in self.usable):
             result.append("near unreplicated bound")
+        if any(fault.error for run in self.usable for fault in run.faults):
+            result.append("a fault failed")
         if any(run.early_faults for run in self.usable):
             result.append("fault during warm-up")
         if any(run.late_faults for run in self.usable):
@@ -397,6 +402,18 @@ class ExperimentView(msgspec.Struct, kw_only=True):
     def has_slow_paths(self) -> bool:
         """True if any command took a slow path."""
         return any(result.mean > 0 for point in self.points if (result := point.slow_paths) is not None)
+
+    @property
+    def unsaturated(self) -> list[str]:
+        """The targets whose latency-throughput curve ends before its knee: the last step still gained much."""
+        result = []
+        for label in self.labels if self.axis in LOAD_AXES and self.numeric else []:
+            curve = [(float(point.value), point.throughput.mean) for point in self.of(label) if point.throughput]
+            if len(curve) > 1:
+                (load, rate), (last_load, last_rate) = curve[-2:]
+                if last_rate / rate > (last_load / load) ** KNEE_SLOPE:
+                    result.append(label)
+        return result
 
     @property
     def region_names(self) -> list[str]:

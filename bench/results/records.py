@@ -220,6 +220,13 @@ class FaultEvent(msgspec.Struct, kw_only=True):
     detail: str = ""
     error: str = ""
     """Why the fault could not be injected or healed; empty on success."""
+    pause_s: tuple[float, float] | None = None
+    """Start and end of the longest time without a completed operation during the fault; None if not measured."""
+
+    @property
+    def pause_ms(self) -> float | None:
+        """The length of that pause."""
+        return None if self.pause_s is None else 1e3 * (self.pause_s[1] - self.pause_s[0])
 
 
 class Resources(msgspec.Struct, kw_only=True):

@@ -23,7 +23,7 @@ import msgspec
 
 from bench.results import FaultEvent
 from bench.runs.threads import run_to_completion
-from bench.suites.faults import ON_LINKS, Fault, FaultError, parse_faults
+from bench.suites.faults import ON_LINKS, RECONFIGURATIONS, Fault, FaultError, parse_faults
 from deploy import Cluster, ClusterError, admin
 from replica.wire.v1 import admin_pb2
 
@@ -137,6 +137,9 @@ class Timeline:
             active.peer = event.peer = self._resolve(fault.peer, other_than=active.replica)
             event.detail = self._detail(fault, active)
             event.at_s = self._now()
+            if fault.kind in RECONFIGURATIONS:
+                self._reconfigure(active)
+                return
             self._apply(active)
         except (ClusterError, admin.AdminError) as error:
             event.error = str(error)
@@ -165,6 +168,28 @@ class Timeline:
         if not others:
             raise ClusterError("there is no follower")
         return others[0]
+
+    def _reconfigure(self, change: _ActiveFault) -> None:
+        """Change the membership or the protocol, and record when the change was complete."""
+        joined = 0
+        match change.fault.kind:
+            case "add":
+                joined = self._cluster.add()
+            case "replace":
+                joined = self._cluster.replace(change.replica)
+            case "remove":
+                self._cluster.remove_member(change.replica)
+            case _:
+                self._cluster.switch_protocol(change.fault.protocol, change.fault.options)
+        change.event.until_s = self._now()
+        # The faults of a former member end with it; healing them would restart it.
+        for active in [each for each in self._active if change.replica and each.replica == change.replica]:
+            active.event.until_s = self._now()
+            self._active.remove(active)
+        if joined:
+            change.event.detail += f" {joined}" if change.fault.kind == "add" else f" with {joined}"
+            if injected := [each for each in self._active if each.fault.injected]:
+                self._send_faults(self._active, injected)
 
     def _apply(self, active: _ActiveFault) -> None:
         match active.fault.kind:

@@ -15,8 +15,9 @@ import shutil
 import sys
 import tempfile
 import time
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -44,6 +45,7 @@ from replica.children import python_command
 from replica.client import SynodError
 
 __all__ = ["HostLost", "SuiteInterrupted", "Settings", "default_command", "run_suite"]
+__all__ = ["SuiteInterrupted", "Settings", "default_command", "run_plans", "run_suite"]
 
 INTERLEAVED: Final = (
     "Runs are interleaved: each repetition runs every target at each point, with the same operations, on the same "
@@ -70,6 +72,14 @@ class SuiteInterrupted(Exception):
 
 class HostLost(SuiteInterrupted):
     """A host became unreachable during the suite."""
+class RemoteExecutor(Protocol):
+    """Executes independent runs on other machines."""
+
+    def execute(self, plans: Sequence[Plan]) -> Iterator[tuple[RunResult, list[str]]]:
+        """Yield the result of each plan, in order, with its notes for the manifest. Stores the histories."""
+
+    def cancel(self) -> None:
+        """Make the iterator stop waiting. May be called from any thread."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,6 +96,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Also run ``etcdctl check perf`` once against etcd, which takes a minute."""
     credentials: Credentials = Credentials()
     """For a cluster that is already running."""
+    remote: RemoteExecutor | None = None
+    """Executes the runs instead of this machine. Not for saturation searches, whose runs depend on each other."""
 
 
 async def run_suite(suite: Suite, settings: Settings, progress: ProgressListener) -> Manifest:
@@ -98,7 +110,11 @@ async def run_suite(suite: Suite, settings: Settings, progress: ProgressListener
     """
     for message in remove_leftovers():
         progress.message(message)
-    planned = plan_suite(suite)
+    return await run_plans(suite, plan_suite(suite), settings, progress)
+
+
+async def run_plans(suite: Suite, planned: SuitePlan, settings: Settings, progress: ProgressListener) -> Manifest:
+    """Like `run_suite`, for the given runs of the suite."""
     _check_plans(planned.plans)
     notes = await run_to_completion(hosts.prepare_hosts, planned, progress.message)
     return await _SuiteRunner(suite, planned, settings, progress).run(notes)
@@ -153,6 +169,7 @@ class _SuiteRunner:
         self._idle: dict[str, Target] = {}
         """The idle deployments of a resident experiment."""
         self._scratch: Path | None = None
+        self._remote: Iterator[tuple[RunResult, list[str]]] | None = None
         self._saturated: set[tuple[str, str, int]] = set()
         self._stalled: dict[tuple[str, str, int], int] = {}
         self._best: dict[tuple[str, str, int], float] = {}
@@ -201,6 +218,8 @@ class _SuiteRunner:
             self._progress.message(remark)
         self._progress.planned(self._plans, len(ceilings), len(self._plans) - len(waiting))
         self._scratch = Path(tempfile.mkdtemp(prefix=".data-", dir=self._directory))
+        if self._settings.remote is not None:
+            self._remote = self._settings.remote.execute(waiting)
         try:
             for plan in ceilings:
                 await self._ceiling(plan)
@@ -221,6 +240,8 @@ class _SuiteRunner:
         return self._manifest
 
     async def _clean_up(self) -> None:
+        if self._settings.remote is not None:
+            self._settings.remote.cancel()
         await self._undeploy()
         if self._scratch is not None and not self._settings.keep_data:
             await asyncio.to_thread(shutil.rmtree, self._scratch, ignore_errors=True)
@@ -244,7 +265,11 @@ class _SuiteRunner:
         if plan.point.axis:
             what += f", {plan.point.axis.rpartition('.')[2].replace('_', ' ')} {plan.point.value}"
         self._progress.started(f"{what} ({plan.repetition + 1})")
-        run = await self._run(plan)
+        if self._remote is None:
+            run = await self._run(plan)
+        else:
+            run, notes = await asyncio.to_thread(self._remote.__next__)
+            self._manifest.notes += [note for note in notes if note not in self._manifest.notes]
         results.write_run(self._directory, run)
         self._track_saturation(run)
         self._progress.ended(run, plan.seconds)

@@ -16,7 +16,7 @@ from bench.load import etcd_client
 from bench.load.generator import GeneratorResult, GeneratorSpec
 from bench.load.generator_pool import GeneratorPool
 from bench.load.history import WHOLE_MAX, Recording
-from bench.load.measurements import Window, merge
+from bench.load.measurements import Window, longest_pause, merge
 from bench.results import Resources, RunResult, RunVerdict, Stage
 from bench.runs.attribution import Observer
 from bench.runs.faults import Timeline, make_timeline
@@ -216,6 +216,10 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
     parts = [(region, each.measured) for region, each in zip(regions, outputs, strict=True)]
     run.summary, run.series, run.latencies = merge(parts, window, open_loop=open_loop)
     run.measured_s = (window.measured_from - window.start, window.measured_to - window.start)
+    for fault in run.faults:
+        if not fault.error and fault.kind != "heal" and run.measured_s[0] <= fault.at_s < run.measured_s[1]:
+            until_s = run.measured_s[1] if fault.until_s is None else fault.until_s
+            fault.pause_s = longest_pause((each.measured for each in outputs), fault.at_s, until_s)
     for each in outputs:
         for name, count in each.measured.errors.items():
             run.errors[name] = run.errors.get(name, 0) + count

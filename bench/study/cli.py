@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from bench.study.html_report import Section
+    from replica.dask_pool import DaskPool
 
 __all__ = ["study"]
 
@@ -65,6 +66,7 @@ COSTS: Final = "costs.json"
 @click.option(
     "--for", "seconds_max", type=NumberRange(min=0), default=0.0, help="Stop cleanly after this many seconds."
 )
+@click.option("--scheduler", metavar="ADDRESS", help="Spread the runs over the workers of this Dask scheduler.")
 def study(  # noqa: PLR0917 - a click command takes its options in one list
     names: tuple[str, ...],
     listed: bool,
@@ -78,6 +80,7 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     real: bool,
     costs: Path | None,
     seconds_max: float,
+    scheduler: str | None,
 ) -> None:
     """Reproduce the figures of the SIGMOD 2019 study, and plot them next to the published values.
 
@@ -88,10 +91,13 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     from bench.results import ResultsError, read_results
     from bench.runs.runner import Settings, default_command
     from bench.study.config import BASE, select_figures
-    from bench.study.html_report import write_page
+    from bench.study.html_report import describe_agreement, write_page
     from bench.study.suite import StudyOptions, suite_of
+    from bench.study.workers import StudyWorkers
     from bench.suites.config import SuiteError
 
+    if real and scheduler is not None:
+        raise click.UsageError("--scheduler spreads simulated runs, and cannot be combined with --real")
     try:
         options = StudyOptions(
             figures=select_figures([name.strip() for name in ",".join(names).split(",") if name.strip()]),
@@ -113,10 +119,13 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     for each in omitted:
         click.echo(printable(f"skipped: {each.figure}: {each.what}: {each.reason}"))
     given = _shared_options(scale, seed, real)
-    with _use_costs(None if real else costs, target, real=real) as used:
+    with _dask_pool(scheduler) as pool, _use_costs(None if real else costs, target, real=real) as used:
+        remote = StudyWorkers(pool, suite, used, target) if pool is not None and used is not None else None
         status = execute(
             suite,
-            Settings(directory=target, command=default_command(), seconds_max=seconds_max, ceilings=False),
+            Settings(
+                directory=target, command=default_command(), seconds_max=seconds_max, ceilings=False, remote=remote
+            ),
             wants_report=False,
             wants_tables=False,
         )
@@ -125,6 +134,8 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     except ResultsError as error:
         raise click.ClickException(str(error)) from None
     _print_findings(sections)
+    if agreement := describe_agreement(sections):
+        click.echo(agreement)
     click.echo(printable(f"page: {page}"))
     sys.exit(status)
 
@@ -135,6 +146,20 @@ def _shared_options(scale: float, seed: int, real: bool) -> list[str]:
     if scale != 1.0:
         given += ["--scale", f"{scale:g}"]
     return [*given, "--real"] if real else given
+
+
+@contextmanager
+def _dask_pool(address: str | None) -> Iterator[DaskPool | None]:
+    """Connect to the scheduler at ``address``, if any, and report its errors."""
+    from replica.dask_pool import DaskError, DaskPool
+
+    try:
+        with nullcontext() if address is None else DaskPool(address, packages=("replica", "bench", "deploy")) as pool:
+            yield pool
+    except DaskError as error:
+        failure = click.ClickException(printable(f"--scheduler: {error}"))
+        failure.exit_code = 2  # 1 would mean that a run failed
+        raise failure from None
 
 
 @contextmanager

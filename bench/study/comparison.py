@@ -56,6 +56,10 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     """Our results by setting; `BASE` is the default configuration."""
     relative: bool = False
     """Multiples of the throughput of another series."""
+    baseline: str = ""
+    """The name of that series."""
+    at_least: bool = False
+    """The published value is a lower bound."""
     slack: float = 0.0
     point: PointView | None = None
     """The point under the default configuration."""
@@ -70,6 +74,8 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
         result = self.found.get(setting)
         if result is None:
             return False
+        if self.at_least and result >= self.published:
+            return True
         return abs(result - self.published) <= max(self.slack, TOLERANCE * max(result, self.published))
 
     def gap(self, setting: str = BASE) -> float:
@@ -77,7 +83,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
         result = self.found.get(setting)
         if result is None or result <= 0 or self.published <= 0:
             return math.inf
-        if abs(result - self.published) <= self.slack:
+        if abs(result - self.published) <= self.slack or (self.at_least and result >= self.published):
             return 0.0
         return abs(math.log(result / self.published))
 
@@ -90,8 +96,13 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     def format(self, value: float) -> str:
         """Format a value in this row's unit."""
         if self.relative:
-            return f"{value:.2f}×"
+            return f"{value:.2f}× {self.baseline}"
         return f"{number(value)} {'ms' if self.unit == 'ms' else 'operations/s'}"
+
+    @property
+    def published_text(self) -> str:
+        """The published value in this row's unit."""
+        return ("at least " if self.at_least else "") + self.format(self.published)
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,7 +169,7 @@ class _Comparison:
             for region, latencies in expected.regions.items():
                 yield self._latency(series, value, region, latencies[index])
             if expected.rate:
-                yield self._rate(series, value, expected.rate[index])
+                yield self._rate(series, value, expected.rate[index], at_least=expected.at_least)
             if expected.ms:
                 result = {name: idle for name in self._settings if (idle := self._idle_ms(series, name)) is not None}
                 yield self._row(series, value, result, published=expected.ms[index], unit="ms", region="idle")
@@ -175,7 +186,7 @@ class _Comparison:
         }
         return self._row(series, value, result, published=published, unit="ms", region=region, slack=SLACK_MS)
 
-    def _rate(self, series: Series, value: Scalar, published: float) -> Row:
+    def _rate(self, series: Series, value: Scalar, published: float, *, at_least: bool) -> Row:
         """Return the peak throughput row, relative to the reference series unless it is that series."""
         reference = next((each for each in self._figure.series if each.name == self._figure.relative), series)
         expected = self._published.get(reference.name)
@@ -188,7 +199,16 @@ class _Comparison:
                 result[name] = peak / against
         if relative and expected is not None:
             published /= expected.rate[_values(expected).index(value)]
-        return self._row(series, value, result, published=published, unit="/s", relative=relative)
+        return self._row(
+            series,
+            value,
+            result,
+            published=published,
+            unit="/s",
+            relative=relative,
+            baseline=reference.name,
+            at_least=at_least,
+        )
 
     def _by_model(self, series: Series) -> Iterator[Row]:
         """Yield rows that compare with the network latency of the study's model."""
@@ -272,7 +292,7 @@ def _finding(figure: StudyFigure, series: Series, rows: Sequence[Row]) -> Findin
     agree = len(rows) - len(differing)
     worst = max(rows, key=Row.gap)
     assert worst.ours is not None, "every row has a default result"
-    text = f"{worst.format(worst.ours)}, published {worst.format(worst.published)}"
+    text = f"{worst.format(worst.ours)}, published {worst.published_text}"
     if figure.network:
         text = text.replace("published", "model")
     if worst.where:

@@ -115,6 +115,8 @@ class Published(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """Mean latency of an idle system."""
     regions: dict[str, list[float]] = {}
     """Mean latency of each region's clients, in ms."""
+    at_least: bool = False
+    """``rate`` is a lower bound."""
 
 
 class _Figures(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from bench.report.formatting import verdict_text
+from bench.report.plot_selection import PlotSpec
 from bench.report.templating import environment
 from bench.report.views import ExperimentView, PointView, experiments_of
 from bench.results import ResultSet
 from bench.results.directory import write_atomically
-from bench.study.comparison import Finding, Row, by_formula, findings, rows_of
+from bench.study.comparison import SLACK_MS, TOLERANCE, Finding, Row, by_formula, findings, rows_of
 from bench.study.config import BASE, Series, StudyFigure, figures, published
-from bench.study.plots import figure_plots, model_plot
+from bench.study.plots import figure_drawings, figure_plots, model_plot
 from bench.study.scalability import CoreScaling, core_scaling, describe_scalability
 from bench.study.suite import Omission, experiment_name
 
-__all__ = ["PAGE", "Section", "command_of", "sections_of", "write_page"]
+__all__ = ["PAGE", "Section", "command_of", "describe_agreement", "drawings_of", "sections_of", "write_page"]
 
 PAGE: Final = "study.html"
 
@@ -74,6 +75,13 @@ def sections_of(result_set: ResultSet, left: Sequence[Omission], given: Sequence
     ]
 
 
+def drawings_of(result_set: ResultSet) -> Iterator[PlotSpec]:
+    """Yield the plots of the page, for export."""
+    views = {view.name: view for view in experiments_of(result_set)}
+    for figure in figures():
+        yield from figure_drawings(figure, views, rows_of(figure, views, published()[1]), core_scaling(figure, views))
+
+
 def _experiments(figure: StudyFigure) -> list[str]:
     names = [BASE, *(each.name for each in figure.settings)]
     return [experiment_name(figure.name, name, idle=idle) for name in names for idle in (False, True)]
@@ -117,6 +125,21 @@ def _runs(figure: StudyFigure, views: dict[str, ExperimentView], given: Sequence
     return result
 
 
+def describe_agreement(sections: Sequence[Section]) -> str:
+    """Say how many of the published and of the model's values the results agree with; "" if there are none."""
+    parts = []
+    for modelled, what in ((False, "published values"), (True, "values of the study's model")):
+        rows = [row for section in sections if section.figure.network == modelled for row in section.rows]
+        if rows:
+            parts.append(f"{sum(row.agrees() for row in rows)} of {len(rows)} {what}")
+    if not parts:
+        return ""
+    return (
+        f"The default configuration agrees with {' and '.join(parts)}. The threshold for agreeing is "
+        f"{100 * TOLERANCE:g} %, or {SLACK_MS:g} ms for WAN latencies."
+    )
+
+
 def write_page(
     result_set: ResultSet, left: Sequence[Omission], given: Sequence[str] = ()
 ) -> tuple[Path, list[Section]]:
@@ -136,6 +159,7 @@ def write_page(
             result_set=result_set,
             marks={mark: sum(point.mark == mark for point in points) for mark in ("checked", "violation", "failed")},
             points=len(points),
+            agreement=describe_agreement(sections),
             checked=[point.checked for point in points if point.mark == "checked"],
             simulated=any(point.simulated for point in points),
             costs=_costs(points),

@@ -1,4 +1,8 @@
-"""Plots for the study's page: our results as solid lines, and published ones as dashed lines or hollow stars.
+"""Plots for the study's page: our results as solid lines and bars, beside the reference values.
+
+A reference is drawn as no more than it is. Published points are hollow markers, not joined. A peak throughput and an
+idle latency were measured at different loads, so each is a mark on its own axis. A lower bound is an arrow, and a value
+of the model a bar.
 
 The plots are inline SVG, so their foreground and background colours follow the page's light or dark theme.
 """
@@ -14,6 +18,7 @@ from matplotlib.lines import Line2D
 
 from bench.model.figures import FIGURES
 from bench.report.axes import WIDTH, use_plain_ticks
+from bench.report.plot_selection import PlotSpec
 from bench.report.style import INK, Palette, figure, render
 from bench.report.views import ExperimentView
 from bench.study.comparison import Row, latency_ms
@@ -21,7 +26,7 @@ from bench.study.config import BASE, Published, Series, StudyFigure, published
 from bench.study.scalability import CoreScaling
 from bench.study.suite import experiment_name
 
-__all__ = ["model_plot", "figure_plots", "inline_svg"]
+__all__ = ["model_plot", "figure_drawings", "figure_plots", "inline_svg"]
 
 
 THEMED: Final = {
@@ -35,6 +40,14 @@ THEMED: Final = {
 
 Views = Mapping[str, ExperimentView]
 
+Style = Mapping[str, Any]
+
+POINT: Final[Style] = {"marker": "o", "markersize": 9, "markerfacecolor": "none", "linestyle": "none", "zorder": 5}
+LOWER_BOUND: Final[Style] = {**POINT, "marker": r"$\uparrow$", "markersize": 11}
+MODEL: Final[Style] = {**POINT, "marker": "_", "markersize": 14, "markeredgewidth": 2}
+PEAK: Final[Style] = {"linestyle": "--", "linewidth": 0.9, "zorder": 2}
+IDLE: Final[Style] = {**POINT, "marker": 5, "markersize": 8, "markerfacecolor": None, "clip_on": False}
+
 
 def inline_svg(svg: bytes, name: str) -> str:
     """Prepare an SVG for embedding: strip its header, prefix its ids, and use the theme's colours."""
@@ -46,10 +59,10 @@ def inline_svg(svg: bytes, name: str) -> str:
     return re.sub(r"#[0-9a-f]{6}\b", lambda measured: THEMED.get(measured[0], measured[0]), text)
 
 
-def figure_plots(
+def figure_drawings(
     spec: StudyFigure, views: Views, rows: Sequence[Row], scaling: Sequence[CoreScaling]
-) -> Iterator[tuple[str, str]]:
-    """Yield the alt text and SVG of each plot of a figure."""
+) -> Iterator[PlotSpec]:
+    """Yield the plots of a figure."""
     drawn = [name for name in spec.drawn if experiment_name(spec.name, name) in views]
     if not drawn:
         return
@@ -63,28 +76,28 @@ def figure_plots(
     else:
         draw = _regions
     palette = Palette([series.label for series in spec.series])
-    fig = draw(spec, views, drawn, rows, palette)
-    yield f"{spec.title}: our results and the published ones", inline_svg(render(fig), spec.name)
+    text = f"{spec.title}: our results and the published ones"
+    yield PlotSpec(spec.name, text, lambda: draw(spec, views, drawn, rows, palette))
     if scaling:
-        fig = _cores(scaling, palette)
-        yield (
-            f"{spec.title}: single-machine throughput by core count",
-            inline_svg(render(fig), f"{spec.name}-cores"),
-        )
+        text = f"{spec.title}: single-machine throughput by core count"
+        yield PlotSpec(f"{spec.name}-cores", text, lambda: _cores(scaling, palette))
 
 
-def _legend(fig: Any, palette: Palette, series: Sequence[Series], *, star: str = "", dashed: str = "") -> None:
+def figure_plots(
+    spec: StudyFigure, views: Views, rows: Sequence[Row], scaling: Sequence[CoreScaling]
+) -> Iterator[tuple[str, str]]:
+    """Yield the alt text and SVG of each plot of a figure."""
+    for drawing in figure_drawings(spec, views, rows, scaling):
+        yield drawing.text, inline_svg(render(drawing.draw()), drawing.kind)
+
+
+def _legend(fig: Any, palette: Palette, series: Sequence[Series], references: Mapping[str, Style]) -> None:
+    """Add the legend: the series, and the kinds of reference values by name."""
     handles = [
         Line2D([], [], color=palette.colour(each.label), marker=palette.marker(each.label), label=each.label)
         for each in series
     ]
-    if star:
-        handles.append(
-            Line2D([], [], color=INK, marker="*", markersize=11, markerfacecolor="none", linestyle="none",
-                   label=star)
-        )  # fmt: skip
-    if dashed:
-        handles.append(Line2D([], [], color=INK, linestyle="--", linewidth=1.2, label=dashed))
+    handles += [Line2D([], [], color=INK, label=name, **style) for name, style in references.items()]
     fig.legend(handles=handles, loc="outside lower center", ncols=min(4, max(2, len(handles))))
 
 
@@ -94,13 +107,8 @@ def _measured_series(spec: StudyFigure, views: Views, drawn: Sequence[str]) -> l
     return [each for each in spec.series if each.label in labels]
 
 
-def _star(axes: Any, x: float, y: float, colour: str) -> None:
-    axes.plot([x], [y], marker="*", markersize=12, markerfacecolor="none", markeredgecolor=colour, linestyle="none",
-              zorder=5)  # fmt: skip
-
-
 def _curves(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Row], palette: Palette) -> Any:
-    """Plot latency against throughput. A star marks the published peak throughput and idle latency."""
+    """Plot latency against throughput. The published peak is a vertical line, and the idle latency a caret."""
     series = _measured_series(spec, views, drawn)
     with figure(WIDTH, 4.6, 1, len(drawn), sharex=True, sharey=True) as (fig, grid):
         for axes, name in zip(grid[0], drawn, strict=True):
@@ -114,7 +122,9 @@ def _curves(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[R
                     axes.plot(*zip(*usable, strict=True), color=colour, marker=marker, zorder=3)
                 reference = _published_series(spec, each)
                 if reference is not None and reference.rate and reference.ms:
-                    _star(axes, reference.rate[0], reference.ms[0], palette.colour(each.label))
+                    axes.axvline(reference.rate[0], color=palette.colour(each.label), **PEAK)
+                    on_axis = axes.get_yaxis_transform()
+                    axes.plot([0], reference.ms, color=palette.colour(each.label), transform=on_axis, **IDLE)
             axes.set_xscale("log")
             axes.set_yscale("log")
             use_plain_ticks(axes.xaxis)
@@ -122,7 +132,7 @@ def _curves(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[R
             axes.set_title(_wrap(spec.setting(name).description))
             axes.set_xlabel("throughput, operations/s (log)")
         grid[0][0].set_ylabel("mean latency, ms (log)")
-        _legend(fig, palette, series, star="published")
+        _legend(fig, palette, series, {"published peak throughput": PEAK, "published idle latency": IDLE})
         return fig
 
 
@@ -137,7 +147,7 @@ def _wrap(text: str, width: int = 46) -> str:
 
 
 def _regions(spec: StudyFigure, views: Views, drawn: Sequence[str], rows: Sequence[Row], palette: Palette) -> Any:
-    """A group of bars for each region; a star is the published value, or the model's."""
+    """A group of bars for each region; markers are the published values, or the model's."""
     view = views[experiment_name(spec.name, drawn[0])]
     series = _measured_series(spec, views, drawn)
     regions = view.region_names
@@ -154,16 +164,16 @@ def _regions(spec: StudyFigure, views: Views, drawn: Sequence[str], rows: Sequen
                     axes.bar([x], [measured], width * 0.86, color=colour, alpha=0.75, zorder=3)
                 reference = next((r.published for r in rows if (r.series, r.region) == (each, region)), None)
                 if reference is not None:
-                    _star(axes, x, reference, INK)
+                    axes.plot([x], [reference], color=INK, **(MODEL if spec.network else POINT))
         axes.set_xticks(range(len(regions)), [region.capitalize() for region in regions])
         axes.grid(visible=False, axis="x")
         use_plain_ticks(axes.yaxis)
         axes.set_ylabel("mean latency, ms")
-        _legend(fig, palette, series, star="model" if spec.network else "published")
+        _legend(fig, palette, series, {"the study's model": MODEL} if spec.network else {"published": POINT})
         return fig
 
 
-def _regions_along(spec: StudyFigure, views: Views, drawn: Sequence[str], rows: Sequence[Row], palette: Palette) -> Any:
+def _regions_along(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Row], palette: Palette) -> Any:
     """A panel for each region: latency along the axis."""
     view = views[experiment_name(spec.name, drawn[0])]
     series = _measured_series(spec, views, drawn)
@@ -176,22 +186,23 @@ def _regions_along(spec: StudyFigure, views: Views, drawn: Sequence[str], rows: 
                 colour = palette.colour(each.label)
                 if measured:
                     axes.plot(*zip(*measured, strict=True), color=colour, marker=palette.marker(each.label), zorder=3)
-                reference = [(float(r.at), r.published) for r in rows if (r.series, r.region) == (each, region)]
-                if reference:
-                    axes.plot(*zip(*reference, strict=True), color=colour, linestyle="--", linewidth=1.2, zorder=2)
+                reference = _published_series(spec, each)
+                if reference is not None and region in reference.regions:
+                    style = {**POINT, "marker": palette.marker(each.label)}
+                    axes.plot(reference.at, reference.regions[region], color=colour, **style)
             axes.set_title(region.capitalize())
             axes.set_xlabel(view.axis_title)
             axes.set_ylim(bottom=0)
             use_plain_ticks(axes.yaxis)
         grid[0][0].set_ylabel("mean latency, ms")
-        _legend(fig, palette, series, dashed="published")
+        _legend(fig, palette, series, {"published (hollow)": POINT})
         return fig
 
 
 def _along(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Row], palette: Palette) -> Any:
     """Throughput along the axis."""
     series = _measured_series(spec, views, drawn)
-    starred = False
+    references: dict[str, Style] = {}
     with figure(WIDTH, 4.4, 1, len(drawn)) as (fig, grid):
         for axes, name in zip(grid[0], drawn, strict=True):
             view = views[experiment_name(spec.name, name)]
@@ -202,9 +213,9 @@ def _along(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Ro
                     axes.plot(*zip(*measured, strict=True), color=colour, marker=palette.marker(each.label), zorder=3)
                 reference = _published_series(spec, each)
                 if reference is not None and name != BASE:
-                    starred = True
-                    for x, y in zip(reference.at, reference.rate, strict=True):
-                        _star(axes, x, y, colour)
+                    style = LOWER_BOUND if reference.at_least else POINT
+                    references["published lower bound" if reference.at_least else "published"] = style
+                    axes.plot(reference.at, reference.rate, color=colour, **style)
             if len(drawn) > 1:
                 axes.set_title(_wrap(spec.setting(name).description))
             axes.set_xticks([float(value) for value in view.values])
@@ -213,7 +224,7 @@ def _along(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Ro
             use_plain_ticks(axes.xaxis)
             use_plain_ticks(axes.yaxis)
         grid[0][0].set_ylabel("throughput, operations/s")
-        _legend(fig, palette, series, star="published" if starred else "")
+        _legend(fig, palette, series, references)
         return fig
 
 

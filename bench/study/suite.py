@@ -34,8 +34,13 @@ IDLE: Final = "idle"
 
 IDLE_LOAD: Final = {"loop": "open", "rate": 50.0, "seconds": 2.0, "warm_up_s": 0.5}
 
+COMMITS_PROTOCOL: Final = f"{Path(commits.__file__)}:PROTOCOL"
+"""EPaxos, instrumented to report when its commands commit."""
+
 FEW_VALUES: Final = 0.5
-"""Below this scale, only the ends of an axis are run, plus the middle of a long one."""
+"""Below this scale, only the ends of an axis are run, plus the middle of a long one. A curve keeps every other
+point, so that its knee stays visible.
+"""
 
 
 class Omission(msgspec.Struct, frozen=True, kw_only=True):
@@ -131,7 +136,9 @@ def _experiment(figure: StudyFigure, setting: Setting, options: StudyOptions) ->
     table["fresh"] = True  # makes each run independent of earlier ones
     if "sweep" in table:
         values = list(setting.values or table["sweep"]["values"])
-        if options.scale < FEW_VALUES and len(values) > 2:
+        if options.scale < FEW_VALUES and figure.shows == "curve":
+            values = values[::-2][::-1]
+        elif options.scale < FEW_VALUES and len(values) > 2:
             middle = [values[len(values) // 2]] if len(values) > 3 else []
             values = [values[0], *middle, values[-1]]
         if options.at:
@@ -181,7 +188,7 @@ def _entry(
     _check(spec, series, shape, table, cores if figure.busy else 0)
     protocol = series.protocol
     if setting.answered == "committed":
-        protocol = f"{Path(commits.__file__)}:PROTOCOL"
+        protocol = COMMITS_PROTOCOL
     return {
         "target": "synod" if cores else "simulated",
         "protocol": protocol,

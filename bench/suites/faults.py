@@ -19,25 +19,49 @@ A fault is a table in a suite file, or the equivalent text of a `--fault` flag:
 | ``partition`` | blocks messages between ``group`` and the other replicas, both ways | ``group`` |
 | ``slow-disk`` | delays every fsync of ``replica`` | ``replica``, ``delay_ms`` |
 | ``heal`` | heals all active faults | |
+| ``add`` | adds a member, which gets the next unused id | |
+| ``remove`` | removes a member | ``replica`` |
+| ``replace`` | replaces a member with a new, empty one | ``replica`` |
+| ``switch`` | switches the cluster to another protocol, with ``options`` | ``protocol`` |
+
+The last four are *reconfigurations*. They are permanent, and the next fault waits until they are complete.
 
 Without ``peer``, a link fault affects all links of the replica. Examples of the text form: ``5s kill leader``,
 ``2s pause 3 for 1.5s``, ``2s drop 1 -> 2``, ``2s slow leader 50ms for 3s``, ``2s flaky 2 -> 1 0.3``,
-``4s partition 1,2 for 2s``, ``1s slow-disk leader 20ms``, ``8s heal``.
+``4s partition 1,2 for 2s``, ``1s slow-disk leader 20ms``, ``8s heal``, ``3s replace follower``,
+``3s switch fpaxos q1=3 q2=1``.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-__all__ = ["ON_LINKS", "Fault", "FaultError", "parse_fault", "parse_faults"]
+__all__ = ["ON_LINKS", "RECONFIGURATIONS", "Fault", "FaultError", "parse_fault", "parse_faults", "parse_scalar"]
 
-Kind: TypeAlias = Literal["kill", "crash", "stop", "pause", "drop", "slow", "flaky", "partition", "slow-disk", "heal"]
+Kind: TypeAlias = Literal[
+    "kill",
+    "crash",
+    "stop",
+    "pause",
+    "drop",
+    "slow",
+    "flaky",
+    "partition",
+    "slow-disk",
+    "heal",
+    "add",
+    "remove",
+    "replace",
+    "switch",
+]
 
-_ON_REPLICAS: Final = frozenset({"kill", "crash", "stop", "pause", "slow-disk"})
+_ON_REPLICAS: Final = frozenset({"kill", "crash", "stop", "pause", "slow-disk", "remove", "replace"})
+RECONFIGURATIONS: Final = frozenset({"add", "remove", "replace", "switch"})
 ON_LINKS: Final = frozenset({"drop", "slow", "flaky"})
 _DELAYED: Final = frozenset({"slow", "slow-disk"})
 _INJECTED: Final = ON_LINKS | {"partition", "slow-disk"}
@@ -66,6 +90,10 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Added delay, for ``slow`` and ``slow-disk``."""
     loss: float = 0.0
     """Probability of message loss, for ``flaky``."""
+    protocol: str = ""
+    """The protocol to ``switch`` to: a name or ``path.py:ATTRIBUTE``."""
+    options: dict[str, int | float | str | bool] = {}
+    """Its options. Those that it shares with the current protocol are kept by default."""
 
     def __post_init__(self) -> None:
         if not 0 <= self.at_s < 86_400:
@@ -94,8 +122,12 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
             raise FaultError(
                 f"loss: {self.kind} {'needs a probability above 0' if self.kind == 'flaky' else 'has none'}"
             )
-        if self.kind == "heal" and self.for_s:
-            raise FaultError("for_s: heal has no duration")
+        if self.kind in {"heal", *RECONFIGURATIONS} and self.for_s:
+            raise FaultError(f"for_s: {self.kind} has no duration")
+        if (self.kind == "switch") != bool(self.protocol):
+            raise FaultError(f"protocol: {self.kind} {'needs one' if self.kind == 'switch' else 'has none'}")
+        if self.options and self.kind != "switch":
+            raise FaultError(f"options: {self.kind} has none")
 
     @property
     def injected(self) -> bool:
@@ -106,8 +138,11 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         """Describe the fault for a plot or a table."""
         link = f"{self.replica} → {self.peer or 'all'}"
         match self.kind:
-            case "heal":
-                return "heal"
+            case "heal" | "add":
+                return self.kind
+            case "switch":
+                options = (f"{name}={value}" for name, value in self.options.items())
+                return " ".join(["switch to", self.protocol, *options])
             case "partition":
                 return f"partition {','.join(map(str, self.group))}"
             case "slow":
@@ -133,9 +168,17 @@ _WORDS: Final = re.compile(
     re.VERBOSE,
 )
 
+_SWITCH: Final = re.compile(
+    r"\s*(?P<at>[\d.]+)\s*s?\s+switch(?:\s+to)?\s+(?P<protocol>\S+)(?P<options>(?:\s+\w+=\S+)*)\s*"
+)
+
 
 def parse_fault(text: str) -> Fault:
     """Parse the text form of a fault. Raises `FaultError`."""
+    if switch := _SWITCH.fullmatch(text):
+        options = dict(each.split("=", 1) for each in switch["options"].split())
+        fields = {"protocol": switch["protocol"], "options": {name: parse_scalar(options[name]) for name in options}}
+        return _convert({"at_s": _number("at_s", switch["at"]), "kind": "switch", **fields}, f"fault {text!r}")
     result = _WORDS.match(text)
     if result is None:
         raise FaultError(
@@ -171,13 +214,37 @@ def parse_faults(tables: Sequence[Mapping[str, Any] | str], *, replicas: int = 0
         for number, table in enumerate(tables)
     ]
     if replicas:
-        for number, fault in enumerate(faults):
-            named = [each for each in (fault.replica, fault.peer, *fault.group) if isinstance(each, int)]
-            if max(named, default=0) > replicas:
-                raise FaultError(f"faults[{number}]: there is no replica {max(named)} among {replicas}")
-            if fault.kind == "partition" and len(set(fault.group)) >= replicas:
-                raise FaultError(f"faults[{number}]: group: no replica is left on the other side")
+        _check_members(faults, replicas)
     return sorted(faults, key=lambda fault: fault.at_s)
+
+
+def _check_members(faults: Sequence[Fault], replicas: int) -> None:
+    """Check the replica ids against the membership at each fault's time, as far as it is known beforehand."""
+    highest, gone = replicas, set[int]()
+    for number, fault in sorted(enumerate(faults), key=lambda each: each[1].at_s):
+        named = [each for each in (fault.replica, fault.peer, *fault.group) if isinstance(each, int)]
+        if max(named, default=0) > highest:
+            raise FaultError(f"faults[{number}]: there is no replica {max(named)} among {highest}")
+        if left := gone.intersection(named):
+            raise FaultError(f"faults[{number}]: replica {min(left)} is no longer a member at {fault.at_s:g} s")
+        if fault.kind == "partition" and len(set(fault.group)) >= replicas:
+            raise FaultError(f"faults[{number}]: group: no replica is left on the other side")
+        if fault.kind == "remove" and replicas == 1:
+            raise FaultError(f"faults[{number}]: the last member cannot be removed")
+        highest += fault.kind in {"add", "replace"}
+        replicas += (fault.kind == "add") - (fault.kind == "remove")
+        if fault.kind in {"remove", "replace"} and isinstance(fault.replica, int):
+            gone.add(fault.replica)
+
+
+def parse_scalar(text: str) -> int | float | str | bool:
+    """Parse the value of a ``NAME=VALUE`` argument."""
+    if text in {"true", "false"}:
+        return text == "true"
+    for kind in (int, float):
+        with suppress(ValueError):
+            return kind(text)
+    return text
 
 
 def _convert(table: dict[str, Any], where: str) -> Fault:

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from bench.results import Deployment
-from bench.suites.config import ClusterShape, TargetEntry
+from bench.suites.config import ClusterShape, SuiteError, TargetEntry
+from bench.suites.faults import RECONFIGURATIONS, FaultError, parse_faults
 from bench.targets import clusters
 from bench.targets.base import Digests, Target, TargetError
 from bench.verdicts.agreement import (
@@ -26,8 +27,9 @@ from deploy import Cluster, ClusterError, admin
 from deploy.drivers.docker import DEFAULT_IMAGE
 from replica import __version__
 from replica.client.port import StreamLost
-from replica.consensus.interface import ConfigurationError, ProtocolSpec
+from replica.consensus.interface import ConfigurationError, ProtocolSpec, parse_options
 from replica.consensus.registry import find_protocol
+from replica.consensus.switching import why_not_switchable
 from replica.simulation.replay import format_traceback
 
 CATCH_UP_TIMEOUT_S: Final = 20.0
@@ -133,6 +135,23 @@ class SynodTarget(Target):
             return "null has one replica and tolerates no faults"
         if not capabilities.crash_recovery and any(fault.get("kind") in {"crash", "kill"} for fault in faults):
             return f"{name} does not recover from a crash"
+        return self._reconfiguration_refusal(faults)
+
+    def _reconfiguration_refusal(self, faults: Sequence[Mapping[str, object]]) -> str:
+        """Return why a scheduled membership change or switch is unsupported. Raises `SuiteError` if it is invalid."""
+        try:
+            changes = [fault for fault in parse_faults(faults) if fault.kind in RECONFIGURATIONS]
+            for switch in (fault for fault in changes if fault.kind == "switch"):
+                following = _find(switch.protocol)
+                parse_options(following, switch.options)
+                if reason := why_not_switchable(self.spec) or why_not_switchable(following):
+                    return f"no switch is possible: {reason}"
+                if self.shape.consistency in _READ_MODES - following.capabilities.reads:
+                    return f"{following.name} has no reads by {self.shape.consistency}"
+        except (FaultError, ConfigurationError) as error:
+            raise SuiteError(f"faults: {error}") from None
+        if changes and not self.spec.capabilities.reconfiguration:
+            return f"{self.spec.name} cannot change its members"
         return ""
 
     def images(self) -> list[str]:

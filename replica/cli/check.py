@@ -15,7 +15,9 @@ from replica.cli.lazy import one_line
 from replica.output import json_text, printable
 from replica.verification.checker import MODELS, UnknownModel, check, find_model, gc_disabled
 from replica.verification.diagram import draw_report
+from replica.verification.edn import jepsen_lines, knossos_files, porcupine_lines
 from replica.verification.history import History, HistoryError, read_history
+from replica.verification.projection import Projection, project
 from replica.verification.verdict import STATES_MAX, Budget, Report, Verdict
 
 EXIT_STATUS: Final = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 3}
@@ -40,6 +42,19 @@ PREFIX_SHOWN: Final = 12
 @click.option(
     "--no-witness", "force_search", is_flag=True, help="Search, even where revisions give the order of operations."
 )
+@click.option(
+    "--edn",
+    metavar="OUT",
+    type=click.Path(path_type=Path),
+    help="Also export the history in Jepsen's EDN form, for another checker.",
+)
+@click.option(
+    "--edn-for",
+    "reader",
+    type=click.Choice(["jepsen", "knossos", "porcupine"]),
+    help="The layout: one file of [key value] pairs, a directory with a file per key, or a key-value log.  "
+    "[default: jepsen]",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def check_history(
     *,
@@ -49,6 +64,8 @@ def check_history(
     budget: int,
     seconds: float | None,
     force_search: bool,
+    edn: Path | None,
+    reader: str | None,
     as_json: bool,
 ) -> None:
     """Check whether HISTORY is linearizable.
@@ -60,6 +77,10 @@ def check_history(
       2  usage error, or a malformed history (the line is named)
       3  unknown: the budget ran out before either was shown
     """
+    if reader is not None and edn is None:
+        raise click.UsageError("--edn-for needs --edn OUT")
+    if edn is not None and edn.exists() and (edn.samefile(path) or (edn.is_dir() and any(edn.iterdir()))):
+        raise click.BadParameter(f"{edn} is the history itself, or a directory that is not empty", param_hint="--edn")
     started = time.monotonic()
     with gc_disabled():
         history = _read(path)
@@ -76,6 +97,8 @@ def check_history(
             html.write_text(draw_report(history, report), encoding="utf-8")
         except OSError as error:
             raise click.BadParameter(one_line(error), param_hint="--html") from None
+    if edn is not None:
+        _export(project(history, model.name), edn, reader or "jepsen")
     if as_json:
         facts = msgspec.to_builtins(report) | {"seconds": round(elapsed, 3)}
         click.echo(json_text(facts))
@@ -93,6 +116,24 @@ def _read(path: Path) -> History:
         raise click.UsageError(f"{path}: {error}") from None
     except OSError as error:
         raise click.UsageError(f"{path} cannot be read: {one_line(error)}") from None
+
+
+def _export(projection: Projection, path: Path, reader: str) -> None:
+    accesses = projection.accesses
+    try:
+        if reader == "knossos":
+            path.mkdir(exist_ok=True)
+            for name, lines in knossos_files(accesses):
+                (path / name).write_text("".join(lines), encoding="ascii")
+        else:
+            with path.open("w", encoding="ascii") as output:
+                output.writelines(jepsen_lines(accesses) if reader == "jepsen" else porcupine_lines(accesses))
+    except OSError as error:
+        raise click.BadParameter(one_line(error), param_hint="--edn") from None
+    keys = len({access.key for access in accesses})
+    click.echo(printable(f"exported    {len(accesses)} register operations on {keys} keys to {path}"), err=True)
+    for reason, count in sorted(projection.omitted.items()):
+        click.echo(f"omitted     {count}: {reason}", err=True)
 
 
 def _print(history: History, report: Report, elapsed: float) -> None:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
+from hashlib import blake2b
+from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import click
 import msgspec
@@ -30,6 +32,12 @@ COVERAGE_RUNS: Final = 200
 
 FAILURES_MAX: Final = 10
 """The command stops after this many failing seeds."""
+
+SEEDS_PER_TASK_MAX: Final = 25
+"""A task on a Dask worker starts a process, which costs as much as a few seeds."""
+
+Outcome: TypeAlias = "tuple[int, Report | None, str, str]"
+"""A seed with its report, or else None, the failed check and the failure's text."""
 
 
 def parse_seeds(ctx: click.Context, param: click.Parameter, value: str) -> range:
@@ -55,6 +63,7 @@ def parse_seeds(ctx: click.Context, param: click.Parameter, value: str) -> range
 @click.option("--without", multiple=True, metavar="GUARANTEE", help="Remove a guarantee of the environment.")
 @click.option("--witness", "checker", metavar="NAME", help="Invariant checker: a protocol's, FILE.py:CLASS, or none.")
 @click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, help="Processes that share the seeds.")
+@click.option("--scheduler", metavar="ADDRESS", help="Spread the seeds over the workers of this Dask scheduler.")
 @click.option("--replay", type=int, metavar="SEED", help="Run this seed alone.")
 @click.option("--trace", is_flag=True, help="With --replay: print every event.")
 @click.option("--shrink", is_flag=True, help="With --replay: remove the faults that the failure does not need.")
@@ -83,6 +92,7 @@ def simulate(
     without: tuple[str, ...],
     checker: str | None,
     jobs: int,
+    scheduler: str | None,
     replay: int | None,
     trace: bool,
     shrink: bool,
@@ -103,7 +113,7 @@ def simulate(
       0  all runs were clean
       1  a run failed; or, over many runs, a scenario was never covered or the faults were too mild; or more
          than 1 % of the histories were undecided
-      2  usage error
+      2  usage error, or the Dask cluster is unreachable or unsuitable
     """
     from replica.simulation import PROFILES
 
@@ -111,6 +121,8 @@ def simulate(
         protocol, replicas, faults, operations, options, bugs=bugs, without=without, checker=checker
     )
     spec = settings.spec()
+    if scheduler is not None and (jobs > 1 or replay is not None or plan_file is not None):
+        raise click.UsageError("--scheduler spreads --seeds, and cannot be combined with --jobs, --replay or --plan")
     if shrink and replay is None:
         raise click.UsageError("--shrink makes one run small: name it with --replay SEED")
     plan = _read_plan(plan_file) if plan_file is not None and not shrink else None
@@ -131,17 +143,22 @@ def simulate(
     survey = Survey()
     failures: list[tuple[int, str, str]] = []
     began = time.perf_counter()
-    with click.progressbar(length=len(seeds), label="seeds", file=sys.stderr) as bar:
-        for seed, report, check, text in _results(settings, seeds, jobs):
+    digests: dict[int, str] = {}
+    with (
+        _results(settings, seeds, jobs, scheduler) as (outcomes, parallel),
+        click.progressbar(length=len(seeds), label="seeds", file=sys.stderr) as bar,
+    ):
+        for seed, report, check, text in outcomes:
             bar.update(1)
             if report is not None:
                 survey.add(report)
+                digests[seed] = report.digest
                 continue
             failures.append((seed, check, text))
             if len(failures) >= FAILURES_MAX:
                 break
     seconds = time.perf_counter() - began
-    failures.sort()
+    digest = blake2b(" ".join(digests.values()).encode(), digest_size=16).hexdigest()
     missing = []
     wanted = expected(PROFILES[faults], spec.capabilities, replicas, spec.name)
     if survey.runs >= COVERAGE_RUNS and not failures:
@@ -160,17 +177,22 @@ def simulate(
                     "succeeded": survey.succeeded,
                     "undecided": survey.undecided,
                     "seconds": seconds,
-                    "events_per_second": survey.events / seconds / jobs,
+                    "events_per_second": survey.events / seconds / parallel,
                     "counters": survey.counters,
                     "missing": missing,
                     "failures": [{"seed": seed, "check": check, "text": text} for seed, check, text in failures],
+                    "digest": digest,
+                    "digests": digests,
                 }
             )
         )
     else:
         for line in survey.lines() if survey.runs else ():
             click.echo(line)
-        click.echo(f"{seconds:.1f} s with {jobs} jobs: {survey.events / seconds / jobs:.0f} events per second per job")
+        if digests:
+            click.echo(f"digest of all clean runs {digest}")
+        rate = survey.events / seconds / parallel
+        click.echo(f"{seconds:.1f} s with {parallel} jobs: {rate:.0f} events per second per job")
         for _, _, text in failures:
             click.echo(printable_message(text), err=True)
         if failures:
@@ -365,19 +387,39 @@ def _replay(
     click.echo(f"digest {report.digest}")
 
 
-def _results(settings: RunSettings, seeds: range, jobs: int) -> Iterator[tuple[int, Report | None, str, str]]:
-    """Yield seed, report (None on failure), failed check and failure text, in order of completion."""
-    if jobs == 1:
-        for seed in seeds:
-            yield _run_seed((settings, seed))
-        return
-    import multiprocessing
+@contextmanager
+def _results(
+    settings: RunSettings, seeds: range, jobs: int, scheduler: str | None
+) -> Iterator[tuple[Iterator[Outcome], int]]:
+    """Yield the outcomes in the order of the seeds, wherever they run, and the number of parallel jobs."""
+    tasks = ((settings, seed) for seed in seeds)
+    if scheduler is not None:
+        from replica.dask_pool import DaskError, DaskPool
 
-    with safe_path(), multiprocessing.get_context("spawn").Pool(jobs) as pool:
-        yield from pool.imap_unordered(_run_seed, [(settings, seed) for seed in seeds], chunksize=4)
+        try:
+            with DaskPool(scheduler, plug_ins=[settings.protocol, *filter(None, [settings.checker])]) as workers:
+                size = min(SEEDS_PER_TASK_MAX, -(-len(seeds) // workers.threads))
+                batches = ((settings, seeds[first : first + size]) for first in range(0, len(seeds), size))
+                yield chain.from_iterable(workers.map(_run_seeds, batches)), workers.threads
+        except DaskError as error:
+            failure = click.ClickException(printable_message(f"--scheduler: {error}"))
+            failure.exit_code = 2  # 1 would mean that a run failed
+            raise failure from None
+    elif jobs == 1:
+        yield map(_run_seed, tasks), 1
+    else:
+        import multiprocessing
+
+        with safe_path(), multiprocessing.get_context("spawn").Pool(jobs) as pool:
+            yield pool.imap(_run_seed, tasks, chunksize=4), jobs
 
 
-def _run_seed(task: tuple[RunSettings, int]) -> tuple[int, Report | None, str, str]:
+def _run_seeds(task: tuple[RunSettings, range]) -> list[Outcome]:
+    settings, seeds = task
+    return [_run_seed((settings, seed)) for seed in seeds]
+
+
+def _run_seed(task: tuple[RunSettings, int]) -> Outcome:
     from replica.simulation import SimulationFailure
 
     settings, seed = task

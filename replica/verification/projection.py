@@ -1,7 +1,7 @@
 """Projects a history onto one register per key, which is the model that outside checkers have.
 
-If the history is linearizable, so is its projection. The converse holds only for single-key reads and writes: revisions,
-conditions and the atomicity of transactions and ranges are lost, so an outside checker can miss what `check` finds.
+If the history is linearizable, so is its projection. The converse holds only for single-key reads and writes.
+Revisions, conditions and the atomicity of transactions and ranges are lost, so an outside checker can miss a violation.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def project(history: History, model: str) -> Projection:
     for operation in history.operations:
         if operation.stale:
             omitted["stale reads"] += 1
-        elif operation.outcome == "fail":
+        elif operation.outcome == "fail" or (operation.resolved and operation.revision is None):
             omitted["operations that definitely failed"] += 1
         else:
             relevant.append(operation)
@@ -68,7 +68,7 @@ def _of_register(operation: Operation) -> Iterator[Access]:
         rejected = outcome == "ok" and not operation.result["succeeded"]
         yield Access(operation, key, "cas", (arguments["from"], arguments["to"]), "fail" if rejected else outcome)
     elif outcome == "ok":
-        yield Access(operation, key, "read", operation.result["value"])
+        yield Access(operation, key, "read", operation.result.get("value"))
 
 
 class _KeyValueProjector:
@@ -90,7 +90,9 @@ class _KeyValueProjector:
         result: list[Access] = []
         for operation, action in self._actions:
             if isinstance(action, kv.Revoke):  # which keys still had the lease is not recorded
-                result += [Access(operation, key, "write", None, "unknown") for key in sorted(self._leased[action.lease])]
+                result += [
+                    Access(operation, key, "write", None, "unknown") for key in sorted(self._leased[action.lease])
+                ]
             elif isinstance(action, kv.Lease | kv.Compact):
                 self._omitted["operations on leases, and compactions"] += 1
             elif operation.outcome == "ok":

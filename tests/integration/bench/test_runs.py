@@ -314,3 +314,29 @@ def test_an_interrupt_leaves_no_process_and_resumable_results(tmp_path):
     whole = read_results(directory)
     assert whole.complete
     assert [run.id for run in whole.runs] == [f"run--multipaxos--{count}--r1" for count in (4, 8, 16)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("target", ["synod", "etcd"])
+def test_members_are_added_replaced_and_removed_under_load(tmp_path, target):
+    if target == "etcd" and not shutil.which("etcd"):
+        pytest.skip("etcd is not installed")
+    faults = ("--fault", "1s replace follower", "--fault", "1.1s add", "--fault", "1.2s remove leader")
+    done, directory = short(tmp_path / "results", "--target", target, "--rate", "50", "--seconds", "60", *faults)
+    assert done.exit_code == 0, done.output
+    (run,) = directory.runs
+    assert [(fault.kind, fault.error) for fault in run.faults] == [("replace", ""), ("add", ""), ("remove", "")]
+    assert (run.verdict.answer, run.verdict.digests, run.verdict.sampled) == ("ok", "agree", 1)
+    assert any(run.series.completed[int(run.faults[-1].until_s) + 1 :])
+    assert not processes_of(tmp_path)
+
+
+@pytest.mark.slow
+def test_a_scheduled_switch_is_reported_with_its_pause(tmp_path):
+    done, directory = short(tmp_path / "results", "--seconds", "4", "--in-flight", "8", "--fault", "1s switch raft")
+    assert done.exit_code == 0, done.output
+    (run,) = directory.runs
+    (switch,) = run.faults
+    assert (switch.error, run.verdict.answer, run.verdict.digests) == ("", "ok", "agree")
+    assert 0 < switch.pause_ms <= 1e3 * run.summary.gap_s + 1e-3
+    assert f"the longest pause was {switch.pause_ms:,.0f} ms" in done.output

@@ -3,9 +3,13 @@
 import time
 from typing import Any
 
+import msgspec
 import pytest
 
+from bench.load.measurements import LatencyCollector, Window, longest_pause
 from bench.runs.faults import Timeline, faults_of, make_timeline
+from bench.runs.planning import plan_suite
+from bench.suites.config import SuiteError, parse_suite
 from bench.suites.faults import Fault, FaultError, parse_fault, parse_faults
 from deploy import ClusterError, admin
 from deploy.layout import ClusterLayout, ReplicaLayout
@@ -24,6 +28,9 @@ from tests.support.nodes import eventually
         ("4s partition 1,2 for 2s", Fault(at_s=4, kind="partition", group=(1, 2), for_s=2)),
         ("1s slow-disk leader 20ms", Fault(at_s=1, kind="slow-disk", replica="leader", delay_ms=20)),
         ("8s heal", Fault(at_s=8, kind="heal")),
+        ("3s add", Fault(at_s=3, kind="add")),
+        ("3s replace follower", Fault(at_s=3, kind="replace", replica="follower")),
+        ("3s switch fpaxos q1=3 q2=1", Fault(at_s=3, kind="switch", protocol="fpaxos", options={"q1": 3, "q2": 1})),
     ],
 )
 def test_the_text_form_of_a_fault_is_parsed(text, fault):
@@ -45,6 +52,9 @@ def test_the_text_form_of_a_fault_is_parsed(text, fault):
         ("5s partition", "group"),
         ("5s kill 1,2", "names several"),
         ("5s heal for 2s", "for_s"),
+        ("5s remove 1 for 2s", "for_s"),
+        ("5s remove", "replica"),
+        ("5s switch", "protocol"),
     ],
 )
 def test_an_invalid_fault_is_rejected_by_field(text, named):
@@ -63,6 +73,9 @@ def test_tables_and_text_can_be_mixed_and_are_sorted_by_time():
         ([{"at_s": 1, "kind": "kill", "replica": 4}], "no replica 4 among 3"),
         ([{"at_s": 1, "kind": "partition", "group": [1, 2, 3]}], "no replica is left"),
         ([{"at_s": 1, "kind": "kill", "replica": 1, "colour": "red"}], r"faults\[0\].*colour"),
+        (["2s kill 4", "3s add"], "no replica 4 among 3"),
+        (["1s replace 2", "2s kill 4", "3s kill 2"], r"faults\[2\]: replica 2 is no longer a member"),
+        (["1s remove 1", "2s remove leader", "3s remove leader"], "the last member"),
         ([{"at_s": -1, "kind": "heal"}], r"faults\[0\].*at_s"),
     ],
 )
@@ -131,6 +144,10 @@ class FakeCluster:
 
     def start(self, replica: int, *, wait: bool, timeout_s: float) -> None:
         self._do("start", replica)
+
+    def replace(self, replica: int) -> int:
+        self._do("replace", replica)
+        return 4
 
     def wait_ready(self, replicas: list[int], *, timeout_s: float) -> None:
         self._do("wait", replicas[0])
@@ -223,3 +240,44 @@ def test_link_faults_need_fault_injection_enabled():
     with pytest.raises(FaultError, match="enable_fault_injection"):
         make_timeline(["1s drop 1 -> 2"], FakeCluster(injection=False))  # type: ignore[arg-type]
     make_timeline(["1s kill 1"], FakeCluster(injection=False))  # type: ignore[arg-type]
+
+
+async def test_a_killed_replica_that_was_replaced_is_not_restarted(injected):
+    cluster = FakeCluster()
+    timeline = await play(cluster, "0s kill 3", "0.01s replace 3")
+    await timeline.stop()
+    assert cluster.done == [("kill", 3), ("replace", 3)]
+    killed, replaced = timeline.events()
+    assert replaced.detail == "replace 3 with 4"
+    assert killed.until_s >= replaced.until_s >= replaced.at_s
+
+
+def test_a_pause_is_a_time_without_a_completion_at_any_generator():
+    window = Window(start=100.0, measured_from=100.0, measured_to=101.0, end=101.0)
+
+    def idle_during(*pauses):
+        collector = LatencyCollector(window, 0.25, open_loop=False)
+        for millisecond in range(1000):
+            if not any(first < millisecond < last for first, last in pauses):
+                collector.record(0, 100.0, 100.0 + millisecond / 1e3)
+        return collector.finish()
+
+    parts = [idle_during((100, 300), (500, 560)), idle_during((100, 300), (520, 700))]
+    assert longest_pause(parts, 0.49, 0.53) == pytest.approx((0.52, 0.56))
+    assert longest_pause(parts, 0.0, 1.0) == pytest.approx((0.1, 0.3))
+    assert longest_pause(parts, 0.8, 0.9) == (0.8, 0.8)
+
+
+def plan_with(protocol: str, fault: str):
+    targets = [{"protocol": "multipaxos"}, {"protocol": protocol, "label": "other"}]
+    experiment = {"name": "x", "faults": [msgspec.to_builtins(parse_fault(fault))]}
+    return plan_suite(parse_suite({"targets": targets, "experiments": [experiment]}))
+
+
+def test_a_reconfiguration_is_checked_before_anything_starts():
+    assert "cannot change its members" in plan_with("abd", "2s add").skipped[0].reason
+    assert "another kind of order" in plan_with("epaxos", "2s switch raft").skipped[0].reason
+    with pytest.raises(SuiteError, match="no protocol 'rafts'"):
+        plan_with("raft", "2s switch rafts")
+    with pytest.raises(SuiteError, match="colour"):
+        plan_with("raft", "2s switch raft colour=1")

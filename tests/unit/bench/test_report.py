@@ -407,7 +407,7 @@ def test_the_terminal_table_shows_verdicts_and_caveats(small):
     out = io.StringIO()
     print_tables(read_results(small), Console(file=out, width=140))
     text = out.getvalue()
-    assert re.search(r"64 │ b .*2.00× \(2.00–2.00\).*✓ 2%", text)
+    assert re.search(r"64 │ b .*2.00× \(2.00–2.00\).*✓ [0-9\s]+ \(2%\)", text)
     assert "no measurements" in text
     assert re.search(
         r"multipaxos: the longest time without a completed operation was [\d,]+ ms; no acknowledged write", text

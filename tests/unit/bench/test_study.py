@@ -243,7 +243,7 @@ def test_throughputs_of_different_machines_are_compared_as_multiples():
         for each in findings(visible, rows_of(visible, views(*runs), published()[1]))
     }
     assert "1.34×" in result["WPaxos", True]
-    assert "0.20×, published 0.94×" in result["EPaxos", False]
+    assert "0.20× Paxos, published 0.94× Paxos" in result["EPaxos", False]
     assert "8\N{NARROW NO-BREAK SPACE}170" in result["Paxos", False]
 
 

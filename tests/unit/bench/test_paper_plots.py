@@ -1,0 +1,51 @@
+"""Tests of what a paper needs from the plots and tables: visible curves, knees, references and overall figures."""
+
+from types import SimpleNamespace
+
+from bench.report.style import Palette, figure
+from bench.report.table_export import rows_of
+from bench.report.views import experiments_of
+from bench.results import merged_latencies, percentile_ms, read_results
+from bench.study import comparison
+from bench.study.config import published, select_figures
+from bench.study.html_report import describe_agreement
+from bench.study.plots import _curves
+from tests.unit.bench.result_fixtures import run_result, write_results
+
+
+def stored(path, runs):
+    return read_results(write_results(path, runs))
+
+
+def test_coinciding_curves_are_nested_and_crossing_ones_are_left_alone():
+    with figure(6, 4) as (_, grid):
+        same = [grid[0][0].plot([0, 1, 2], [0, 1, 2], color=colour, marker="o")[0] for colour in "rgb"]
+        (crossing,) = grid[0][0].plot([0, 2], [1.5, 0], color="k", marker="o")
+    assert same[0].get_linewidth() > same[1].get_linewidth() > same[2].get_linewidth() == crossing.get_linewidth()
+    assert same[0].get_markersize() > same[1].get_markersize() > same[2].get_markersize() == crossing.get_markersize()
+    assert [list(line.get_ydata()) for line in same] == [[0, 1, 2]] * 3
+
+
+def test_a_curve_that_ends_before_its_knee_is_named(tmp_path):
+    rates = {("rising", 8): 800, ("rising", 64): 6000, ("flat", 8): 800, ("flat", 64): 1000}
+    runs = [run_result("x", *point, axis="load.in_flight", throughput=rate) for point, rate in rates.items()]
+    assert experiments_of(stored(tmp_path, runs))[0].unsaturated == ["rising"]
+
+
+def test_the_table_has_percentiles_over_all_regions(tmp_path):
+    run = run_result("x", "raft", regions={"ohio": 1.0, "japan": 100.0})
+    rows = rows_of([stored(tmp_path, [run])])
+    assert {row["run_p99_ms"] for row in rows} == {percentile_ms(merged_latencies(run), 99)}
+    assert rows[0]["run_operations"] == sum(row["operations"] for row in rows)
+
+
+def test_a_published_peak_and_idle_latency_are_not_drawn_as_one_point_and_agreement_is_counted(tmp_path):
+    (lan,) = select_figures(["lan"])
+    rates = {"Paxos (multipaxos)": 8000.0, "EPaxos": 1000.0}
+    runs = [run_result("lan", label, 576, axis="load.in_flight", throughput=rate) for label, rate in rates.items()]
+    views = {view.name: view for view in experiments_of(stored(tmp_path, runs))}
+    drawn = [line.get_xydata().tolist() for line in _curves(lan, views, [""], [], Palette([])).axes[0].lines]
+    assert [[8170.0, 0.35]] not in drawn
+    assert [[8170.0, 0.0], [8170.0, 1.0]] in drawn
+    section = SimpleNamespace(figure=lan, rows=comparison.rows_of(lan, views, published()[1]))
+    assert "agrees with 1 of 2 published values" in describe_agreement([section])
