@@ -15,6 +15,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from importlib import import_module
 from importlib.metadata import entry_points
 from importlib.util import find_spec
 from itertools import islice
@@ -63,10 +64,9 @@ class DaskPool:
 
     def __enter__(self) -> Self:
         with extra("dask"):
-            from distributed import Client
-
+            connect: Any = import_module("distributed").Client  # which is only partly annotated
         try:
-            self._client = Client(self._address, timeout=CONNECT_TIMEOUT_S, set_as_default=False)  # type: ignore[no-untyped-call]
+            self._client = connect(self._address, timeout=CONNECT_TIMEOUT_S, set_as_default=False)
         except (OSError, ValueError, TypeError) as error:
             raise DaskError(f"no Dask scheduler answers at {self._address!r}; nothing was run ({error})") from None
         try:

@@ -157,9 +157,7 @@ def _dask_pool(address: str | None) -> Iterator[DaskPool | None]:
         with nullcontext() if address is None else DaskPool(address, packages=("replica", "bench", "deploy")) as pool:
             yield pool
     except DaskError as error:
-        failure = click.ClickException(printable(f"--scheduler: {error}"))
-        failure.exit_code = 2  # 1 would mean that a run failed
-        raise failure from None
+        raise click.UsageError(printable(f"--scheduler: {error}")) from None  # status 1 would mean a failed run
 
 
 @contextmanager

@@ -402,9 +402,9 @@ def _results(
                 batches = ((settings, seeds[first : first + size]) for first in range(0, len(seeds), size))
                 yield chain.from_iterable(workers.map(_run_seeds, batches)), workers.threads
         except DaskError as error:
-            failure = click.ClickException(printable_message(f"--scheduler: {error}"))
-            failure.exit_code = 2  # 1 would mean that a run failed
-            raise failure from None
+            raise click.UsageError(
+                printable_message(f"--scheduler: {error}")
+            ) from None  # status 1 would mean a failed run
     elif jobs == 1:
         yield map(_run_seed, tasks), 1
     else:
