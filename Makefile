@@ -141,7 +141,7 @@ $(VENV)/.stamp-%: pyproject.toml
 	@touch $@
 
 EXTRAS_demo := bench
-EXTRAS_dev := bench,certs,console,data,detection,etcd,examples,inspection,optuna,test,dev
+EXTRAS_dev := bench,certs,console,dask,data,detection,etcd,examples,inspection,optuna,test,dev
 EXTRAS_docs := $(EXTRAS_dev),docs
 EXTRAS_mutants := $(EXTRAS_dev),mutation
 
