@@ -98,12 +98,10 @@ def export(
             click.echo(as_csv(rows), nl=False)
         if figures:
             from bench.report.pdf_export import write_figures
-            from bench.study.html_report import PAGE, drawings_of
 
             for folder in result:
                 into = figures / folder.path.name if len(result) > 1 else figures
-                study = drawings_of(folder) if (folder.path / PAGE).exists() else ()
-                count = len(write_figures(folder, into, column_mm, study))
+                count = len(write_figures(folder, into, column_mm))
                 click.echo(printable(f"{count} figures in {into}"), err=True)
     except (ResultsError, OSError) as error:
         raise click.ClickException(str(error)) from None

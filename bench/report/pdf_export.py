@@ -15,7 +15,7 @@ from bench.report.style import Palette, in_column, render
 from bench.report.views import experiments_of
 from bench.results import ResultSet
 
-__all__ = ["COLUMN_MM", "without_title", "write_figures"]
+__all__ = ["COLUMN_MM", "without_title", "write_figures", "write_pdfs"]
 
 COLUMN_MM: Final = 84.0
 """Column width of the ACM and IEEE two-column formats."""
@@ -32,16 +32,19 @@ MARKER_WIDTH_CHARACTERS: Final = 6
 """Width of a legend entry's marker and gap."""
 
 
-def write_figures(
-    result_set: ResultSet, target: Path, column_mm: float = COLUMN_MM, further: Iterable[PlotSpec] = ()
-) -> Sequence[Path]:
-    """Write the plots of all experiments and the ``further`` ones as PDF files, and return their paths."""
+def write_figures(result_set: ResultSet, target: Path, column_mm: float = COLUMN_MM) -> Sequence[Path]:
+    """Write the plots of all experiments as PDF files, and return their paths."""
     views = experiments_of(result_set)
     palette = Palette(list(dict.fromkeys(label for view in views for label in view.labels)))
+    plots = ((f"{file_name(view.name)}-{each.kind}", each) for view in views for each in select_plots(view, palette))
+    return write_pdfs(plots, target, column_mm)
+
+
+def write_pdfs(plots: Iterable[tuple[str, PlotSpec]], target: Path, column_mm: float = COLUMN_MM) -> Sequence[Path]:
+    """Write each plot as a PDF file of the given name, and return the paths."""
     target.mkdir(parents=True, exist_ok=True)
-    plots = [(f"{file_name(view.name)}-{each.kind}", each) for view in views for each in select_plots(view, palette)]
     written = []
-    for name, drawing in [*plots, *((f"figure-{each.kind}", each) for each in further)]:
+    for name, drawing in plots:
         path = target / f"{name}.pdf"
         with in_column(column_mm / MM_PER_INCH):
             path.write_bytes(render(_fit_to_column(without_title(drawing.draw())), "pdf"))

@@ -67,6 +67,9 @@ COSTS: Final = "costs.json"
     "--for", "seconds_max", type=NumberRange(min=0), default=0.0, help="Stop cleanly after this many seconds."
 )
 @click.option("--scheduler", metavar="ADDRESS", help="Spread the runs over the workers of this Dask scheduler.")
+@click.option(
+    "--pdf", type=OutputPath(directory=True), help="Also write the figures into this directory, sized for a paper."
+)
 def study(  # noqa: PLR0917 - a click command takes its options in one list
     names: tuple[str, ...],
     listed: bool,
@@ -81,6 +84,7 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     costs: Path | None,
     seconds_max: float,
     scheduler: str | None,
+    pdf: Path | None,
 ) -> None:
     """Reproduce the figures of the SIGMOD 2019 study, and plot them next to the published values.
 
@@ -88,10 +92,11 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     explains the difference. Rerun with the same --into to resume.
     """
     from bench.cli import default_directory, execute
+    from bench.report.pdf_export import write_pdfs
     from bench.results import ResultsError, read_results
     from bench.runs.runner import Settings, default_command
     from bench.study.config import BASE, select_figures
-    from bench.study.html_report import describe_agreement, write_page
+    from bench.study.html_report import describe_agreement, drawings_of, write_page
     from bench.study.suite import StudyOptions, suite_of
     from bench.study.workers import StudyWorkers
     from bench.suites.config import SuiteError
@@ -136,6 +141,9 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
     _print_findings(sections)
     if agreement := describe_agreement(sections):
         click.echo(agreement)
+    if pdf is not None:
+        written = write_pdfs(((each.kind, each) for each in drawings_of(read_results(target))), pdf)
+        click.echo(printable(f"{len(written)} figures in {pdf}"))
     click.echo(printable(f"page: {page}"))
     sys.exit(status)
 
