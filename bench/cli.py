@@ -22,8 +22,8 @@ from rich.console import Console
 from bench import results
 from bench.load.clients import ANONYMOUS, Credentials
 from bench.output import literal_text
-from bench.runs.hosts import HostsUnavailable
 from bench.running_cli import reject_cluster_options, running_cluster, running_options
+from bench.runs.hosts import HostsUnavailable
 from bench.runs.progress import ProgressDisplay
 from bench.runs.runner import HostLost, Settings, SuiteInterrupted, default_command, run_suite
 from bench.suites.config import (

@@ -72,6 +72,8 @@ class SuiteInterrupted(Exception):
 
 class HostLost(SuiteInterrupted):
     """A host became unreachable during the suite."""
+
+
 class RemoteExecutor(Protocol):
     """Executes independent runs on other machines."""
 

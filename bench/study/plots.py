@@ -174,11 +174,11 @@ def _regions(spec: StudyFigure, views: Views, drawn: Sequence[str], rows: Sequen
 
 
 def _regions_along(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Row], palette: Palette) -> Any:
-    """A panel for each region: latency along the axis."""
+    """A panel for each region, with its own scale: latency along the axis."""
     view = views[experiment_name(spec.name, drawn[0])]
     series = _measured_series(spec, views, drawn)
     regions = view.region_names
-    with figure(WIDTH, 4.2, 1, len(regions), sharey=True) as (fig, grid):
+    with figure(WIDTH, 4.2, 1, len(regions)) as (fig, grid):
         for axes, region in zip(grid[0], regions, strict=True):
             for each in series:
                 measured = [(float(p.value), latency) for p in view.of(each.label)

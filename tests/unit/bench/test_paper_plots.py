@@ -9,7 +9,7 @@ from bench.results import merged_latencies, percentile_ms, read_results
 from bench.study import comparison
 from bench.study.config import published, select_figures
 from bench.study.html_report import describe_agreement
-from bench.study.plots import _curves
+from bench.study.plots import _curves, _regions_along
 from tests.unit.bench.result_fixtures import run_result, write_results
 
 
@@ -49,3 +49,12 @@ def test_a_published_peak_and_idle_latency_are_not_drawn_as_one_point_and_agreem
     assert [[8170.0, 0.0], [8170.0, 1.0]] in drawn
     section = SimpleNamespace(figure=lan, rows=comparison.rows_of(lan, views, published()[1]))
     assert "agrees with 1 of 2 published values" in describe_agreement([section])
+
+
+def test_no_panel_cuts_off_a_curve(tmp_path):
+    (conflict,) = select_figures(["conflict"])
+    run = run_result("conflict", "EPaxos", 0.0, axis="workload.conflict.percent")
+    run.regions = ["virginia", "california"]
+    views = {view.name: view for view in experiments_of(stored(tmp_path, [run]))}
+    for axes in _regions_along(conflict, views, [""], [], Palette([])).axes:
+        assert axes.get_ylim()[1] > max(max(line.get_ydata()) for line in axes.lines)
