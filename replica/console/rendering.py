@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import math
+import re
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
@@ -70,6 +71,11 @@ def cells(values: Iterable[Any], columns: Iterable[Column]) -> Markup:
     return Markup("".join(parts))  # noqa: S704 - every part was escaped
 
 
+def breakable(name: str) -> Markup:
+    """Render a name so that a narrow column wraps it after a slash or an underscore."""
+    return Markup("<wbr>").join(re.split(r"(?<=[/_])", printable(name)))
+
+
 def format_time(time_ms: int) -> str:
     """Format a time in UTC; the page's script converts it to the visitor's time zone."""
     if time_ms <= 0:
@@ -129,6 +135,7 @@ def _environment(base: str) -> Environment:
         "format_value": format_value,
         "format_short": format_short,
         "cells": cells,
+        "breakable": breakable,
         "format_time": format_time,
         "name_of": name_of,
         "object_url": lambda of: base + object_url(of),

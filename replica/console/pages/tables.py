@@ -87,7 +87,7 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
         for name in dict.fromkeys(each.name for each in fields if groups and each.of == "metrics")
         if any(name in each.metrics and has_curve(each.metrics[name]) for each in related.values())
     ]
-    by_experiment = kind == "execution" and not query.experiment
+    by_experiment = kind == "execution" and choices and not query.experiment
     return render_page(
         request,
         "table.html",

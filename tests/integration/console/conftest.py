@@ -27,6 +27,7 @@ def chromium():
         "--host-resolver-rules=MAP *.test 127.0.0.1",
     ):
         options.add_argument(argument)
+    options.page_load_strategy = "eager"  # tests wait for what they need, and a busy machine loads Plotly slowly
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     with webdriver.Chrome(options=options, service=webdriver.ChromeService(driver)) as opened:
         yield opened

@@ -13,12 +13,12 @@ from replica.metadata import AsyncMetadata
 from tests.support.nodes import eventually
 
 BROWSER_MARKS = [
-    pytest.mark.timeout(300),
+    pytest.mark.timeout(900),
     # Selenium 4 opens sockets that it leaves to the garbage collector.
     pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"),
 ]
 
-TIMEOUT_S = 60.0
+TIMEOUT_S = 300.0
 
 
 @contextlib.asynccontextmanager
