@@ -78,3 +78,12 @@ def test_an_epoch_is_observed_by_the_checker_of_its_own_protocol():
 def test_random_switches_under_all_other_faults_are_clean(name, replicas):
     reports = [run(seed, find_protocol(name), replicas, "switches") for seed in range(10)]
     assert sum(report.counters.get("protocol switches", 0) for report in reports) >= 5
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_replica_that_could_elect_itself_but_not_decide_does_not_campaign(seed):
+    """With q1 = 1 and q2 = 3, only the middle of a chain can decide. The ends would depose each other for ever."""
+    spec = find_protocol("fpaxos")
+    plan = plan_of(seed, spec, 3, "none", options={"q2": 3}, operations=20)
+    report = run(plan.seed, spec, 3, plan=msgspec.structs.replace(plan, endurance="chain"))
+    assert report.counters["endured: chain"] == 1

@@ -1,9 +1,9 @@
 """MultiPaxos leader election: PreVote, heartbeats, CheckQuorum and leadership transfer.
 
-- *PreVote.* After a randomized timeout, a follower first asks whether a phase-1 quorum would promise. Voters in contact
-  with a leader decline, so a replica that is cut off from only the leader, or returns from a partition, does not
-  disrupt the others with a higher ballot. A voter also declines a candidate that would need a snapshot from it, since
-  it could lead sooner itself. The most advanced voter is never declined on that ground.
+- *PreVote.* After a randomized timeout, a follower first asks whether quorums of both phases would promise. Voters in
+  contact with a leader decline, so a replica that is cut off from only the leader, or returns from a partition, does
+  not disrupt the others with a higher ballot. A voter also declines a candidate that would need a snapshot from it,
+  since it could lead sooner itself. The most advanced voter is never declined on that ground.
 - *CheckQuorum.* A leader that loses contact with a phase-2 quorum for an election timeout steps down.
 - *Leadership transfer.* On `Yield` the leader stops accepting commands, drains its pipeline, and sends `TimeoutNow` so
   that the successor campaigns without a PreVote.
