@@ -6,6 +6,7 @@ from typing import Final
 
 from bench.report.views import Mark, PointView
 from bench.results import Estimate, RunResult
+from bench.suites.faults import RECONFIGURATIONS
 
 __all__ = [
     "SYMBOLS",
@@ -105,6 +106,8 @@ def fault_lines(run: RunResult) -> list[str]:
             lines.append(f"{what} failed: {fault.error}")
         elif fault.pause_ms is not None:
             lines.append(f"{what}: the longest pause was {fault.pause_ms:,.0f} ms")
+        elif fault.kind in RECONFIGURATIONS:
+            lines.append(f"{what} did not fall within the measurement interval, so its pause is unknown")
     return lines
 
 

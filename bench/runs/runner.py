@@ -44,8 +44,7 @@ from deploy.leftovers import remove_leftovers
 from replica.children import python_command
 from replica.client import SynodError
 
-__all__ = ["HostLost", "SuiteInterrupted", "Settings", "default_command", "run_suite"]
-__all__ = ["SuiteInterrupted", "Settings", "default_command", "run_plans", "run_suite"]
+__all__ = ["HostLost", "SuiteInterrupted", "Settings", "default_command", "run_plans", "run_suite"]
 
 INTERLEAVED: Final = (
     "Runs are interleaved: each repetition runs every target at each point, with the same operations, on the same "

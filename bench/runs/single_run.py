@@ -25,6 +25,7 @@ from bench.runs.networks import Shaper
 from bench.runs.planning import Plan
 from bench.runs.process_usage import Meter
 from bench.runs.threads import run_to_completion
+from bench.suites.faults import RECONFIGURATIONS
 from bench.targets import Target
 from bench.verdicts.linearizability import check_history
 
@@ -219,6 +220,8 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
     for fault in run.faults:
         if not fault.error and fault.kind != "heal" and run.measured_s[0] <= fault.at_s < run.measured_s[1]:
             until_s = run.measured_s[1] if fault.until_s is None else fault.until_s
+            if fault.kind in RECONFIGURATIONS and until_s > run.measured_s[1]:
+                continue  # its pause comes last, so any earlier one has another cause
             fault.pause_s = longest_pause((each.measured for each in outputs), fault.at_s, until_s)
     for each in outputs:
         for name, count in each.measured.errors.items():

@@ -15,7 +15,7 @@ from replica.cli import main as synod
 from replica.client import connect
 from tests.support.nodes import eventually, free_addresses
 
-BRIEF = ("--seconds", "0.3", "--warm-up", "0", "--in-flight", "4", "--no-ceilings", "--no-report")
+BRIEF = ("--seconds", "3", "--warm-up", "0", "--in-flight", "4", "--no-ceilings", "--no-report")
 
 OTHERS = {b"bench/open": b"1", b"synod-bench": b"2", b"synod-bench/mine/x": b"3", b"synod-bench0": b"4"}
 
@@ -57,6 +57,7 @@ def contents(endpoints):
         return {item.key: item.value for item in store.range()}
 
 
+@pytest.mark.slow
 def test_loaded_data_is_reused_with_a_sound_verdict_until_it_is_cleaned(tmp_path, endpoints):
     # Conditions on versions and scans would both expose state that the history lacks.
     mix = ("mix.read=0.2", "mix.transaction=0.3", "mix.scan=0.2", "mix.insert=0.2", "mix.add=0.1")

@@ -333,7 +333,7 @@ def test_members_are_added_replaced_and_removed_under_load(tmp_path, target):
 
 @pytest.mark.slow
 def test_a_scheduled_switch_is_reported_with_its_pause(tmp_path):
-    done, directory = short(tmp_path / "results", "--seconds", "4", "--in-flight", "8", "--fault", "1s switch raft")
+    done, directory = short(tmp_path / "results", "--seconds", "20", "--in-flight", "8", "--fault", "1s switch raft")
     assert done.exit_code == 0, done.output
     (run,) = directory.runs
     (switch,) = run.faults

@@ -1,14 +1,18 @@
 """Tests of fault parsing, injection and recording."""
 
 import time
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
 from bench.load.measurements import LatencyCollector, Window, longest_pause
+from bench.report.formatting import fault_lines
+from bench.results import Deployment, FaultEvent, RunResult
 from bench.runs.faults import Timeline, faults_of, make_timeline
 from bench.runs.planning import plan_suite
+from bench.runs.single_run import _summarize
 from bench.suites.config import SuiteError, parse_suite
 from bench.suites.faults import Fault, FaultError, parse_fault, parse_faults
 from deploy import ClusterError, admin
@@ -275,9 +279,22 @@ def plan_with(protocol: str, fault: str):
 
 
 def test_a_reconfiguration_is_checked_before_anything_starts():
-    assert "cannot change its members" in plan_with("abd", "2s add").skipped[0].reason
+    assert "cannot change its members" in plan_with("chain", "2s add").skipped[0].reason
     assert "another kind of order" in plan_with("epaxos", "2s switch raft").skipped[0].reason
     with pytest.raises(SuiteError, match="no protocol 'rafts'"):
         plan_with("raft", "2s switch rafts")
     with pytest.raises(SuiteError, match="colour"):
         plan_with("raft", "2s switch raft colour=1")
+
+
+@pytest.mark.parametrize(("until_s", "said"), [(0.6, "pause was 800 ms"), (1.5, "its pause is unknown")])
+def test_a_pause_is_attributed_only_to_a_switch_that_completed_in_time(until_s, said):
+    window = Window(start=0.0, measured_from=0.0, measured_to=1.0, end=1.0)
+    collector = LatencyCollector(window, 0.25, open_loop=False)
+    for ended in (0.1, 0.9):
+        collector.record(0, 0.0, ended)
+    run = RunResult(id="x", experiment="x", deployment=Deployment(target="synod", label="multipaxos"))
+    run.faults = [FaultEvent(at_s=0.2, kind="switch", until_s=until_s)]
+    plan = plan_with("raft", "2s switch raft").plans[0]
+    _summarize(plan, run, [SimpleNamespace(measured=collector.finish())], window, 0.0)
+    assert said in fault_lines(run)[0]

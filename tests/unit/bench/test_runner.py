@@ -176,6 +176,8 @@ async def test_a_probe_that_outlasts_the_load_is_awaited(tmp_path, monkeypatch):
         cluster=SimpleNamespace(layout=SimpleNamespace(places=[])),
         rpc="session",
         processes=dict,
+        prepare=list,
+        preloaded=list,
         url=lambda _: "memory:",
     )
     probe = Probe(target)
