@@ -32,7 +32,9 @@ def scheduler(workers_directory):
     worker = ("worker", address, "--nthreads", "1", "--no-nanny", "--death-timeout", "600", *dashboard)
     with ExitStack() as stack:
         for arguments in (("scheduler", "--port", port, *dashboard), worker, worker):
-            process = subprocess.Popen([sys.executable, "-m", "dask", *arguments], cwd=workers_directory)
+            process = subprocess.Popen(
+                [sys.executable, "-m", "dask", *arguments], cwd=workers_directory, start_new_session=True
+            )
             stack.enter_context(process)
             stack.callback(process.kill)
         with distributed.Client(address, timeout=600, set_as_default=False) as client:
