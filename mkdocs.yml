@@ -77,6 +77,7 @@ nav:
           - how-to/model-inspection.md
       - Research:
           - how-to/benchmarks.md
+          - how-to/many-hosts.md
           - how-to/choose-a-protocol.md
           - how-to/simulate.md
           - how-to/check-a-history.md

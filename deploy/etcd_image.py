@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from deploy.drivers.base import DriverError
-from deploy.drivers.docker import docker
+from deploy.drivers.engine import docker
 from deploy.etcd import PROGRAM
 
 VERSION_TIMEOUT_S: Final = 60.0

@@ -19,7 +19,7 @@ from typing import Any, Final
 import tomli_w
 
 from deploy.drivers.base import DriverError
-from deploy.drivers.docker import docker
+from deploy.drivers.engine import docker
 from replica import extras
 
 __all__ = ["EXTRAS", "build_image", "find_checkout"]

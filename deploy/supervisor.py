@@ -18,6 +18,9 @@ STOP_TIMEOUT_S = 15.0
 STATUS_TIMEOUT_S = 2.0
 POLL_S = 0.05
 
+SAVED_LOG_LINES = 10_000
+"""How much of a log is fetched from another host."""
+
 
 class ReplicaStatus(msgspec.Struct, kw_only=True):
     """Status of one replica. ``problem`` says why it is not ready."""
@@ -88,8 +91,20 @@ class Supervisor:
     def stop_all(self, timeout_s: float = STOP_TIMEOUT_S) -> list[int]:
         """Stop all replicas and release their resources. Return the ids of those that had to be killed."""
         killed = [replica.replica for replica in self._directory.layout.replicas if not self.retire(replica, timeout_s)]
+        for replica in self._directory.layout.replicas:
+            if replica.engine:
+                self._save_log(replica)
         self.release(wipe=False)
         return killed
+
+    def _save_log(self, replica: ReplicaLayout) -> None:
+        """Append the end of a remote replica's log to ``replica-N/log``, before its container is removed."""
+        with suppress(ClusterError):  # `release` reports an unreachable host
+            lines = self.log_tail(replica.replica, SAVED_LOG_LINES)
+            path = self._directory.path / f"replica-{replica.replica}" / "log"
+            path.parent.mkdir(exist_ok=True)
+            with path.open("a", encoding="utf-8") as file:
+                file.writelines(f"{line}\n" for line in lines)
 
     def release(self, *, wipe: bool) -> None:
         """Remove the cluster's containers and networks; with ``wipe``, its volumes too."""

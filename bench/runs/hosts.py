@@ -18,11 +18,10 @@ from deploy.drivers.hosts import on_each
 from deploy.host_setup import inspect_engine, prepare
 from deploy.hosts import HostsError, load_hosts
 from deploy.shaping import ShapingError, why_no_netem
+from deploy.supervisor import SAVED_LOG_LINES
 
 LOGS: Final = "logs"
 """Subdirectory of the results that holds the replicas' logs, by run."""
-
-LOG_LINES_MAX: Final = 10_000
 
 
 class HostsUnavailable(Exception):
@@ -77,7 +76,7 @@ def lost(shape: ClusterShape) -> str:
 
 def collect_logs(target: Target, directory: Path, run_id: str) -> None:
     """Copy the end of each replica's log into the results directory, since its container will be removed."""
-    for name, lines in target.logs(LOG_LINES_MAX).items():
+    for name, lines in target.logs(SAVED_LOG_LINES).items():
         path = directory / LOGS / run_id / f"{name.replace(' ', '-')}.log"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")

@@ -145,6 +145,8 @@ def test_a_cluster_on_hosts_takes_every_command(hosts, image, tmp_path):
             assert len(store.range(prefix="")) == 5
         assert all(packets_by_class(cluster)), "traffic to each peer passes through its own class"
         assert hosts.run("ohio", "tc", "qdisc", "show", "dev", "eth0") == qdiscs, "the host's traffic is not shaped"
+        assert synod("cluster", "down", *folder).exit_code == 0
+        assert "listening" in (folder[1] / "replica-4" / "log").read_text()
     finally:
         assert synod("cluster", "down", "--wipe", *folder).exit_code == 0
     assert_clean(hosts)
