@@ -17,6 +17,7 @@ import msgspec
 
 from bench.load import etcd_client
 from bench.results import PlannedRun, Point, Scalar, Skipped
+from bench.runs import host_planning
 from bench.suites.config import (
     ClusterShape,
     Experiment,
@@ -31,7 +32,7 @@ from bench.suites.config import (
 from bench.targets import Target, TargetError, TargetUnavailable, find_target
 from bench.workloads.config import Workload, WorkloadError, format_validation_error, load_workload
 from bench.workloads.distributions import check_sharing
-from deploy.hosts import HostsError, assign_regions, load_hosts, regions_of
+from deploy.hosts import HostsError
 from deploy.topology import TopologyError, load_topology
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -213,7 +214,7 @@ def _supported_targets(suite: Suite, experiment: Experiment, skipped: list[Skipp
 
 
 def _skip_reason(plan: Plan, target: Target) -> str:
-    if plan.shape.hosts and (reason := _hosts_refusal(plan, target)):
+    if plan.shape.hosts and (reason := host_planning.refusal(target, plan.regions)):
         return reason
     if plan.load.request:
         if target.rpc != "etcd" or not target.judged:
@@ -224,20 +225,6 @@ def _skip_reason(plan: Plan, target: Target) -> str:
         return target.refusal(plan.workload, plan.experiment.faults)
     except TargetUnavailable as error:
         return str(error)
-
-
-def _hosts_refusal(plan: Plan, target: Target) -> str:
-    """Return why the plan cannot run on its hosts, or ""."""
-    if not target.deployable:
-        return "it runs only on this machine, not with --hosts"
-    if plan.shape.topology:
-        try:
-            hosts = assign_regions(load_hosts(plan.shape.hosts), load_topology(plan.shape.topology))
-        except HostsError as error:
-            return str(error)
-        if missing := [region for region in plan.regions if region not in regions_of(hosts, "clients")]:
-            return f"no host runs clients in {missing[0]} (load.regions limits the regions that have clients)"
-    return ""
 
 
 def _values(experiment: Experiment) -> list[Scalar]:
@@ -286,7 +273,7 @@ def resolve(experiment: Experiment, entry: TargetEntry, value: Scalar, *, repeti
         validate_history(experiment.history)
         regions = _regions(load, shape)
         load = _with_competing_clients(load, workload, len(regions))
-        load = _with_all_client_hosts(load, shape, regions)
+        load = host_planning.with_all_client_hosts(load, shape, regions)
         target = find_target(entry.target)(entry, shape)
         label = target.describe().label
         plan = Plan(
@@ -317,17 +304,6 @@ def _with_competing_clients(load: Load, workload: Workload, regions: int) -> Loa
         return load
     outstanding = load.in_flight if load.loop == "closed" else COMPETITORS_MIN
     return msgspec.structs.replace(load, processes=max(load.processes, min(COMPETITORS_MIN, outstanding) // regions))
-
-
-def _with_all_client_hosts(load: Load, shape: ClusterShape, regions: Sequence[str]) -> Load:
-    """Add generator processes until every client host has one, as far as the load can be shared."""
-    if not shape.hosts:
-        return load
-    hosts = [host for host in load_hosts(shape.hosts) if "clients" in host.runs]
-    wanted = math.ceil(sum(not host.region or host.region in regions for host in hosts) / len(regions))
-    if load.loop == "closed":
-        wanted = min(wanted, load.in_flight // len(regions))
-    return msgspec.structs.replace(load, processes=max(load.processes, wanted))
 
 
 def _check_sharing(plan: Plan) -> None:
@@ -373,7 +349,7 @@ def _check_times(plan: Plan) -> None:
 
 def _regions(load: Load, shape: ClusterShape) -> tuple[str, ...]:
     if shape.hosts and not shape.topology:
-        return _host_regions(load, shape)
+        return host_planning.client_regions(load, shape)
     if not shape.topology:
         if shape.leader:
             raise SuiteError(f"cluster.leader: {shape.leader!r} is a region, which needs a topology (cluster.topology)")
@@ -395,22 +371,6 @@ def _regions(load: Load, shape: ClusterShape) -> tuple[str, ...]:
     if load.regions > len(names):
         raise SuiteError(f"load.regions: {shape.topology} has {len(names)} regions, not {load.regions}")
     return names[: load.regions or len(names)]
-
-
-def _host_regions(load: Load, shape: ClusterShape) -> tuple[str, ...]:
-    """Return the client regions of hosts without a topology. A small closed loop uses only the first ones."""
-    hosts = load_hosts(shape.hosts)
-    names = regions_of(hosts, "clients")
-    if not names:
-        raise SuiteError(f"hosts: {shape.hosts}: no host runs clients")
-    if (
-        shape.leader
-        and shape.leader not in [host.region for host in hosts if "replicas" in host.runs][: shape.replicas]
-    ):
-        raise SuiteError(f"cluster.leader: {shape.hosts} puts no replica in region {shape.leader!r}")
-    if load.regions > len(names):
-        raise SuiteError(f"load.regions: {shape.hosts} has clients in {len(names)} regions, not {load.regions}")
-    return tuple(names[: load.regions or (load.in_flight if load.loop == "closed" else len(names))])
 
 
 def _parameters(load: Load, shape: ClusterShape, workload: Workload) -> dict[str, Scalar]:
