@@ -25,6 +25,7 @@ from bench.results import FaultEvent
 from bench.runs.threads import run_to_completion
 from bench.suites.faults import ON_LINKS, RECONFIGURATIONS, Fault, FaultError, parse_faults
 from deploy import Cluster, ClusterError, admin
+from deploy.topology import load_topology
 from replica.wire.v1 import admin_pb2
 
 __all__ = ["Timeline", "make_timeline"]
@@ -174,7 +175,9 @@ class Timeline:
         joined = 0
         match change.fault.kind:
             case "add":
-                joined = self._cluster.add()
+                layout = self._cluster.layout  # without a region, the new member would be close to all others
+                region = load_topology(layout.topology).region_of(len(layout.replicas)) if layout.topology else ""
+                joined = self._cluster.add(region=region)
             case "replace":
                 joined = self._cluster.replace(change.replica)
             case "remove":

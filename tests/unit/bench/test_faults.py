@@ -149,6 +149,10 @@ class FakeCluster:
     def start(self, replica: int, *, wait: bool, timeout_s: float) -> None:
         self._do("start", replica)
 
+    def add(self, *, region: str) -> int:
+        self.done.append(("add", region))
+        return 4
+
     def replace(self, replica: int) -> int:
         self._do("replace", replica)
         return 4
@@ -254,6 +258,13 @@ async def test_a_killed_replica_that_was_replaced_is_not_restarted(injected):
     killed, replaced = timeline.events()
     assert replaced.detail == "replace 3 with 4"
     assert killed.until_s >= replaced.until_s >= replaced.at_s
+
+
+async def test_an_added_member_gets_a_region_of_the_topology(injected):
+    cluster = FakeCluster()
+    cluster.layout.topology = "wan3"
+    await (await play(cluster, "0s add")).stop()
+    assert cluster.done == [("add", "ohio")]
 
 
 def test_a_pause_is_a_time_without_a_completion_at_any_generator():
