@@ -17,7 +17,16 @@ from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.environment.network import LinkProfile
-from replica.simulation.faults.scenarios import ANY, LEADER, SCENARIOS, Fault, draw_fault, expired_lease, log_uniform
+from replica.simulation.faults.scenarios import (
+    ANY,
+    LEADER,
+    SCENARIOS,
+    Fault,
+    draw_fault,
+    draw_named,
+    expired_lease,
+    log_uniform,
+)
 from replica.simulation.faults.switches import SWITCHABLE, draw_specific_options, draw_switches
 from replica.simulation.server.profile import HostProfile
 from replica.simulation.workload.client import ClientProfile
@@ -84,6 +93,10 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     """Member replacement, forced snapshots and leadership transfer."""
     switches: float = 0.25
     """Share of the plans with protocol switches, if the protocol can switch. Requires ``changes``."""
+    emphasis: tuple[str, ...] = ()
+    """Scenarios or kinds of fault (`replica.simulation.faults.scenarios`) that every plan also gets, one after the
+    other. They provoke a bug that random plans reach only rarely.
+    """
 
 
 PROFILES: Final = {
@@ -214,6 +227,10 @@ def draw_plan(
         extra += [fault for _ in range(2) for fault in expired_lease(own, timeout, own.uniform(0.1, 0.8) * chaos)]
     if faults.changes and not why_not_switchable(spec):
         extra += _draw_switches(random.Random(f"{seed}/switches"), plan, spec, faults, options or {})
+    own = random.Random(f"{seed}/emphasis")
+    for index, name in enumerate(faults.emphasis):
+        share = (index + own.random() / 2) / len(faults.emphasis)
+        extra += draw_named(own, name, timeout, chaos * (0.15 + 0.75 * share))
     return msgspec.structs.replace(plan, faults=tuple(sorted((*plan.faults, *extra), key=lambda fault: fault.at)))
 
 

@@ -13,7 +13,7 @@ class SentMessage(NamedTuple):
     message: Any
 
 
-def run_observed(seed: int, spec: ProtocolSpec, replicas: int) -> tuple[Report, list[SentMessage]]:
+def run_observed(seed: int, spec: ProtocolSpec, replicas: int, **settings: Any) -> tuple[Report, list[SentMessage]]:
     """Run a seed under the protocol's invariant checker. Return the report and every message, in order."""
     checker = create_checker(default_checker_name(spec))
     check, sent = checker.sent, []
@@ -23,4 +23,4 @@ def run_observed(seed: int, spec: ProtocolSpec, replicas: int) -> tuple[Report, 
         check(replica, send, epoch)
 
     checker.sent = record  # type: ignore[method-assign]
-    return run(seed, spec, replicas, witness=checker), sent
+    return run(seed, spec, replicas, witness=checker, **settings), sent

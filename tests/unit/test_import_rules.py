@@ -37,7 +37,7 @@ IMPURE = {
 
 ALLOWED = {
     "replica.consensus": {"msgspec"},
-    "replica.driver": {"msgspec", "replica.consensus.interface"},
+    "replica.driver": {"msgspec", "replica.consensus.frontiers", "replica.consensus.interface"},
     "replica.kv": {"msgspec", "sortedcontainers"},
 }
 """What a pure package may import beside the rest of the standard library and itself."""

@@ -119,6 +119,24 @@ class FaultInjector:
         self.world.after(fault.seconds, self._heal_partition, pairs)
         return host.name
 
+    def _isolate_successor(self, fault: Fault) -> str:
+        """Isolate the next replica that is elected, before its first message as leader leaves, and crash it soon."""
+        leader = self._cluster.hosts.get(self.last_target)
+        candidates = [host for host in self._cluster.hosts.values() if host is not leader]
+
+        def isolate(successor: Host) -> None:
+            for host in candidates:
+                host.on_leading = None
+            if not self._cluster.healed:
+                pairs = self.pairs("isolate", successor.replica)
+                self.network.block(pairs, hold=False)
+                self.world.after(self.plan.unit_s / 4, self._heal_partition, pairs)
+                successor.armed = PendingCrash("after a commit", 1, False, fault.seconds)
+
+        for host in candidates:
+            host.on_leading = isolate
+        return "the next leader" if candidates else ""
+
     def _heal_partition(self, pairs: list[tuple[int, int]]) -> None:
         if self._cluster.healed:
             return
@@ -303,6 +321,11 @@ class FaultInjector:
         client.crash()
         return f"c{client.number}"
 
+    def _client_burst(self, fault: Fault) -> str:
+        client = self.draw.choice(self._cluster.clients)
+        client.burst(client.budget + int(fault.number))
+        return f"c{client.number}"
+
     def _client_move(self, fault: Fault) -> str:
         client = self.draw.choice(self._cluster.clients)
         client.move()
@@ -340,6 +363,7 @@ _INJECTORS: Final = {
     "shut down": FaultInjector._shut_down,
     "pause": FaultInjector._pause,
     "partition": FaultInjector._partition,
+    "isolate successor": FaultInjector._isolate_successor,
     "reset": FaultInjector._reset,
     "slow link": FaultInjector._slow_link,
     "slow disk": FaultInjector._slow_disk,
@@ -353,6 +377,7 @@ _INJECTORS: Final = {
     "snapshot": FaultInjector._snapshot,
     "yield": FaultInjector._yield,
     "client crash": FaultInjector._client_crash,
+    "client burst": FaultInjector._client_burst,
     "client move": FaultInjector._client_move,
     "clock jump": FaultInjector._clock_jump,
     "clock rate": FaultInjector._clock_rate,

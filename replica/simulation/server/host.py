@@ -98,6 +98,8 @@ class Host:
         self.paused = False
         self.armed_pause: tuple[str, float] | None = None
         """A pending pause: its crash point ("" for any) and its duration."""
+        self.on_leading: Callable[[Host], None] | None = None
+        """A pending fault, which is called before this replica sends anything as a leader."""
         self._timers_last = False
         self._deferred: list[tuple[ProcessInterface, Callable[..., None], tuple[Any, ...]]] = []
         self.resume_at = 0.0

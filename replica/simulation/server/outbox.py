@@ -29,6 +29,8 @@ class Outbox(Component):
         """Queue messages, and flush the queues unless their peers are paced."""
         host = self.host
         host.boundary("before the sends")
+        if host.on_leading is not None and driver.status().leader == self.replica:
+            host.on_leading(host)
         if driver.epoch != self._epoch:
             self._epoch = driver.epoch
             self._queues.clear()

@@ -3,6 +3,7 @@
 from replica.consensus.multipaxos import PROTOCOL
 from replica.consensus.multipaxos.planted import BUGS, planted
 from replica.simulation.zoo import Specimen
+from tests.simulation.zoo._profiles import only
 
 CAUGHT_BY = {
     "phase 1b omits decided slots": {"one value per slot", "acknowledged implies decided", "liveness"},
@@ -23,14 +24,17 @@ CAUGHT_BY = {
 }
 
 RARE = {
-    "log completion matched by slot only",
     "gaps never filled",
-    "any vote adopted",
     "phase 1b counted before it is whole",
     "ballot used before it is durable",
-    "read granted without a round",
     "read granted before recovery",
     "snapshot erases votes above it",
+}
+
+PROVOKED_BY = {
+    "any vote adopted": only("competing votes", times=3),
+    "read granted without a round": only("isolated leader", times=3),
+    "log completion matched by slot only": only("competing votes", times=3, disks=True, flips=False),
 }
 
 SPECIMENS = tuple(
@@ -40,6 +44,8 @@ SPECIMENS = tuple(
         caught_by=frozenset(CAUGHT_BY[bug]),
         spec=planted(bug),
         sound=PROTOCOL,
+        profile=PROVOKED_BY.get(bug, "all"),
+        operations=50 if bug in PROVOKED_BY else 500,
         rare=bug in RARE,
     )
     for bug, consequence in BUGS.items()

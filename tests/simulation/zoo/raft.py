@@ -6,9 +6,10 @@ from replica.consensus.raft import PROTOCOL
 from replica.consensus.raft.planted import BUGS, planted
 from replica.simulation.plan import FaultProfile
 from replica.simulation.zoo import Specimen
+from tests.simulation.zoo._profiles import only
 
 CAUGHT_BY = {
-    "commits an older term by counting": {"leader completeness"},
+    "commits an older term by counting": {"leader completeness", "one value per slot"},
     "truncates on a delayed append": {"acknowledged entries are kept", "invariants of the protocol"},
     "commit beyond what matches": {"one value per slot", "decided implies durable"},
     "term and vote lost on restart": {"terms never go back", "one vote a term", "one leader a term"},
@@ -26,10 +27,9 @@ MILD_FAULTS = FaultProfile(flips=False, losses=False, clocks=False, endurance=Fa
 
 SETTINGS: dict[str, dict[str, Any]] = {
     "commits an older term by counting": {
-        "profile": MILD_FAULTS,
-        "operations": 100,
-        "options": {"chunk_bytes_max": 1, "batch_max": 1},
-        "rare": True,
+        "profile": only("figure 8", times=2),
+        "operations": 50,
+        "options": {"chunk_bytes_max": 1, "batch_max": 1, "window_slots": 1024},
     },
     "stale lease read after a pause": {"profile": MILD_FAULTS, "operations": 200, "options": {"lease_s": 0.3}},
 }
