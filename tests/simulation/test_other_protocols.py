@@ -52,17 +52,20 @@ def test_a_replica_far_behind_a_chain_catches_up_over_a_slow_link():
 
 
 @pytest.mark.parametrize(
-    ("protocol", "replicas", "seed"), [("kpaxos", 3, 363), ("vpaxos", 3, 363), ("mencius", 5, 301)]
+    ("protocol", "replicas", "plan_seed", "seed"),
+    [("kpaxos", 3, 363, 0), ("vpaxos", 3, 363, 363), ("mencius", 5, 301, 301)],
 )
-def test_a_replica_far_behind_in_several_logs_catches_up_over_a_slow_link(protocol, replicas, seed):
-    _, sent = run_observed(seed, find_protocol(protocol), replicas)
+def test_a_replica_far_behind_in_several_logs_catches_up_over_a_slow_link(protocol, replicas, plan_seed, seed):
+    spec = find_protocol(protocol)
+    _, sent = run_observed(seed, spec, replicas, plan=replace(plan_of(plan_seed, spec, replicas), seed=seed))
     inner = [getattr(each.message, "message", None) for each in sent]
     assert any(getattr(message, "until", 0) for message in inner), "no multi-chunk catch-up reply"
 
 
 def test_two_replicas_that_each_discarded_what_the_other_lacks_fetch_from_the_third(monkeypatch):
     monkeypatch.setattr("replica.consensus.multipaxos.catchup.SINGLE_CHUNKS", 10**6)  # slow catch-up provokes it
-    counters = run(438, find_protocol("wankeeper"), 3).counters
+    spec = find_protocol("wankeeper")
+    counters = run(0, spec, plan=replace(plan_of(438, spec, 3), seed=0)).counters
     assert counters["snapshot transfers failed"] > 0
     assert counters["snapshots requested"] > counters["snapshot transfers failed"]
     assert counters["snapshots installed"] > 0

@@ -1,10 +1,13 @@
 """Simulation tests of disk rollback under every kind of protocol. The planted bug is in the zoo."""
 
 import pytest
+from msgspec.structs import replace
 
 from replica.consensus.registry import find_protocol
-from replica.simulation import Simulation, SimulationFailure, plan_of, run
+from replica.simulation import Simulation, plan_of, run
 from replica.simulation._compat import ROLLBACK_CHECK
+from replica.simulation.faults.disk_rollback import DiskRollback
+from replica.simulation.violation import Violation
 
 SEEDS = [
     seed
@@ -30,11 +33,33 @@ def test_half_of_the_plans_roll_back_one_disk():
         assert sum(fault.kind == "go back" for fault in faults) == 1
 
 
+class RollbackAfterRemoval(Simulation):
+    """r3 is cut off and replaced, and keeps running. r2 restarts, and then its older disk is to be put back."""
+
+    def __init__(self):
+        spec = find_protocol("multipaxos")
+        super().__init__(replace(plan_of(0, spec, 3, "none", operations=20), chaos_s=10.0, protocols=()), spec, 3)
+        self.world.at(2.0, self._remove_r3)
+
+    def _remove_r3(self):
+        world, r2 = self.world, self.hosts[2]
+        rollback = DiskRollback(world, self.network, r2, [], unit_s=self.plan.unit_s, healed=lambda: self.healed)
+        self.network.block([pair for peer in (1, 2, 4) for pair in ((3, peer), (peer, 3))], hold=False)
+        assert self.replace_member(self.hosts[3])
+        world.at(5.0, r2.shut_down)
+        world.at(5.1, r2.start)
+        world.at(7.0, self.network.unblock, [(2, 3)])
+        world.at(7.0, self.faults._restore_copy, rollback)
+        world.at(8.0, super()._retire, 3)
+
+    def _retire(self, replica):
+        if replica != 3:
+            super()._retire(replica)
+
+
 def test_a_rollback_waits_until_removed_replicas_that_still_run_would_detect_it(monkeypatch):
-    # The copy of r2's disk is from the first epoch. r1 was removed later, and does not know r2's last start.
-    report = run(79, find_protocol("multipaxos"), 3)
-    assert report.counters["disks rolled back"] == 1
+    assert RollbackAfterRemoval().run().counters["disks rolled back"] == 1
     # The scenario occurred: if the injector considers only members, the removed replica accepts the disk.
     monkeypatch.setattr(Simulation, "around", Simulation.members)
-    with pytest.raises(SimulationFailure, match="is accepted, but its disk was rolled back"):
-        run(79, find_protocol("multipaxos"), 3)
+    with pytest.raises(Violation, match="is accepted, but its disk was rolled back"):
+        RollbackAfterRemoval().run()
