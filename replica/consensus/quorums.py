@@ -50,6 +50,13 @@ class Quorums(ABC):
     def phase2_size(self) -> int:
         """The size of the smallest phase-2 quorum."""
 
+    def pre_vote(self, acks: AbstractSet[ReplicaId]) -> bool:
+        """Return True if a replica with these grants should campaign: it could be elected, and then also decide.
+
+        With flexible quorums, one that could only be elected would keep deposing one that can decide.
+        """
+        return self.phase1(acks) and self.phase2(acks)
+
     def meets_every_phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
         """Return True if `acks` intersects every phase-1 quorum.
 

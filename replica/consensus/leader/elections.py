@@ -72,8 +72,7 @@ class PreVoteTally:
         if (incarnation, number) != (self._state.incarnation, self.number):
             return False
         self._granted.add(sender)
-        # With flexible quorums, a replica that can be elected may be unable to decide, and would depose one that can.
-        return self._quorums.phase1(self._granted) and self._quorums.phase2(self._granted)
+        return self._quorums.pre_vote(self._granted)
 
 
 class LeadershipTransfer:

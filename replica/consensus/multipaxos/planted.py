@@ -58,6 +58,9 @@ class DisjointQuorums(Majority):
     def phase1(self, acks: AbstractSet[ReplicaId]) -> bool:
         return len(acks & self.members) >= len(self.members) - self.phase2_size
 
+    def pre_vote(self, acks: AbstractSet[ReplicaId]) -> bool:
+        return self.phase1(acks)  # the phase-2 quorum of a PreVote would hide the bug
+
 
 @bug()
 class UncheckedPromise(MultiPaxos):
