@@ -36,6 +36,8 @@ ROWS_MAX: Final = 500_000
 VALUES_MAX: Final = 2_000_000
 """Rows (about 600 bytes each) and column values (about 100) that are kept between searches."""
 
+COLUMNS_MAX: Final = 256
+
 STEP_REVISIONS: Final = REVISIONS_PER_READ // TRANSACTION_OPERATIONS_MAX
 """Revisions whose changes one read lists. With more writes than these can have, a replica scans the whole range."""
 
@@ -78,11 +80,9 @@ class RunCache:
         self._columns: dict[Field, dict[int, Any]] = {}
 
     async def advance(self, revision: int) -> None:
-        """Bring the cache to a revision, and evict what exceeds its limits."""
+        """Bring the cache to a revision, and evict the tables that exceed its limit."""
         while self._row_count() > ROWS_MAX and len(self._tables) > 1:
             del self._tables[next(iter(self._tables))]
-        while sum(map(len, self._columns.values())) > VALUES_MAX:
-            del self._columns[next(iter(self._columns))]
         try:
             if not self._tables or not 0 <= revision - self.revision <= BEHIND_MAX:
                 self._clear()
@@ -104,8 +104,11 @@ class RunCache:
 
     def column(self, field: Field) -> dict[int, Any]:
         """Return the known values of a field by native id, for the caller to read and to fill at `revision`."""
-        self._columns[field] = self._columns.pop(field, {})
-        return self._columns[field]
+        column = self._columns.pop(field, {})
+        while len(self._columns) >= COLUMNS_MAX or sum(map(len, self._columns.values())) > VALUES_MAX:
+            del self._columns[next(iter(self._columns))]
+        self._columns[field] = column
+        return column
 
     def _clear(self) -> None:
         self._tables, self._columns = {}, {}
