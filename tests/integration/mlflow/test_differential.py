@@ -107,8 +107,8 @@ def servers(tmp_path_factory):
     try:
         cluster.up()
         with (
-            mlflow_server(python, f"sqlite:///{directory}/mlflow.db", directory) as reference,
             console_process(cluster.endpoints[0], directory / "artifacts") as console,
+            mlflow_server(python, f"sqlite:///{directory}/mlflow.db", directory) as reference,
             httpx.Client(base_url=reference.url, timeout=120, trust_env=False) as theirs,
             httpx.Client(base_url=console.url, timeout=120, trust_env=False) as ours,
         ):
