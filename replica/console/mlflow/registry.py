@@ -45,7 +45,7 @@ class CreateVersion(msgspec.Struct):
 
     name: Required
     source: Required
-    run_id: str | None = None
+    run_id: str = ""
     model_id: str = ""
     tags: list[Pair] = []
     run_link: str = ""

@@ -104,6 +104,12 @@ def artifact_location_of(experiment: Context) -> str:
     return _text(experiment.custom.get(ARTIFACT_URI)) or PROXY + experiment_id_of(experiment)
 
 
+def artifact_uri_in(experiment: Context, path: str) -> str:
+    """Return the URI of a path under an experiment's artifact location, which may have a query."""
+    location, mark, query = artifact_location_of(experiment).partition("?")
+    return f"{location.removesuffix('/')}/{path}{mark}{query}"
+
+
 def to_experiment(experiment: Context, tags: dict[str, str]) -> Experiment:
     """Return MLflow's view of an experiment."""
     return Experiment(

@@ -235,6 +235,8 @@ def _to_points(metrics: Sequence[Metric]) -> dict[str, list[Point]]:
     for each in metrics:
         if each.key not in found:
             found[validate_key("metric", each.key)] = []
+        if bool(each.dataset_name) != bool(each.dataset_digest):
+            raise invalid(f"The metric {each.key!r} must have both dataset_name and dataset_digest, or neither.")
         step = each.step or 0
         if not -STEP_MAX <= step <= STEP_MAX:
             raise invalid(f"Invalid step {step} of the metric {each.key!r}: it must be from {-STEP_MAX} to {STEP_MAX}.")

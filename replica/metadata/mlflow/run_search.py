@@ -119,7 +119,10 @@ class RunSearch:
                 revision = self._cache.revision
             runs = await self._reader.read([row.id for row in page[:max_results]], revision)
             if not self._columns.correct(metrics, runs, revision):
-                return list(runs.values()), next_token
+                break
+        for run in runs.values():
+            run.inputs.model_inputs.clear()  # MLflow returns these only for a single run
+        return list(runs.values()), next_token
 
     async def datasets(self, experiment_ids: Sequence[str]) -> list[DatasetSummary]:
         """Return the distinct data sets and contexts that the runs of experiments used. Raises `MlflowError`."""

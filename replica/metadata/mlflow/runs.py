@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import posixpath
 import secrets
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 import msgspec
 
@@ -124,7 +122,7 @@ class RunStore:
             user_id=user,
             status="RUNNING",
             start_time=validate_time("start_time", start_time),
-            artifact_uri=_append_path(mapping.artifact_location_of(experiment), f"{run_id}/artifacts"),
+            artifact_uri=mapping.artifact_uri_in(experiment, f"{run_id}/artifacts"),
             lifecycle_stage=ACTIVE,
         )
         await self._create(mapping.run_fields(info), experiment, values, active=True)
@@ -347,9 +345,3 @@ def _with_status(before: Execution, status: Status | None, end_time: int | None)
         properties=merge_properties(before.properties, duration),
         custom=merge_properties(before.custom, {name: fields["custom"].get(name) for name in (END_TIME, SCHEDULED)}),
     )
-
-
-def _append_path(location: str, path: str) -> str:
-    """Append to the path of a URI, before its query."""
-    query = urlsplit(location).query
-    return posixpath.join(location.partition("?")[0], path) + (f"?{query}" if query else "")

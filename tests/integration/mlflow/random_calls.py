@@ -235,7 +235,7 @@ class RandomCalls:
             ("log-inputs", {"models": [{"model_id": model}]}),
             ("outputs", {"models": [{"model_id": model, "step": self.known["model"].index(model)}]}),
             ("log-model", {"model_json": self.pick("{", "{}", *[json.dumps({"run_id": "r", **legacy})] * 3)}),
-            *[("log-metric", metric | self.maybe(dataset_name="iris", step=1))] * 2,
+            *[("log-metric", metric | self.maybe(dataset_name="iris", dataset_digest="d1", step=1))] * 2,
         )
         return Call("POST", f"runs/{path}", {"run_id": run, **request})
 

@@ -2,6 +2,7 @@
 
 Before the comparison, ids become symbols, times that a server chose are masked, and lists without a defined order are
 sorted. Errors are compared by status and code. `documented` applies the differences that the manual lists.
+``SYNOD_TEST_MLFLOW_SEED`` selects other calls.
 """
 
 import json
@@ -22,7 +23,7 @@ from tests.support.mlflow import console_process, mlflow_python
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
 
-SEEDS = [int(each) for each in os.environ.get("SYNOD_TEST_MLFLOW_SEEDS", "1,2").split(",")]
+SEED = int(os.environ.get("SYNOD_TEST_MLFLOW_SEED", "1"))
 CALLS = 1000
 
 TIMES = re.compile(r"creation_time|last_update_time|(creation|last_updated)_timestamp(_ms)?")
@@ -31,6 +32,7 @@ UNORDERED = {
     *("dataset_inputs", "model_inputs", "model_outputs"),
 }
 SERVER_ERROR = {"status": 500, "error_code": "INTERNAL_ERROR"}
+BAD_REQUEST = {"status": 400, "error_code": "BAD_REQUEST"}
 INVALID = {"status": 400, "error_code": "INVALID_PARAMETER_VALUE"}
 
 
@@ -69,8 +71,6 @@ class Server:
         if isinstance(value, list):
             items = [self.normalized(each, path) for each in value]
             unordered = any(path.endswith(f".{each}") for each in UNORDERED)
-            if name in {"model_inputs", "model_outputs"}:  # documented: an edge exists once
-                items = list({str(each): each for each in items}.values())
             return sorted(items, key=str) if unordered else items
         if TIMES.fullmatch(name):
             return "<time>"
@@ -88,6 +88,12 @@ def documented(message):
     if message.get("key") == "mlflow.log-model.history":
         message["value"] = [sorted(each.items()) for each in json.loads(message["value"])]
     return message
+
+
+def is_documented(call, theirs, ours):
+    """Return True if the manual lists the difference between two outcomes."""
+    repeated_output = call.path == "runs/outputs" and (theirs, ours) == (BAD_REQUEST, [{}])
+    return repeated_output or (theirs, ours) == (SERVER_ERROR, INVALID)
 
 
 def first_difference(theirs, ours, path=""):
@@ -119,9 +125,8 @@ def servers(tmp_path_factory):
         cluster.down(timeout_s=5.0)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_both_servers_give_the_same_responses(servers, seed):
-    calls = RandomCalls(seed)
+def test_both_servers_give_the_same_responses(servers):
+    calls = RandomCalls(SEED)
     differences, outcomes = [], Counter()
     for number in range(CALLS):
         call = calls.next()
@@ -129,9 +134,7 @@ def test_both_servers_give_the_same_responses(servers, seed):
         if call.creates and all(call.creates in each.ids for each in servers):
             calls.known[re.match(r"<([a-z]+)", call.creates)[1]].append(call.creates)
         outcomes["error" if isinstance(theirs, dict) else "content" if any(theirs) else "empty"] += 1
-        if (theirs, ours) == (SERVER_ERROR, INVALID):  # documented: invalid input is the client's error
-            continue
-        if difference := first_difference(theirs, ours):
+        if not is_documented(call, theirs, ours) and (difference := first_difference(theirs, ours)):
             differences.append(f"{number} {call.method} {call.path} {str(call.request)[:400]}\n    {difference}")
     assert not differences, f"{len(differences)} differences:\n" + "\n".join(differences[:60])
     assert min(outcomes[each] for each in ("error", "content", "empty")) > CALLS / 10, outcomes

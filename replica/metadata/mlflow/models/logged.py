@@ -16,7 +16,7 @@ from replica.metadata.mlflow.experiments import ExperimentStore, require_active
 from replica.metadata.mlflow.mapping import (
     DELETED_TIME,
     MODEL_PREFIX,
-    artifact_location_of,
+    artifact_uri_in,
     experiment_id_of,
     is_deleted,
     parse_param,
@@ -71,7 +71,7 @@ class LoggedModelStore:
         experiment = require_active(await self._experiments.ensure(experiment_id))
         model_id = f"m-{uuid.uuid4().hex}"
         details = LoggedDetails(
-            artifact_uri=f"{artifact_location_of(experiment).rstrip('/')}/models/{model_id}/artifacts",
+            artifact_uri=artifact_uri_in(experiment, f"models/{model_id}/artifacts"),
             model_type=model_type,
             source_run_id=source_run_id,
         )

@@ -144,7 +144,7 @@ class RegistryReader:
             name=asset.name,
             creation_timestamp=head.context.create_time_ms if head.context else await self.created_ms(asset, revision),
             last_updated_timestamp=head.updated_ms,
-            description=head.tags.get(mapping.DESCRIPTION_TAG),
+            description=head.tags.get(mapping.DESCRIPTION_TAG) or None,
             latest_versions=await self.describe_versions([(asset.name, each) for each in latest], revision),
             tags=mapping.visible_tags(head.tags),
             aliases=[Alias(alias, numbers[target]) for alias, target in aliases.items() if target in numbers],
