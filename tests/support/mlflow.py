@@ -12,7 +12,7 @@ import pytest
 ENVIRONMENTS = {
     "SYNOD_TEST_MLFLOW": "mlflow, scikit-learn and matplotlib",
     "SYNOD_TEST_MLFLOW2": "mlflow<3",
-    "SYNOD_TEST_MLFLOW_TORCH": "mlflow-skinny, torch, transformers, accelerate and lightning",
+    "SYNOD_TEST_MLFLOW_TORCH": "mlflow, torch, transformers, accelerate and lightning",
 }
 
 
