@@ -62,7 +62,7 @@ def test_an_mlflow_program_and_the_native_api_see_each_others_runs_and_models(py
         assert final.id in {edge.source for edge in md.edges(champion)}
         report = store.call(check)
         assert not report.count, report.faults
-    assert (synod.download("iris classifier@champion", tmp_path / "champion") / "MLmodel").is_file()
+    assert (synod.download("iris classifier@champion", target=tmp_path / "champion") / "MLmodel").is_file()
 
 
 def test_the_loggers_of_transformers_and_lightning(torch_python, served, tmp_path):

@@ -26,7 +26,9 @@ assert [point.value for point in client.get_metric_history(run.info.run_id, "los
 assert run.info.status == "FINISHED"
 assert run.data.params["learning_rate"] == "5e-05"
 assert len(run.data.params) > 100
-assert [file.path for file in client.list_artifacts(run.info.run_id)] == ["checkpoint-6"]
+(checkpoint,) = mlflow.search_logged_models(output_format="list")
+assert (checkpoint.name, checkpoint.source_run_id) == ("checkpoint-6", run.info.run_id)
+assert "MLmodel" in {file.path for file in client.list_logged_model_artifacts(checkpoint.model_id)}
 
 
 class Regression(lightning.LightningModule):
