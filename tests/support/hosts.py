@@ -49,7 +49,7 @@ StrictModes no
 UsePAM no
 PasswordAuthentication no
 PermitUserRC no
-SetEnv PATH={path} DOCKER_CONFIG=/run/docker-config
+SetEnv PATH={path} HOME=/run DOCKER_CONFIG=/run/docker-config
 """
 
 _SSH = """
@@ -59,7 +59,7 @@ IdentityAgent none
 UserKnownHostsFile {directory}/known_hosts
 GlobalKnownHostsFile none
 ControlMaster auto
-ControlPath {directory}/%h
+ControlPath {directory}/%h-%p
 ControlPersist 60
 ServerAliveInterval 10
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import tempfile
@@ -16,6 +17,7 @@ from bench.load.generator_pool import GeneratorPool
 from bench.results import read_results
 from bench.verdicts.summary import WRONG
 from deploy import Cluster, etcd_image, netem
+from deploy.claims import Claim
 from deploy.drivers import find_driver
 from deploy.topology import load_topology
 from replica.cli import main
@@ -93,7 +95,11 @@ def test_a_planted_stale_read_is_caught_and_the_correct_protocol_is_not_accused(
 
 
 def test_losing_a_host_ends_the_suite_and_the_next_one_cleans_up(hosts, image, tmp_path, monkeypatch):
-    start = GeneratorPool.start
+    start, claims = GeneratorPool.start, []
+
+    def claim(*arguments):
+        claims.append(Claim(*arguments))
+        return claims[-1]
 
     def start_and_unplug(pool, load):
         window = start(pool, load)
@@ -104,6 +110,7 @@ def test_losing_a_host_ends_the_suite_and_the_next_one_cleans_up(hosts, image, t
     try:
         with monkeypatch.context() as patch:
             patch.setattr(GeneratorPool, "start", start_and_unplug)
+            patch.setattr("deploy.cluster.Claim", claim)
             done = run_suite(hosts, image, tmp_path, targets, load={"timeout_s": 5.0})
     finally:
         hosts.plug("california")
@@ -115,6 +122,7 @@ def test_losing_a_host_ends_the_suite_and_the_next_one_cleans_up(hosts, image, t
     assert (tmp_path / "results" / "report.html").exists()
     assert_clean(hosts, "ohio", "virginia")
     assert hosts.resources("california")
+    os.close(claims[-1]._descriptor)  # as when the first benchmark's process exits
     again = synod("bench", "run", "--seconds", "0.2", "--no-ceilings", "--no-report", "--into", tmp_path / "next")
     assert_clean(hosts)
     assert "california" not in again.output
