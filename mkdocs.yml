@@ -70,6 +70,7 @@ nav:
       - Machine learning:
           - how-to/tracking.md
           - how-to/mlflow.md
+          - how-to/import.md
           - how-to/metadata.md
           - how-to/console.md
           - how-to/datasets.md

@@ -17,6 +17,7 @@ from replica.client import connect
 from replica.metadata import Metadata, Point
 from replica.metadata.rendering.graphs import NoGraphviz, dot, svg, tree
 from tests.support.replica_process import replica_process
+from tests.unit.metadata.transfer.test_mlflow import database as mlflow_database
 
 Run = Callable[..., Any]
 
@@ -133,6 +134,14 @@ def test_history_and_versions_are_tables(run: Run) -> None:
 def test_the_audit_log_and_the_checker_have_commands(run: Run) -> None:
     assert "tester\tupdate" in run("audit", "Data:iris")
     assert "no faults" in run("check")
+
+
+def test_an_import_from_mlflow_lists_its_tables(run: Run, tmp_path: Path) -> None:
+    place = mlflow_database(tmp_path / "mlflow.db")
+    printed = run("import", "mlflow", place, "--prefix", "imported/", "--artifacts-from", str(tmp_path / "none"))
+    assert "table runs: 4 of 4 rows imported" in printed
+    assert "left out: 5 × directories of artifacts: there is no directory" in printed
+    assert "apply only to mlflow" in run("import", "mlmd", place, "--copy-artifacts", status=2)
 
 
 def test_errors_are_reported_with_an_exit_status(run: Run) -> None:

@@ -70,7 +70,7 @@ class LoggedDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     status_message: str | None = None
 
 
-Details = TypeVar("Details", VersionDetails, LoggedDetails)
+Details = TypeVar("Details", bound=VersionDetails | LoggedDetails)
 
 
 def details_of(found: Artifact, kind: type[Details]) -> Details | None:

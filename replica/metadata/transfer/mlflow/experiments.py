@@ -115,8 +115,10 @@ class ExperimentImporter:
         job, experiment = self._job, self.context(row["experiment_id"])
         if experiment is None:
             return
-        texts = (str(row[name] or "") for name in ("digest", "dataset_source_type", "dataset_source"))
-        dataset = Dataset(shorten(str(row["name"] or "")), *texts, row["dataset_schema"], row["dataset_profile"])
+        name, digest, kind, source = (
+            str(row[each] or "") for each in ("name", "digest", "dataset_source_type", "dataset_source")
+        )
+        dataset = Dataset(shorten(name), digest, kind, source, row["dataset_schema"], row["dataset_profile"])
         origin = job.origin_key("dataset", row["dataset_uuid"])
         fields = mapping.dataset_fields(mapping.experiment_id_of(experiment), dataset)
         here = await job.by_external_id(fields["external_id"])

@@ -127,8 +127,11 @@ class RegistryImporter:
             return
         versions: dict[str, Artifact] = {}
         formers: list[tuple[AnyObject, int]] = []
+        tags: dict[int, dict[str, str]] = {}
+        for row in job.source.rows("model_version_tags", **owner):  # the table has no index by version
+            tags.setdefault(row["version"], {})[str(row["key"])] = str(row["value"] or "")
         for row in sorted(job.source.rows("model_versions", **owner), key=lambda each: each["version"]):
-            here = versions[str(row["version"])] = await self._import_version(name, row)
+            here = versions[str(row["version"])] = await self._import_version(name, row, tags.get(row["version"], {}))
             former = await job.by_external_id(f"mlflow:model:{row['name']}/{row['version']}")
             if former is not None and former.create_time_ms == row["creation_time"]:
                 formers.append((former, here.id))
@@ -141,7 +144,7 @@ class RegistryImporter:
         for former, current in formers:
             await job.replace_former(former, current)
 
-    async def _import_version(self, name: str, row: Row) -> Artifact:
+    async def _import_version(self, name: str, row: Row, tags: dict[str, str]) -> Artifact:
         job = self._job
         asset = await self._backend.assets.asset(name)
         origin = job.origin_key("version", asset.id, row["version"], row["creation_time"])
@@ -157,8 +160,6 @@ class RegistryImporter:
         if here.version != str(row["version"]):
             job.report.renamed.append(f"version {row['version']} of the model {row['name']!r} is {here.name} here")
         job.imported("model_versions")
-        owner = {"name": row["name"], "version": row["version"], "workspace": row["workspace"]}
-        tags = job.source.pairs("model_version_tags", **owner)
         if here.state == PURGED:
             job.leave("model_version_tags", "tags of deleted model versions", len(tags))
             return here

@@ -93,4 +93,4 @@ def metric_value(stored: object, *, is_nan: object = False) -> float:
 
 
 def _to_row(row: sqlite3.Row) -> Row:
-    return defaultdict(type(None), zip(row.keys(), row, strict=True))
+    return defaultdict(lambda: None, dict(row))

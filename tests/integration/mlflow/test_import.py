@@ -1,0 +1,138 @@
+"""Two default MLflow servers are imported into one store, and MLflow's client reads the same from both sides.
+
+The second server is MLflow 2 if ``SYNOD_TEST_MLFLOW2`` is set.
+"""
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from click.testing import CliRunner
+
+import synod
+from bench.micro.micro_metadata.mlflow_server import mlflow_server
+from replica.cli import main
+from replica.metadata.check import check
+from tests.support.mlflow import console_process, mlflow_python, run_script
+from tests.support.replica_process import replica_process
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
+
+PROGRAMS = Path(__file__).parent / "programs"
+
+DIE_MIDWAY = """
+import os, sys, synod
+from replica.metadata.transfer import import_records
+from replica.metadata.transfer.from_mlflow import read_mlflow
+
+endpoint, place, artifacts = sys.argv[1:]
+source = read_mlflow(place, artifacts=artifacts, copy_artifacts=True)
+die = lambda read: read < 18 or os.kill(os.getpid(), 9)
+synod.connect(endpoint).call(lambda store: import_records(synod.AsyncMetadata(store), source, progress=die))
+"""
+
+
+class Source(NamedTuple):
+    python: str
+    directory: Path
+    seen: dict
+
+
+def read_everything(python, url, directory):
+    run_script(python, PROGRAMS / "read_for_import.py", url, "seen.json", cwd=directory)
+    return json.loads((directory / "seen.json").read_text())
+
+
+def fill(python, directory, label):
+    directory.mkdir()
+    with mlflow_server(python, f"sqlite:///{directory}/mlflow.db", directory) as (url, _):
+        run_script(python, PROGRAMS / "fill_for_import.py", url, label, cwd=directory)
+        return Source(python, directory, read_everything(python, url, directory))
+
+
+def without(entity, *names):
+    return {name: value for name, value in entity.items() if name not in names}
+
+
+def compare(source, after, renamed):
+    """Check that everything in a source is in the store, under the ids and names that the report gave."""
+    before = source.seen
+    ids = {each: each for each in before["experiments"]}
+    names = {each: each for each in before["models"]}
+    merged = set()
+    for line in renamed:
+        if match := re.fullmatch(r"experiment (\d+) .* is (merged into )?experiment (\d+) .* here", line):
+            ids[match[1]] = match[3]
+            merged |= {match[1]} if match[2] else set()
+        else:
+            match = re.fullmatch(r"the model '(.*)' is '(.*)' here", line)
+            names[match[1]] = match[2]
+
+    def here(entity):
+        text = json.dumps(entity)
+        for old, new in names.items():
+            text = text.replace(f"models:/{old}/", f"models:/{new}/").replace(f'\\"{old}\\"', f'\\"{new}\\"')
+        return json.loads(text) | ({"experiment_id": ids[entity["experiment_id"]]} if "experiment_id" in entity else {})
+
+    def assert_same(theirs, ours, location):
+        moved = [] if theirs[location].startswith("mlflow-artifacts:") else [location]
+        assert ours[location].startswith("mlflow-artifacts:")
+        assert without(ours, *moved) == without(here(theirs), *moved)
+
+    for identity, theirs in before["experiments"].items():
+        ours = after["experiments"][ids[identity]]
+        assert ours["name"].partition("~")[0] == theirs["name"]
+        assert ours["tags"].items() >= theirs["tags"].items()
+        if identity not in merged:
+            assert_same(without(theirs, "name"), without(ours, "name"), "artifact_location")
+    for run_id, theirs in before["runs"].items():
+        assert_same(theirs, after["runs"][run_id], "artifact_uri")
+    for model_id, theirs in before["logged_models"].items():
+        assert_same(theirs, after["logged_models"][model_id], "artifact_location")
+    for name, theirs in before["models"].items():
+        assert after["models"][names[name]] == here(theirs)
+    return names
+
+
+def test_two_databases_are_read_back_through_mlflows_client(tmp_path):
+    newer = mlflow_python()
+    pythons = {"one": newer, "two": os.environ.get("SYNOD_TEST_MLFLOW2", newer)}
+    sources = [fill(python, tmp_path / label, label) for label, python in pythons.items()]
+    root = str(tmp_path / "root")
+    with replica_process(tmp_path / "replica") as endpoint, synod.connect(endpoint) as store:
+
+        def bring(place):
+            arguments = ["md", "import", "mlflow", place, "--copy-artifacts", "--artifacts", root, "--json"]
+            result = CliRunner().invoke(main, [*arguments, "--endpoints", endpoint], catch_exceptions=False)
+            assert result.exit_code == 0, result.output
+            return json.loads(result.stdout)
+
+        reports = []
+        for source in sources:
+            place = f"sqlite:///{source.directory}/mlflow.db"
+            died = subprocess.run([sys.executable, "-P", "-c", DIE_MIDWAY, endpoint, place, root], check=False)
+            assert died.returncode == -signal.SIGKILL
+            reports.append(report := bring(place))
+            print(source.python, report)  # noqa: T201 - shown when the test fails
+            assert 0 < report["added"]["executions"] < len(source.seen["runs"]) == report["tables"]["runs"]["imported"]
+            assert not report["left_out"]
+            assert not report["conflicts"]
+            assert not bring(place)["added"]
+            for files in ("mlartifacts", "local"):
+                shutil.rmtree(source.directory / files)
+        assert not reports[0]["renamed"]
+        assert not store.call(check).faults
+        with console_process(endpoint, root) as console:
+            for label, source, report in zip(pythons, sources, reports, strict=True):
+                after = read_everything(source.python, console.url, source.directory)
+                assert after["runs"].keys() == {run_id for each in sources for run_id in each.seen["runs"]}
+                name = compare(source, after, report["renamed"])["classifier"]
+                files = synod.download(f"{name}@champion", target=tmp_path / f"{label}.model", endpoints=endpoint)
+                assert f"{label} 1".encode() in (files / "python_model.pkl").read_bytes()
