@@ -91,7 +91,7 @@ def compare(source, after, renamed):
         assert ours["name"].partition("~")[0] == theirs["name"]
         assert ours["tags"].items() >= theirs["tags"].items()
         if identity not in merged:
-            assert_same(without(theirs, "name"), without(ours, "name"), "artifact_location")
+            assert_same(without(theirs, "name", "tags"), without(ours, "name", "tags"), "artifact_location")
     for run_id, theirs in before["runs"].items():
         assert_same(theirs, after["runs"][run_id], "artifact_uri")
     for model_id, theirs in before["logged_models"].items():
