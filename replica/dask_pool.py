@@ -110,18 +110,19 @@ class DaskPool:
         request = json.dumps(self._expected).encode() + b"\n" + pickle.dumps((function, task))
         return self._client.submit(launch, request, pure=False, **placement)
 
-    def _result(self, future: Any) -> Any:
+    def _wait(self, future: Any) -> Any:
         while True:
             if self._cancelled:
                 raise DaskError("cancelled")
             try:
-                worker, status, output, errors = future.result(timeout=POLL_S)
+                return future.result(timeout=POLL_S)
             except TimeoutError:
                 self._await_workers()
             except Exception as error:  # noqa: BLE001 - Dask has no base class for lost workers and schedulers
                 raise DaskError(f"the Dask cluster at {self._address} lost a task: {error!r}") from None
-            else:
-                break
+
+    def _result(self, future: Any) -> Any:
+        worker, status, output, errors = self._wait(future)
         if not status:
             return pickle.loads(output)  # noqa: S301 - Dask itself unpickles what its workers send
         reason = (errors.decode(errors="replace").strip().splitlines() or [f"exit status {status}"])[-1]

@@ -97,7 +97,7 @@ def available_columns(
         for name, count in logged.items()
     ]
     declared = {name: kind in {"int", "float"} for each in types for name, kind in each.properties.items()}
-    sources = {
+    sources: dict[str, list[Any]] = {
         "params": [related[each.id].params for each in items],
         "properties": [each.properties for each in items],
         "custom": [each.custom for each in items],

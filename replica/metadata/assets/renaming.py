@@ -97,7 +97,8 @@ class AssetRenamer:
         if not (retired and aliases):
             prefix = self._keys.version_list(asset.id)
             first = progress.after + b"\x00" if progress.after else prefix
-            page = await anext(self._db.scan(first, prefix_end(prefix), txn.revision, page=VERSIONS_PER_STEP), [])
+            pages = self._db.scan(first, prefix_end(prefix), txn.revision, page=VERSIONS_PER_STEP)
+            page = await anext(pages, None) or []
             await txn.prefetch(self._keys.object(int(item.value)) for item in page)
             for item in page:
                 await self._rename_version(txn, asset, int(item.value), purge=retired)

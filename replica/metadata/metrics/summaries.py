@@ -75,8 +75,11 @@ def merge_summaries(first: WriterSummary, second: WriterSummary) -> WriterSummar
     latest = max(second, first, key=lambda each: (each.step, each.revision or math.inf))
     lows = [(each.min, each.min_step) for each in (first, second) if each.min is not None]
     highs = [(each.max, each.max_step) for each in (first, second) if each.max is not None]
-    low, high = min(lows, default=(None, 0)), min(highs, key=lambda each: (-each[0], each[1]), default=(None, 0))
-    return WriterSummary(first.name, latest.step, latest.last, latest.revision, *low, *high, latest.time_ms)
+    low, low_step = min(lows) if lows else (None, 0)
+    high, high_step = min(highs, key=lambda each: (-each[0], each[1])) if highs else (None, 0)
+    return WriterSummary(
+        first.name, latest.step, latest.last, latest.revision, low, low_step, high, high_step, latest.time_ms
+    )
 
 
 def statistic_index(statistic: str, name: str) -> str:

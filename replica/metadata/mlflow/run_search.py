@@ -107,7 +107,8 @@ class RunSearch:
             raise invalid(f"order_by contains duplicate fields: {list(order_by)}.")
         if orders == [_NEWEST_FIRST]:
             orders = []
-        metrics = {field for field, *_ in (*conditions, *orders) if field.entity == "metric"}
+        fields = {each.field for each in conditions} | {each.field for each in orders}
+        metrics = {field for field in fields if field.entity == "metric"}
         while True:
             async with self._cache.lock:
                 rows = await self._rows(await self._open(experiment_ids))

@@ -109,7 +109,8 @@ class MainLoop:
         """The futures of `commit` whose writes are not submitted yet."""
         self._idle: asyncio.Future[None] | None = None
         self._idle_needs_applies = True
-        soon = partial(partial, self._events.call_soon, self._handle)
+        call_soon: Callable[..., object] = self._events.call_soon
+        soon = partial(partial, call_soon, self._handle)
         handlers: dict[Action, Callable[[], object]] = {
             Action.STEP: self._step,
             Action.STEP_PERSISTED: lambda: self._execute(scheduler.step_persisted(clock())),

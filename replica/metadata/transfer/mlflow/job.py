@@ -141,9 +141,10 @@ class ImportJob:
         backend = self.backend
         await define_built_in(backend, type_name)
         serial = await backend.db.serial()
+        is_context = Context in kind.__mro__
 
         async def build(txn: TransactionBuilder) -> O:
-            typedef = await backend.types.type_in(txn, "context" if kind is Context else "artifact", type_name)
+            typedef = await backend.types.type_in(txn, "context" if is_context else "artifact", type_name)
             created = kind(id=typedef.number << SERIAL_BITS | serial, type=type_name, **fields)
             await backend.writer.create(txn, typedef, created)
             if member_of:
