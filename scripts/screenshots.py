@@ -19,6 +19,7 @@ from selenium.webdriver.support.wait import WebDriverWait
 
 IMAGES = Path(__file__).resolve().parent.parent / "docs/images"
 SYNOD = (sys.executable, "-m", "replica.cli")
+PLOTS_ARE_DRAWN = "return [...document.querySelectorAll('#plots .plot')].every((plot) => plot.drawn)"
 BENCHMARK = "bench run --protocol multipaxos,raft,epaxos --in-flight 1,16,128 --seconds 1 --repetitions 3"
 
 
@@ -49,7 +50,7 @@ def capture_console(browser: webdriver.Chrome, scratch: Path) -> None:
             links = (link.get_attribute("href") for link in browser.find_elements(By.CSS_SELECTOR, "a[href^='/runs/']"))
             runs = sorted({link.rpartition("/")[2] for link in links}, key=int)[:4]  # the fifth diverges
             browser.get(f"http://127.0.0.1:{port}/compare?runs={','.join(runs)}")
-            WebDriverWait(browser, 60).until(lambda page: page.find_elements(By.CSS_SELECTOR, ".scatterlayer .trace"))
+            WebDriverWait(browser, 600).until(lambda page: page.execute_script(PLOTS_ARE_DRAWN))
             browser.save_screenshot(IMAGES / "console.png")
         finally:
             demo.terminate()

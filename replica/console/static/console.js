@@ -165,6 +165,7 @@ document.addEventListener("DOMContentLoaded", () => {
   followMlflowLink();
   localTimes(document);
   showSelection();
+  document.querySelector(".dialog [autofocus]")?.select();
   all("form.search").forEach(setUpTableSearch);
   const search = document.querySelector(".metric-search [name=metric]");
   search?.addEventListener("input", debounce(() => {

@@ -16,7 +16,7 @@ function layout(title, more) {
   return {
     title: { text: escapeHtml(title), font: { size: 14, color: colour("--text") }, x: 0.03, xanchor: "left" },
     paper_bgcolor: "transparent", plot_bgcolor: "transparent", font: { color: colour("--faint"), size: 11, family: style.fontFamily },
-    margin: { l: 48, r: 16, t: 40, b: 44 }, height: 300, legend: { orientation: "h", y: -0.22, yanchor: "top" }, hovermode: "closest",
+    margin: { l: 48, r: 16, t: 40, b: 44 }, height: 300, legend: { orientation: "h", y: -0.22, yanchor: "top", tracegroupgap: 0 }, hovermode: "closest",
     modebar: { bgcolor: "transparent", color: colour("--faint"), activecolor: colour("--link") },
     xaxis: { ...axis, ...xaxis }, yaxis: { ...axis, ...yaxis }, ...rest,
   };

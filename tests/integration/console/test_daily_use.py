@@ -10,6 +10,8 @@ from tests.integration.console.support import BROWSER_MARKS, populate, served
 
 pytestmark = [*BROWSER_MARKS, pytest.mark.slow]
 
+END_KEY = "\ue010"
+
 ROWS = "document.querySelectorAll('#rows input[name=runs]').length"
 
 
@@ -24,7 +26,8 @@ async def visit(tmp_path, secured, browser, monkeypatch):
         await page.type("input[name=token]", "write-secret\n")
         await page.wait(f"{ROWS} === 3", "signed in")
         yield sample
-        assert [each for each in page.driver.get_log("browser") if "401" not in each["message"]] == []
+        errors = [each["message"] for each in page.driver.get_log("browser") if each["level"] == "SEVERE"]
+        assert [each for each in errors if "status of 401" not in each] == []
     await sample.md.store.close()
 
 
@@ -34,7 +37,7 @@ async def test_runs_are_selected_renamed_moved_deleted_and_restored(visit):
     await visit.md.put_execution("Train", name="late")
     await page.wait(f"{ROWS} === 4 && chosen.textContent === '1 selected'", "a refresh keeps the selection")
     await page.click("[data-action=rename]")
-    await page.type(".dialog input[name^=name]", "-best\n")
+    await page.type(".dialog input[name^=name]", f"{END_KEY}-best\n")
     await page.wait("document.querySelector('#rows')?.innerText.includes('run-2-best')", "renamed")
 
     await page.click("[data-selects=table]")
