@@ -105,7 +105,7 @@ SPECIMENS = (
         "storage",
         "a rolled-back disk is accepted",
         "a member that has lost its latest votes helps to decide without them",
-        {"one value per slot", "promises are kept", "acknowledged implies durable"},
+        {"one value per slot", "one value per slot and ballot", "promises are kept", "acknowledged implies durable"},
         rollback_noticed=False,
     ),
     specimen(

@@ -4,7 +4,6 @@ from typing import Any
 
 from replica.consensus.raft import PROTOCOL
 from replica.consensus.raft.planted import BUGS, planted
-from replica.simulation.plan import FaultProfile
 from replica.simulation.zoo import Specimen
 from tests.simulation.zoo._profiles import only
 
@@ -22,16 +21,17 @@ CAUGHT_BY = {
     "no poll before a campaign": {"stable leadership"},
 }
 
-MILD_FAULTS = FaultProfile(flips=False, losses=False, clocks=False, endurance=False)
-"""No damaged or lost disks, and no clock faults beyond the drift that leases assume."""
-
 SETTINGS: dict[str, dict[str, Any]] = {
     "commits an older term by counting": {
         "profile": only("figure 8", times=2),
         "operations": 50,
         "options": {"chunk_bytes_max": 1, "batch_max": 1, "window_slots": 1024},
     },
-    "stale lease read after a pause": {"profile": MILD_FAULTS, "operations": 200, "options": {"lease_s": 0.3}},
+    "stale lease read after a pause": {
+        "profile": only("expired lease", times=3),
+        "operations": 50,
+        "options": {"lease_s": 0.3},
+    },
 }
 """Entries of an older term are acknowledged separately only if sent separately, and leases are off by default."""
 
