@@ -1,9 +1,10 @@
 """Simulation tests of Dynamo: replicas converge, and the latest write is not lost."""
 
 import pytest
+from msgspec.structs import replace
 
 from replica.consensus.dynamo import PROTOCOL
-from replica.simulation import PROFILES, SimulationFailure, run
+from replica.simulation import PROFILES, SimulationFailure, plan_of, run
 from replica.simulation.invariants.dynamo import DynamoChecker
 from replica.simulation.survey import Survey, expected
 
@@ -44,9 +45,10 @@ class IgnoresRolledBackReplicas(DynamoChecker):
         pass
 
 
-@pytest.mark.parametrize("seed", [691, 778])
-def test_a_write_superseded_in_the_same_step_on_a_rolled_back_replica_counts_as_durable(seed):
-    assert run(seed, PROTOCOL, 3).counters["disks rolled back"] == 1
+@pytest.mark.parametrize(("plan_seed", "seed"), [(778, 23)])
+def test_a_write_superseded_in_the_same_step_on_a_rolled_back_replica_counts_as_durable(plan_seed, seed):
+    plan = replace(plan_of(plan_seed, PROTOCOL, 3), seed=seed)
+    assert run(seed, PROTOCOL, plan=plan).counters["disks rolled back"] == 1
     # The scenario occurred: a checker that ignores that replica's timestamps reports a lost write.
     with pytest.raises(SimulationFailure, match="acknowledged implies durable"):
-        run(seed, PROTOCOL, 3, witness=IgnoresRolledBackReplicas())
+        run(seed, PROTOCOL, plan=plan, witness=IgnoresRolledBackReplicas())

@@ -8,6 +8,7 @@ import subprocess
 import sys
 
 import pytest
+from msgspec.structs import replace
 
 from replica.consensus.epaxos import PROTOCOL
 from replica.consensus.epaxos.messages import Commit, PreAccept
@@ -18,6 +19,7 @@ from replica.simulation import PROFILES, plan_of, run
 from replica.simulation.invariants.epaxos import EPaxosChecker
 from replica.simulation.plan import _PROTOCOL_SWARM
 from replica.simulation.runner import LIVENESS_UNITS
+from replica.simulation.server.host import Host
 from replica.simulation.survey import PROTOCOL_COVERAGE, Survey, expected
 from replica.simulation.violation import Violation
 
@@ -74,10 +76,12 @@ def test_the_hub_of_a_partition_recovers_instances_that_the_other_replicas_canno
     assert report.counters["epaxos: recoveries"] > 0
 
 
-def test_recoveries_that_take_longer_than_the_recovery_timeout_terminate():
+def test_recoveries_that_take_longer_than_the_recovery_timeout_terminate(monkeypatch):
     """Some syncs take ten times ``recovery_s``, and hundreds of instances were left undecided by two lost replicas."""
-    assert plan_of(642, PROTOCOL, 5).options["recovery_s"] == 0.05
-    counters = run(642, PROTOCOL, 5).counters
+    monkeypatch.setattr(Host, "healed", property(lambda _: False, lambda _, __: None), raising=False)  # stalls go on
+    plan = replace(plan_of(642, PROTOCOL, 5), seed=3)
+    assert plan.options["recovery_s"] == 0.05
+    counters = run(3, PROTOCOL, 5, plan=plan).counters
     assert counters["replicas stopped after a disk rollback"] + counters["replicas stopped by a corrupt record"] == 2
     assert counters["fault: slow disk"] > 0
     assert counters["epaxos: recoveries"] > 1000

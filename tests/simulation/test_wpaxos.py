@@ -91,7 +91,7 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed():
 
 def reconfigure_with_a_power_cut(monkeypatch):
     """Replace a member. Cut the others' power when a replica first waits for positions that a peer has announced."""
-    plan = plan_of(3, PROTOCOL, 3, "none", operations=100)
+    plan = plan_of(13, PROTOCOL, 3, "none", operations=100)
     plan = replace(
         plan,
         chaos_s=5 * plan.unit_s,
