@@ -63,4 +63,6 @@ def test_a_checkout_that_is_run_in_place_is_found_by_its_children(monkeypatch):
 def test_no_module_starts_the_interpreter_by_itself():
     sources = [path for package in ("replica", "bench", "deploy") for path in (PROJECT / package).rglob("*.py")]
     direct = {path.name for path in sources if re.search(r"[\[(,]\s*sys\.executable,", path.read_text())}
-    assert direct == {"children.py", "extras.py"}, "use replica.children.python_command"
+    # A Dask worker may lack Synod, so the code that is sent to it passes -P itself.
+    assert '[sys.executable, "-P", ' in (PROJECT / "replica/dask_pool.py").read_text()
+    assert direct == {"children.py", "extras.py", "dask_pool.py"}, "use replica.children.python_command"
