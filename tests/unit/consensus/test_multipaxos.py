@@ -405,6 +405,9 @@ def test_a_ballot_that_is_not_durable_proposes_nothing_even_where_one_replica_el
     story[1].step(Received(2, Prepare(Ballot(1, 1, 2), 1)))
     story[1].clock += 2
     story[1].step()
+    for replica in (2, 3):  # the PreVote needs their grants
+        story[replica].clock += 0.41
+    story.deliver_all()
     assert [group for group, _ in story[1].disk.unsynced] == [1, 2], "a promise to 2, and then its own"
     story[1].execute(story[1].driver.durable(story[1].clock, 1))
     assert not story[1].leads()
