@@ -113,7 +113,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
     )
     for path in sorted((ROOT / "replica/metadata").rglob("*.py")):
         # These use the package that reads and writes data; the port of the local store names the client's frames.
-        with_files = {"contents.py", "store.py", "sync.py", "files.py", "locations.py", "artifacts.py"}
+        with_files = {"contents.py", "store.py", "sync.py", "files.py", "locations.py", "sources.py", "artifacts.py"}
         door = ("replica.datasets.content",) if path.name in with_files else ()
         door += ("replica.wire.typed",) if path.name == "local.py" else ()
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8")) if module[:8] == "replica."}
