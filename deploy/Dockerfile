@@ -30,12 +30,8 @@ RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LIN
 
 FROM dependencies AS package
 WORKDIR /source
-COPY pyproject.toml README.md LICENSE ./
-COPY protos protos
-COPY synod synod
-COPY replica replica
-COPY deploy deploy
-COPY bench bench
+# .dockerignore selects the sources.
+COPY . .
 # A user's protocol is copied or mounted to /opt/protocol.
 RUN rm -rf deploy/wheels \
     && python3 -m venv --without-pip /opt/synod \

@@ -29,7 +29,7 @@ EXTRAS: Final = "console,etcd,load"
 
 PACKAGES: Final = ("synod", "replica", "bench", "deploy")
 SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "protos", *PACKAGES)
-"""What the Dockerfile copies."""
+"""What the image is built from, as in .dockerignore."""
 
 INSTALLED: Final = Path(__file__).parents[1]
 """The directory with the running packages: a checkout, or site-packages."""

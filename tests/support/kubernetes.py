@@ -125,12 +125,12 @@ class ControlPlane:
                 f"--etcd-certfile={tls.certificate}",
                 f"--etcd-keyfile={tls.key}",
             ]
-        await self._spawn("apiserver", "kube-apiserver", *flags, *self._flags)
+        await self.spawn("apiserver", "kube-apiserver", *flags, *self._flags)
         await wait_for(self.ready, "a ready API server")
 
     async def start_controller_manager(self, name: str = "controller-manager", *, flags: Sequence[str] = ()) -> None:
         """Start a controller manager. It takes part in the leader election of all that run."""
-        await self._spawn(
+        await self.spawn(
             name,
             "kube-controller-manager",
             f"--kubeconfig={self.kubeconfig}",
@@ -140,7 +140,8 @@ class ControlPlane:
             *flags,
         )
 
-    async def _spawn(self, name: str, program: str, *flags: str) -> None:
+    async def spawn(self, name: str, program: str, *flags: str) -> None:
+        """Start a process that `stop` ends."""
         assert name not in self.processes, f"{name} runs already"
         with (self.directory / f"{name}.log").open("ab") as log:
             self.processes[name] = await asyncio.create_subprocess_exec(program, *flags, stdout=log, stderr=log)

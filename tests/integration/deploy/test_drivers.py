@@ -215,7 +215,7 @@ class TestContainers:
         subprocess.run(python_command("-m", "replica.cli", *up, cwd=tmp_path), cwd=tmp_path, check=True)
         with connect(",".join(Cluster.open(folder).endpoints), timeout_s=60.0) as store:
             store.put("key", "value")
-            assert {each.protocol for each in store.status()} == {"partitioned"}
+            assert [each.protocol.rpartition("/")[2] for each in store.status(timeout_s=60.0)] == [name] * 3
 
 
 def test_an_image_that_is_missing_is_one_clear_line_and_leaves_no_cluster(tmp_path: Path) -> None:

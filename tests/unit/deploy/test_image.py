@@ -87,7 +87,5 @@ def test_wheels_are_added_to_a_copy_of_the_checkout(tmp_path, context):
 def test_the_module_and_the_dockerfile_agree():
     lines = (PROJECT / "deploy" / "Dockerfile").read_text().splitlines()
     assert f"ARG EXTRAS={image.EXTRAS}" in lines
-    copied = {
-        word for line in lines if line.startswith("COPY ") and "--from" not in line for word in line.split()[1:-1]
-    }
-    assert copied == {*image.SOURCES, "deploy/wheel[s]"}
+    allowed = {line[1:] for line in (PROJECT / ".dockerignore").read_text().splitlines() if line.startswith("!")}
+    assert allowed == set(image.SOURCES)

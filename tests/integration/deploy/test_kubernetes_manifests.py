@@ -1,0 +1,182 @@
+"""Tests of deploy/kubernetes on real Kubernetes, in a namespace that enforces the restricted pod security level."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from deploy import Cluster
+from tests.support import kubelet, kubernetes
+from tests.support.containers import PROJECT, engine, namespaces_skip_reason
+from tests.support.kubernetes import control_plane, needs_kubernetes, wait_for
+
+pytestmark = [needs_kubernetes, pytest.mark.skipif(not shutil.which("kubectl"), reason="kubectl is not on the PATH")]
+
+NAMESPACE = "store"
+PODS = ["synod-0", "synod-1", "synod-2"]
+
+CONTROLLERS = (
+    "serviceaccount,statefulset,disruption,garbagecollector,endpointslice,nodelifecycle,"
+    "persistentvolume-binder,pvc-protection,pv-protection"
+)
+
+
+class Kubectl:
+    """Runs ``kubectl`` in the test's namespace."""
+
+    def __init__(self, kube):
+        self.kube = kube
+        self._command = ["kubectl", f"--kubeconfig={kube.kubeconfig}", f"--cache-dir={kube.directory / 'cache'}"]
+
+    def attempt(self, *arguments):
+        command = [*self._command, f"--namespace={NAMESPACE}", *map(str, arguments)]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    def __call__(self, *arguments):
+        done = self.attempt(*arguments)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    async def pods(self):
+        listed = await self.kube.get(f"/api/v1/namespaces/{NAMESPACE}/pods")
+        return {pod["metadata"]["name"]: pod for pod in listed["items"]}
+
+    async def wait_ready(self):
+        async def ready():
+            states = [pod["status"].get("containerStatuses", [{}])[0] for pod in (await self.pods()).values()]
+            return [state.get("ready") for state in states] == [True] * len(PODS)
+
+        await wait_for(ready, "three ready pods")
+
+    def synod(self, pod, *arguments):
+        """Run ``synod`` in a pod, against the Service for clients."""
+        return self("exec", pod, "--", "synod", *arguments, "--endpoints", "synod:7001", "--timeout", "120")
+
+
+@contextlib.asynccontextmanager
+async def restricted_namespace(directory, **options):
+    """Start a control plane that stores its objects in Synod, and yield a `Kubectl`."""
+    store = Cluster.create(directory / "store", replicas=1, base_port=0, node={"etcd": {"enabled": True}})
+    try:
+        store.up(timeout_s=kubernetes.TIMEOUT_S)
+        async with control_plane(directory, store.endpoints, controller_manager=False, **options) as kube:
+            await kube.start_controller_manager(flags=[f"--controllers={CONTROLLERS}", "--leader-elect=false"])
+            labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
+            await kube.create("/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
+            await wait_for(lambda: kube.exists(f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts/default"), "an account")
+            yield Kubectl(kube)
+    finally:
+        store.down(timeout_s=0.0)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+async def test_the_pods_are_admitted_under_the_restricted_level(tmp_path):
+    async with restricted_namespace(tmp_path) as kubectl:
+        assert "violates PodSecurity" in kubectl.attempt("run", "careless", "--image=synod").stderr
+        kubectl("apply", "--warnings-as-errors", "-k", PROJECT / "deploy" / "kubernetes")
+
+        async def admitted():
+            budget = await kubectl.kube.get(f"/apis/policy/v1/namespaces/{NAMESPACE}/poddisruptionbudgets/synod")
+            return sorted(await kubectl.pods()) == PODS and budget["status"]["desiredHealthy"] == 2
+
+        await wait_for(admitted, "three pods, of which the budget keeps two")
+        assert kubectl("get", "pvc", "-o", "name").split() == [f"persistentvolumeclaim/data-{pod}" for pod in PODS]
+
+
+@pytest.mark.docker
+@pytest.mark.timeout(2400)
+def test_on_a_kubelet_data_survives_a_deleted_pod_and_a_lost_volume(image, tmp_path):
+    if reason := namespaces_skip_reason() or kubelet.node_skip_reason():
+        pytest.skip(reason)
+    sandbox = f"synod-test-sandbox:{abs(hash(tmp_path))}"
+    recipe = f'FROM {image}\nENTRYPOINT ["sleep", "infinity"]\n'
+    subprocess.run(["docker", "build", "--quiet", "--tag", sandbox, "-"], input=recipe, text=True, check=True)
+    try:
+        engine("save", "--output", str(tmp_path / "images.tar"), image, sandbox)
+    finally:
+        engine("image", "rm", sandbox)
+    scenario = [sys.executable, "-m", "tests.integration.deploy.test_kubernetes_manifests"]
+    try:
+        subprocess.run([*kubelet.ISOLATE, *scenario, str(tmp_path), image, sandbox], cwd=PROJECT, check=True)
+    finally:
+        (tmp_path / "images.tar").unlink()
+
+
+async def run_on_a_node(directory, image, sandbox):
+    kubelet.prepare_namespaces(directory)
+    async with restricted_namespace(directory, flags=["--kubelet-preferred-address-types=InternalIP"]) as kubectl:
+        await kubelet.start_node(kubectl.kube, directory / "images.tar", sandbox)
+        await create_volumes(kubectl.kube, len(PODS) + 1)
+        kubectl("apply", "--warnings-as-errors", "-k", write_overlay(directory, image))
+        try:
+            await kubectl.wait_ready()
+            kubectl.synod("synod-0", "put", "kept", "yes")
+            await delete_the_leader(kubectl)
+            await replace_a_member(kubectl)
+        except AssertionError as error:
+            error.add_note(kubectl("get", "pods,pvc,events", "-o", "wide"))
+            error.add_note(
+                kubectl.attempt("logs", "--prefix", "--tail=30", "-l", "app.kubernetes.io/name=synod").stdout
+            )
+            raise
+
+
+async def create_volumes(kube, count):
+    here = {"key": "kubernetes.io/hostname", "operator": "In", "values": [kubelet.NAME]}
+    for number in range(count):
+        path = kube.directory / f"volume-{number}"
+        path.mkdir()
+        spec = {"capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": str(path)}}
+        spec["nodeAffinity"] = {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}}
+        await kube.create("/api/v1/persistentvolumes", {"metadata": {"name": path.name}, "spec": spec})
+
+
+def write_overlay(directory, image):
+    name, _, tag = image.rpartition(":")
+    shutil.copytree(PROJECT / "deploy" / "kubernetes", directory / "overlay" / "base")
+    overlay = {"resources": ["base"], "images": [{"name": "synod", "newName": name, "newTag": tag}]}
+    (directory / "overlay" / "kustomization.yaml").write_text(json.dumps(overlay))
+    return directory / "overlay"
+
+
+async def delete_the_leader(kubectl):
+    pod = PODS[json.loads(kubectl.synod("synod-0", "status", "--json"))[0]["leader"] - 1]
+    before = (await kubectl.pods())[pod]["status"]["podIP"]
+    kubectl("delete", "pod", pod)
+    kubectl.synod(PODS[PODS.index(pod) - 1], "put", "meanwhile", "written")
+    await kubectl.wait_ready()
+    assert (await kubectl.pods())[pod]["status"]["podIP"] != before
+    assert "written" in kubectl.synod(pod, "get", "meanwhile")
+
+
+async def replace_a_member(kubectl):
+    """Follow the manual's steps for a pod whose volume is lost."""
+    kubectl("create", "configmap", "synod-ids", "--from-literal=synod-1=4")
+    kubectl("delete", "pvc/data-synod-1", "pod/synod-1")
+    new = f"synod-1.synod-replicas.{NAMESPACE}.svc"
+
+    async def started():
+        return (
+            (await kubectl.pods()).get("synod-1", {}).get("status", {}).get("containerStatuses", [{}])[0].get("started")
+        )
+
+    await wait_for(started, "the new pod")
+    replace = ("member", "replace", "2", "--client", f"{new}:7001", "--peer", f"{new}:7101")
+    said = kubectl("exec", "synod-0", "--", "synod", *replace, "--endpoints", "127.0.0.1:7001")
+    assert "replica 4 has replaced replica 2" in said
+    await kubectl.wait_ready()
+    assert [each["replica"] for each in json.loads(kubectl.synod("synod-1", "status", "--json"))] == [1, 3, 4]
+    assert "yes" in kubectl.synod("synod-1", "get", "kept")
+    assert "all replicas hold the same" in kubectl.synod("synod-1", "verify")
+
+
+if __name__ == "__main__":
+    asyncio.run(run_on_a_node(Path(sys.argv[1]), *sys.argv[2:]))
