@@ -35,6 +35,9 @@ CLI_VARIABLES: Final = frozenset(
 )
 """Variables that commands read or set, besides those for a replica's configuration."""
 
+_TOOL_VARIABLE: Final = re.compile(r"SYNOD_(?:IMAGE|BASE|TEST_\w+)")
+"""Read by the Compose file and by the tests."""
+
 _SERVICE_VARIABLE: Final = re.compile(
     r"SYNOD_(?:\w+_)?(?:SERVICE_HOST|SERVICE_PORT(?:_\w+)?|PORT(?:_\d+_(?:TCP|UDP|SCTP)(?:_(?:PROTO|PORT|ADDR))?)?)"
 )
@@ -45,7 +48,9 @@ def unknown_variable_warnings(names: Iterable[str]) -> list[str]:
     unknown = sorted(
         name
         for name in names
-        if name.startswith(PREFIX) and name not in CLI_VARIABLES and not _SERVICE_VARIABLE.fullmatch(name)
+        if name.startswith(PREFIX)
+        and name not in CLI_VARIABLES
+        and not (_SERVICE_VARIABLE.fullmatch(name) or _TOOL_VARIABLE.fullmatch(name))
     )
     if not unknown:
         return []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import pty
+import select
 import shutil
 import signal
 import subprocess
@@ -45,7 +46,7 @@ def bench(directory, driver, seconds):
 
 
 @contextmanager
-def started(command, directory, replicas, **streams):
+def started(command, directory, replicas, terminal=None, **streams):
     """Run a benchmark, and yield it with its cluster's layout once that many replicas have been started."""
     with subprocess.Popen(command, start_new_session=True, **streams) as process:
         try:
@@ -56,7 +57,8 @@ def started(command, directory, replicas, **streams):
                     break
                 assert process.poll() is None
                 assert time.monotonic() < deadline
-                time.sleep(0.02)
+                if select.select([] if terminal is None else [terminal], [], [], 0.02)[0]:
+                    os.read(terminal, 1 << 16)  # a full terminal would block the benchmark
             yield process, layouts[0]
         finally:
             process.kill()
@@ -73,7 +75,8 @@ def resources(layout, directory):
 @pytest.mark.parametrize("replicas", [1, 3], ids=["while starting", "once started"])
 def test_closing_the_terminal_leaves_nothing(tmp_path, driver, replicas):
     terminal, line = pty.openpty()
-    with started(bench(tmp_path, driver, "600"), tmp_path, replicas, stdout=line, stderr=line) as (process, layout):
+    command = bench(tmp_path, driver, "600")
+    with started(command, tmp_path, replicas, terminal, stdout=line, stderr=line) as (process, layout):
         os.close(line)
         os.close(terminal)
         for _ in range(2):  # one from the shell, one from the kernel

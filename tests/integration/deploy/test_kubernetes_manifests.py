@@ -179,4 +179,5 @@ async def replace_a_member(kubectl):
 
 
 if __name__ == "__main__":
+    kubernetes.TIMEOUT_S *= 4  # a whole cluster on one machine
     asyncio.run(run_on_a_node(Path(sys.argv[1]), *sys.argv[2:]))
