@@ -122,6 +122,7 @@ def _kubelet_config(directory: Path, socket: Path) -> Path:
         "clusterDNS": [ADDRESS],
         "clusterDomain": "cluster.local",
         "resolvConf": "",
+        "volumePluginDir": str(directory / "plugins"),
         "cgroupsPerQOS": False,
         "enforceNodeAllocatable": [],
         "failSwapOn": False,
