@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -104,7 +105,10 @@ def project(request, checkout):
 
 
 def test_synod_works_inside_every_container_whichever_replica_leads(project):
-    assert project.output.count("Successfully built") <= 1
+    assert (
+        len(re.findall(f"(?m)(?:Successfully tagged|naming to) .*{project.name}.*(?:latest|done)$", project.output))
+        == 1
+    )
     project("exec", "-T", "replica-1", "synod", "leader", "move", "3", "--endpoints", "replica-2:7001,replica-3:7001")
     for service in ("replica-1", "replica-2", "replica-3", "console"):
         project("exec", "-T", service, "synod", "put", "from", service, "--timeout", "60")
