@@ -17,6 +17,8 @@ METHODS = sorted(name for name in vars(AsyncStore) if not name.startswith("_") a
 
 def parameters(method):
     """Names, kinds and defaults."""
+    if isinstance(method, property):
+        return "a property"
     return [(each.name, each.kind, each.default) for each in inspect.signature(method).parameters.values()]
 
 
