@@ -109,7 +109,8 @@ def test_synod_works_inside_every_container_whichever_replica_leads(project):
         len(re.findall(f"(?m)(?:Successfully tagged|naming to) .*{project.name}.*(?:latest|done)$", project.output))
         == 1
     )
-    project("exec", "-T", "replica-1", "synod", "leader", "move", "3", "--endpoints", "replica-2:7001,replica-3:7001")
+    inside = "replica-1:7001,replica-2:7001,replica-3:7001"
+    project("exec", "-T", "replica-1", "synod", "leader", "move", "3", "--endpoints", inside)
     for service in ("replica-1", "replica-2", "replica-3", "console"):
         project("exec", "-T", service, "synod", "put", "from", service, "--timeout", "60")
     assert "console" in project("exec", "-T", "replica-2", "synod", "get", "from", "--timeout", "60")
