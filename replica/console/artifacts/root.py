@@ -27,6 +27,12 @@ PATH_BYTES_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 255
 """The longest name that common file systems accept."""
 
+BLOCK_BYTES: Final = 8 << 20
+"""What one request to an object store transfers. By default, s3fs holds ten blocks of 50 MiB for each upload."""
+
+S3_PARTS_MAX: Final = 10_000
+S3_PARTS_IN_FLIGHT: Final = 2
+
 PROXY_SCHEME: Final = "mlflow-artifacts:"
 
 _SEPARATORS: Final = re.compile(r"[/\\]")
@@ -107,7 +113,8 @@ class ArtifactRoot:
     def entries(self, path: str) -> list[Entry]:
         """List a directory, by name; empty if it is a file or missing."""
         entries = self._backend.entries(check_path(path))
-        return sorted(entry for entry in entries if not entry.name.startswith(RESERVED_PREFIX))
+        visible = (entry for entry in entries if not entry.name.startswith(RESERVED_PREFIX))
+        return sorted(visible, key=lambda entry: (entry.name, entry.is_directory))  # on S3, a name can be both
 
     def open(self, path: str) -> tuple[IO[bytes], int]:
         """Open a file for reading, and return it with its size."""
@@ -123,6 +130,11 @@ class ArtifactRoot:
         entry = self._backend.stat(path)
         if not path or (entry is not None and entry.is_directory):
             raise UnsafeName(f"{path!r} is a directory: name a file")
+        # An object store would accept a file below a file, but no client could download both.
+        parent = path
+        while entry is None and (parent := parent.rpartition("/")[0]):
+            if (entry := self._backend.stat(parent)) is not None and not entry.is_directory:
+                raise UnsafeName(f"{path!r} lies below a file: name another path")
         return PendingFile(self._backend, path)
 
     def delete(self, path: str) -> None:
@@ -206,10 +218,7 @@ class _LocalFiles:
 
     def staging_directory(self, path: str) -> str:
         directory = os.path.dirname(self._resolve(path))
-        try:
-            os.makedirs(directory, exist_ok=True)
-        except (FileExistsError, NotADirectoryError):
-            raise UnsafeName(f"{path!r} lies below a file: name another path") from None
+        os.makedirs(directory, exist_ok=True)
         return directory
 
     def publish(self, file: IO[bytes], temporary: str, path: str) -> None:
@@ -262,7 +271,7 @@ class _RemoteFiles:
 
     def open(self, path: str) -> tuple[IO[bytes], int]:
         system, target = self._resolve(path)
-        file = self._source.retry(lambda: system.open(target, "rb"))
+        file = self._source.retry(lambda: system.open(target, "rb", block_size=BLOCK_BYTES))
         return file, file.seek(0, os.SEEK_END)
 
     def staging_directory(self, _path: str) -> str:
@@ -270,8 +279,12 @@ class _RemoteFiles:
 
     def publish(self, _file: IO[bytes], temporary: str, path: str) -> None:
         system, target = self._resolve(path)
+        options = {}
+        if "s3" in system.protocol:
+            part_bytes = max(BLOCK_BYTES, os.path.getsize(temporary) // S3_PARTS_MAX + 1)
+            options = {"chunksize": part_bytes, "max_concurrency": S3_PARTS_IN_FLIGHT}
         try:
-            self._source.retry(lambda: system.put_file(temporary, target))
+            self._source.retry(lambda: system.put_file(temporary, target, **options))
         except NoData:  # SFTP and the like need the directory first
             if not system.exists(self._resolve("")[1]):  # makedirs would create a mistyped bucket
                 raise FileNotFoundError(f"{self._source.uri} does not exist") from None

@@ -110,11 +110,12 @@ async def test_no_symbolic_link_leaves_the_root(proxy):
     assert (proxy.root.parent / "secret").read_text() == "secret"
 
 
+@either_storage
 async def test_a_file_and_a_directory_do_not_replace_each_other_and_the_root_stays(proxy):
     await proxy.http.put(f"{PROXY}/a/b", content=b"kept")
-    for method, path in [("PUT", "a"), ("PUT", "a/b/c"), ("PUT", ""), ("DELETE", ""), ("PUT", "n" * 256)]:
+    for method, path in [("DELETE", ""), *(("PUT", each) for each in ("a", "a/b/c", "a/b/c/d", "", "n" * 256))]:
         assert (await proxy.http.request(method, f"{PROXY}/{path}", content=b"x")).status_code == 400
-    assert (proxy.root / "a/b").read_bytes() == b"kept"
+    assert (await proxy.http.get(f"{PROXY}/a/b")).content == b"kept"
 
 
 @pytest.mark.parametrize("name", ["page.html", "image.svg", "script.js"])
