@@ -38,7 +38,10 @@ HEADINGS: Final = {
     "context": ("id", "name", "type", "created"),
 }
 
-_FORMULA: Final = re.compile(r"[\t\r\n]|[\s\0]*[-=+@\uff0d\uff1d\uff0b\uff20]")
+_FORMULA: Final = re.compile(r'[\s\0"]*[-=+@\uff0d\uff1d\uff0b\uff20]')
+
+_OTHER_SEPARATOR: Final = re.compile(r"(?<=[;\t\r\n])")
+"""A spreadsheet that expects semicolons or tabs, as in many locales, ignores the quotes and starts a new cell here."""
 
 
 async def export(request: Request) -> Response:
@@ -126,4 +129,5 @@ def _cell(value: Any) -> str | float:
     if isinstance(value, int) or (isinstance(value, float) and math.isfinite(value)):
         return value
     text = str(value) if isinstance(value, str | float) else json_text(value)
-    return f"'{text}" if _FORMULA.match(text) else text
+    text = "".join(f"'{part}" if _FORMULA.match(part) else part for part in _OTHER_SEPARATOR.split(text))
+    return f"'{text}" if text.startswith(("\t", "\r", "\n")) else text

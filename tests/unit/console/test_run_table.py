@@ -180,8 +180,18 @@ async def test_exported_text_is_never_a_formula(console, text):
     await console.md.tag(run.id, {"t": text})
     await console.md.log_params(run.id, {"p": text, "n": -1})
     (row,) = parse_csv(await console.get("/runs.csv"))
-    assert {row[name] for name in ("name", "type", "experiment", "custom.c", "tags.t", "params.p")} == {f"'{text}"}
+    escaped = f"'{text[0]}'{text[1:]}" if text[0] in "\t\r\n" else f"'{text}"
+    assert {row[name] for name in ("name", "type", "experiment", "custom.c", "tags.t", "params.p")} == {escaped}
     assert (row["params.n"], row["metrics.m"]) == ("-1", "'-inf")
+
+
+@pytest.mark.parametrize("text", ["a;=1+1;", "a\n@SUM(A1)", "a\t+A1", 'a; "-A1"'])
+def test_no_formula_appears_where_a_spreadsheet_splits_at_another_separator(text):
+    line = export.format_rows([[1, text, "a;b\nc"]])
+    for separator in ";\t":
+        cells = [cell for row in csv.reader(line.splitlines(), delimiter=separator) for cell in row]
+        assert not [cell for cell in cells if cell.lstrip(' "').startswith(tuple("=+-@"))]
+    assert line.endswith('"a;b\nc"\r\n')
 
 
 async def test_an_interrupted_export_says_so_in_its_last_line(console, monkeypatch):
