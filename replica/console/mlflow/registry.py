@@ -45,7 +45,7 @@ class CreateVersion(msgspec.Struct):
 
     name: Required
     source: Required
-    run_id: str = ""
+    run_id: str | None = None
     model_id: str = ""
     tags: list[Pair] = []
     run_link: str = ""

@@ -206,6 +206,26 @@ async def test_invalid_requests_get_mlflows_error_codes(api):
         assert await api.error(method, path, **fields) == code, (path, fields)
 
 
+async def test_a_version_that_is_registered_from_another_one_takes_over_its_run(api):
+    run_id = (await api.run())["run_id"]
+    await api.model("m")
+    await api.version("m", f"runs:/{run_id}/model", run_id=run_id)
+    assert (await api.version("m", "models:/m/1"))["run_id"] == run_id
+    assert await api.error("POST", "model-versions/create", name="m", source="models:/m/1", run_id="other")
+
+
+async def test_a_source_in_a_run_that_names_a_logged_model_has_that_models_files(api, tmp_path):
+    run = await api.run()
+    run_id = run["run_id"]
+    for name, step in (("net", 1), ("net", 2), ("other", 3)):
+        logged = await api.logged(name=name, source_run_id=run_id)
+        await api.upload(logged["artifact_uri"], "weights", b"%d" % step)
+        await api("POST", "runs/outputs", run_id=run_id, models=[{"model_id": logged["model_id"], "step": step}])
+    await api.model("m")
+    await api.version("m", f"runs:/{run_id}/net", run_id=run_id)
+    assert (fetch_files(await api.md.resolve("m"), tmp_path, None) / "weights").read_bytes() == b"2"
+
+
 async def test_a_source_must_lie_in_the_artifacts_of_its_run(api, tmp_path):
     await api.model("m")
     run, other = await api.run(), await api.run()

@@ -30,7 +30,7 @@ from replica.metadata.mlflow.models.tags import write_first_tags, write_other_ta
 from replica.metadata.mlflow.points import PointLog
 from replica.metadata.mlflow.tags import split_tags
 from replica.metadata.mlflow.validation import validate_count, validate_length
-from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Point, now_ms
+from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution, Point, now_ms
 from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, read_params, write_params
 from replica.metadata.objects.writer import new_object
 from replica.metadata.properties import validate_name
@@ -116,6 +116,19 @@ class LoggedModelStore:
     async def info(self, model_id: str) -> LoggedModelInfo:
         """Return the attributes of a model that is not deleted, without its tags and experiment."""
         return mapping.to_logged_info(await self.resolve(model_id, allow_deleted=False), {})
+
+    async def output_uri(self, run: Execution, path: str) -> str | None:
+        """Return the URI of the files at ``runs:/RUN/PATH`` if the path begins with the name of a model of the run.
+
+        MLflow 3 keeps those outside the run's directory. Of several with one name, its client takes the newest.
+        """
+        name, slash, rest = path.partition("/")
+        outputs = await self._backend.reader.neighbours(run, b"do", None, Artifact)
+        models = [
+            each for each in outputs if (each.type, each.name) == (LOGGED_MODEL_TYPE, name) and not is_deleted(each)
+        ]
+        newest = max(models, key=lambda each: (each.create_time_ms, each.id), default=None)
+        return None if newest is None else mapping.to_logged_info(newest, {}).artifact_uri + slash + rest
 
     async def get(self, model_id: str, *, allow_deleted: bool = False) -> LoggedModel:
         """Return a model with its parameters and points."""

@@ -6,6 +6,7 @@ therefore lie in the artifacts of the run or logged model that the request names
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
@@ -57,6 +58,7 @@ class SourceResolver:
             raise _refuse(uri, "it must not name a host; upload the files as artifacts, or use an object store")
         if scheme == "models" and ("/" in path.lstrip("/") or "@" in path):
             return await self._copy(uri, path.lstrip("/"), run_id, model_id)
+        run_id = run_id or ""
         owner = await self._owner(uri, run_id, model_id) if scheme in {"", "file", "mlflow-artifacts"} else ""
         storage, files = uri, uri
         if scheme == "models":
@@ -68,6 +70,8 @@ class SourceResolver:
             if model_id or not run_id or named != run_id:
                 raise _refuse(uri, "the parameter run_id must name that run")
             files = f"{await self._artifacts_of(run_id, '')}/{inner}"
+            with suppress(MlflowError):  # the run may be on another tracking server
+                files = await self._logged.output_uri(await self._runs.resolve(run_id), inner) or files
         elif owner and not _contains(owner, uri):
             raise _refuse(uri, "it must lie in the artifacts of the run or logged model that the request names")
         if self._locations.escapes(files):
