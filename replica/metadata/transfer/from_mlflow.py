@@ -93,4 +93,5 @@ async def _import(job: ImportJob, source: MlflowSource) -> ImportReport:
     await runs.link_parents()
     await experiments.remove_former_datasets()
     await registry.import_versions()
+    copier.finish()
     return job.finish()

@@ -83,7 +83,11 @@ def compare(source, after, renamed):
 
     def assert_same(theirs, ours, location):
         moved = [] if theirs[location].startswith("mlflow-artifacts:") else [location]
-        assert ours[location].startswith("mlflow-artifacts:")
+        # The local run without files has no directory, so it keeps its URI.
+        assert ours[location].startswith("mlflow-artifacts:") or (theirs["files"], ours[location]) == (
+            {},
+            theirs[location],
+        )
         assert without(ours, *moved) == without(here(theirs), *moved)
 
     for identity, theirs in before["experiments"].items():
@@ -122,7 +126,7 @@ def test_two_databases_are_read_back_through_mlflows_client(tmp_path):
             reports.append(report := bring(place))
             print(source.python, report)  # noqa: T201 - shown when the test fails
             assert 0 < report["added"]["executions"] < len(source.seen["runs"]) == report["tables"]["runs"]["imported"]
-            assert not report["left_out"]
+            assert [("not found" in reason, count) for reason, count in report["left_out"].items()] == [(True, 1)]
             assert not report["conflicts"]
             assert not bring(place)["added"]
             for files in ("mlartifacts", "local"):

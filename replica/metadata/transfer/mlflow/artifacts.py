@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
+from collections import Counter
 from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,10 @@ if TYPE_CHECKING:
     from replica.datasets.content.manifest import File
 
 
+class _DirectoryNotFound(Exception):
+    """A directory to copy does not exist. MLflow creates one only with its first file."""
+
+
 class ArtifactCopier:
     """Copies directories of artifacts, if it is ``enabled``. A file that cannot be copied is reported."""
 
@@ -29,6 +34,8 @@ class ArtifactCopier:
         self._theirs, self._ours = Locations(proxied_from), job.store.locations
         self._proxied_root = Source(absolute_uri(proxied_from)).path
         self._proxied_from = proxied_from
+        self._proxied: Counter[bool] = Counter()
+        """The proxied directories, by whether they exist."""
 
     async def copy(self, uri: str, path: str) -> tuple[str, list[File]]:
         """Copy a directory, and return its URI from now on and its files.
@@ -47,14 +54,26 @@ class ArtifactCopier:
         else:
             try:
                 files, added = await asyncio.to_thread(_copy_directory, Source(origin), Source(target))
+            except _DirectoryNotFound:
+                if proxied:  # usually a run that logged no file
+                    self._proxied[False] += 1
+                    return uri, []
+                problem = "not found, so nothing was logged or the files are on another machine; the URI stays"
             except (ContentError, OSError) as error:
                 self._job.conflict(f"the files at {uri} were not all copied: {error}")
                 problem = "see the conflicts"
             else:
+                self._proxied[True] += proxied
                 self._job.count("files", added=added, there=len(files) - added)
                 return new_uri, files
         self._job.report.left_out[f"directories of artifacts: {problem}"] += 1
         return uri, []
+
+    def finish(self) -> None:
+        """Report it if no proxied directory was found at all, which suggests that they are somewhere else."""
+        if self._proxied[False] and not self._proxied[True]:
+            problem = f"none is in {self._proxied_from}; name the server's artifact destination"
+            self._job.report.left_out[f"directories of artifacts: {problem}"] += self._proxied[False]
 
     async def record(self, run: int, uri: str, files: list[File]) -> None:
         """Record copied files as outputs of their run, as uploads through MLflow's API are."""
@@ -70,9 +89,13 @@ def _copy_directory(origin: Source, target: Source) -> tuple[list[File], int]:
     from replica.datasets.content.digests import ProgressMeter, digest_file
     from replica.datasets.content.file_store import store_file
 
+    if origin.path is not None and not os.path.exists(origin.path):
+        raise _DirectoryNotFound
     try:
-        names = list_files(origin, hidden=True).names if origin.path is None or os.path.lexists(origin.path) else []
+        names = list_files(origin, hidden=True).names
     except NoData:
+        if origin.path is None:
+            raise _DirectoryNotFound from None
         names = []
     files, added = [], 0
     for name in names:

@@ -56,8 +56,8 @@ class ExperimentImporter:
             here = await self._set_location(here, row, first=known is None)
         if known is None:
             await job.record(origin, b"%d" % here.id)
-        if differing := await job.add_tags(here.id, tags):
-            job.conflict(f"the experiment {here.name!r} keeps its own values of the tags {', '.join(differing)}")
+        staged = mapping.is_deleted(here) != (row["lifecycle_stage"] == DELETED)
+        job.keep(f"the experiment {here.name!r}", await job.add_tags(here.id, tags), lifecycle_stage=staged)
         merged = "merged into " if row["creation_time"] and here.create_time_ms != row["creation_time"] else ""
         if merged or (mapping.experiment_id_of(here), here.name) != (given, row["name"]):
             job.report.renamed.append(

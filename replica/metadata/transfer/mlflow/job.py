@@ -73,6 +73,11 @@ class ImportJob:
         else:
             self.report.left_out["descriptions of further conflicts"] += 1
 
+    def keep(self, label: str, tags: Iterable[str] = (), **differs: bool) -> None:
+        """Report the tags, and the fields with a true argument, that have another value in the source than here."""
+        if names := [*(name for name in differs if differs[name]), *(f"tags.{key}" for key in tags)]:
+            self.conflict(f"{label} keeps its own values of: {', '.join(names)}")
+
     def finish(self) -> ImportReport:
         """Account for the rows that no step has counted, and return the report."""
         for table, counts in self.report.tables.items():

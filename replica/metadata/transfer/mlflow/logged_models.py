@@ -10,7 +10,7 @@ from typing import get_args
 from msgspec.structs import replace
 
 from replica.metadata.mlflow.entities import DELETED, Metric
-from replica.metadata.mlflow.mapping import DELETED_TIME, MODEL_PREFIX, experiment_id_of
+from replica.metadata.mlflow.mapping import DELETED_TIME, MODEL_PREFIX, experiment_id_of, is_deleted
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import ModelStatus
 from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Point
@@ -77,13 +77,15 @@ class LoggedModelImporter:
             await self._update(here, details, updated_ms, copied=uri != location)
         await job.add_points(here.id, self._points(model_id, details.source_run_id), fresh=fresh)
         origin, content = job.origin_key("logged model", model_id), fingerprint(here.id, params, tags)
+        differing: list[str] = []
         if await job.read(origin) != content:
             ours = {} if fresh else await job.metadata.params(here.id)
             missing = {key: value for key, value in params.items() if key not in ours}
             await job.store.logged_models.write_params(here.id, missing)
             job.count("parameters", added=len(missing), there=len(params) - len(missing))
-            await job.add_tags(here.id, tags)
+            differing = await job.add_tags(here.id, tags)
             await job.record(origin, content)
+        job.keep(f"the logged model {model_id}", differing, lifecycle_stage=is_deleted(here) != bool(deleted))
 
     async def _update(self, here: Artifact, theirs: mapping.LoggedDetails, updated_ms: int, *, copied: bool) -> None:
         """Take over the status of a model that was pending, and the URI of files that were copied."""

@@ -80,7 +80,8 @@ class RegistryImporter:
         here = here or await self._same_model(row)
         job.count("models", added=here is None, there=here is not None)
         here = here or await self._create_model(row, origin)
-        await self._add_tags(here.id, job.storable("registered_model_tags", pairs) | self._description(row))
+        tags = job.storable("registered_model_tags", pairs) | self._description(row)
+        job.keep(f"the model {here.name!r}", await self._add_tags(here.id, tags))
         if here.name != given:
             job.report.renamed.append(f"the model {given!r} is {here.name!r} here")
         self._names[row["workspace"], given] = here.name or ""
@@ -105,12 +106,14 @@ class RegistryImporter:
 
         return await self._job.create(Context, REGISTERED_MODEL_TYPE, fields, origin, also=create_asset)
 
-    async def _add_tags(self, identity: int, tags: dict[str, str]) -> None:
-        """Add tags once, so that a repeated import does not bring back one that was removed here."""
+    async def _add_tags(self, identity: int, tags: dict[str, str]) -> list[str]:
+        """Like `ImportJob.add_tags`, but only once, so that a repeated import restores none that was removed here."""
         key, content = self._job.origin_key("tags", identity), fingerprint(tags)
-        if tags and await self._job.read(key) != content:
-            await self._job.add_tags(identity, tags)
-            await self._job.record(key, content)
+        if not tags or await self._job.read(key) == content:
+            return []
+        differing = await self._job.add_tags(identity, tags)
+        await self._job.record(key, content)
+        return differing
 
     def _description(self, row: Row) -> dict[str, str]:
         if row["description"] is None:
@@ -162,11 +165,16 @@ class RegistryImporter:
         job.imported("model_versions")
         if here.state == PURGED:
             job.leave("model_version_tags", "tags of deleted model versions", len(tags))
+            job.keep(f"the model version {here.name}", current_stage=row["current_stage"] != DELETED_STAGE)
             return here
         if mapping.details_of(here, mapping.VersionDetails) != details and details.storage_location.startswith(PROXY):
             custom = here.custom | mapping.details_property(details)  # its files have been copied since
             here = await job.rewrite(here, uri=files, custom=custom)
-        await self._add_tags(here.id, job.storable("model_version_tags", tags) | self._description(row) | _stage(row))
+        tags = job.storable("model_version_tags", tags) | self._description(row) | _stage(row)
+        differing = [key for key in await self._add_tags(here.id, tags) if key != mapping.STAGE_TAG]
+        (stage,) = await self._registry.reader.stages([here], await job.metadata.revision())
+        staged = stage != (row["current_stage"] or mapping.NO_STAGE)
+        job.keep(f"the model version {here.name}", differing, current_stage=staged)
         if row["run_id"] and (run := await job.read(self._keys.external(run_id_here(row["run_id"])))) is not None:
             await job.link("output", int(run), here.id, "model")
         match = _MODEL_ID.search(str(row["source"]))
@@ -236,6 +244,10 @@ class RegistryImporter:
                 new = mapping.to_logged_info(await store.logged_models.resolve(match[1]), {}).artifact_uri
             elif run_id and (row := source.first("runs", run_uuid=run_id)):
                 old, new = row["artifact_uri"], (await store.runs.info(run_id_here(run_id))).artifact_uri
+                if inner and (
+                    model := await store.logged_models.output_uri(await store.runs.resolve(run_id_here(run_id)), inner)
+                ):
+                    return uri, model
             else:
                 return uri, uri
         except MlflowError:  # its owner was not imported

@@ -125,7 +125,11 @@ class RunImporter:
             if copied and here.custom.get(ARTIFACT_URI, info.artifact_uri) != info.artifact_uri:
                 here = await job.store.runs.resolve(info.run_id)
                 await job.rewrite(here, custom=here.custom | {ARTIFACT_URI: info.artifact_uri})
-        await job.add_tags(here.id, tags)
+        ours = await job.store.runs.info(info.run_id)
+        fields = {
+            name: getattr(ours, name) != getattr(info, name) for name in ("run_name", "status", "lifecycle_stage")
+        }
+        job.keep(f"the run {info.run_id}", await job.add_tags(here.id, tags), **fields)
         return here, False
 
     async def _upgrade(self, former: Execution, fields: dict[str, Any], experiment: Context) -> None:

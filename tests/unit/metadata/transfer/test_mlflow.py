@@ -272,6 +272,49 @@ async def test_artifacts_are_copied_on_request(store, tmp_path):
     assert list(await store.metadata.files(await store.runs.resolve(CHILD))) == ["model/weights"]
 
 
+async def test_a_source_in_a_run_that_names_a_logged_model_has_that_models_files(store, tmp_path):
+    source = f"UPDATE model_versions SET source = 'runs:/{FIRST}/net', storage_location = NULL WHERE version = 3;"
+    await bring(store, database(tmp_path / "db", MORE + source))
+    assert (await store.metadata.resolve("iris-model@3")).uri.endswith(f"/1/models/{MODEL}/artifacts/")
+
+
+async def test_artifacts_that_are_not_found_keep_their_uri_and_are_reported(store, tmp_path):
+    (tmp_path / "mlartifacts").mkdir()  # not the directory that the server used
+    elsewhere = f"{tmp_path}/another machine/{CHILD}/artifacts"
+    place = database(
+        tmp_path / "db", f"{MORE} UPDATE runs SET artifact_uri = '{elsewhere}' WHERE run_uuid = '{CHILD}';"
+    )
+    report = await bring(store, place, copy_artifacts=True)
+    assert (await store.runs.info(CHILD)).artifact_uri == elsewhere
+    assert sorted(report.left_out.values()) == [1, 4]
+
+
+async def test_a_later_import_reports_the_changes_that_it_does_not_carry_over(store, tmp_path):
+    await bring(store, database(tmp_path / "before"))
+    changes = f"""
+        UPDATE tags SET value = 'changed' WHERE run_uuid = '{FIRST}' AND key IN ('stage', 'mlflow.runName');
+        UPDATE runs SET lifecycle_stage = 'deleted' WHERE run_uuid = '{CHILD}';
+        UPDATE runs SET status = 'FINISHED' WHERE run_uuid = '{THIRD}';
+        UPDATE experiments SET lifecycle_stage = 'deleted' WHERE experiment_id = 1;
+        UPDATE logged_models SET lifecycle_stage = 'deleted';
+        UPDATE logged_model_tags SET tag_value = '[]';
+        UPDATE registered_models SET description = 'changed';
+        UPDATE model_versions SET current_stage = 'Archived' WHERE version = 3;
+        UPDATE model_versions SET current_stage = 'Deleted_Internal' WHERE version = 1;
+    """
+    report = await bring(store, database(tmp_path / "after", MORE + changes))
+    assert {each.replace(" keeps its own values of", "") for each in report.conflicts} == {
+        f"the run {FIRST}: run_name, tags.stage",
+        f"the run {CHILD}: lifecycle_stage",
+        f"the run {THIRD}: status",
+        "the experiment 'iris 🌸': lifecycle_stage",
+        f"the logged model {MODEL}: lifecycle_stage, tags.mlflow.modelVersions",
+        "the model 'iris-model': tags.synod.description",
+        "the model version iris-model@3: current_stage",
+        "the model version iris-model@1: current_stage",
+    }
+
+
 async def test_what_an_earlier_release_imported_is_completed_in_place(store, tmp_path):
     def former(kind, type_name, identity, **fields):
         return ObjectRecord(id=identity, kind=kind, type=type_name, external_id=f"mlflow:{identity}", **fields)
