@@ -22,7 +22,8 @@ from typing import Final
 import msgspec
 
 from replica.metadata import AsyncMetadata
-from replica.metadata.storage.keys import WINDOW_STEPS
+from replica.metadata.metrics.points import STEP_MAX
+from replica.metadata.storage.keys import WINDOW_STEPS, window_of
 
 DRAWN_MAX: Final = 2000
 """The most points of one curve that are sent to a page."""
@@ -30,9 +31,6 @@ DRAWN_MAX: Final = 2000
 CACHED_POINTS_MAX: Final = 4_000_000
 CACHED_CURVES_MAX: Final = 4000
 """The cache's capacity, over all curves."""
-
-WINDOW_DIGITS: Final = 13
-"""The length of the prefix of a chunk's name that encodes its window of steps."""
 
 
 class Curve:
@@ -107,7 +105,7 @@ async def _refresh(curve: Curve, metadata: AsyncMetadata, identity: int, name: s
     changed = chunks ^ curve.chunks
     if not changed:
         return
-    first = min(int(each[:WINDOW_DIGITS], 16) for each in changed) * WINDOW_STEPS
+    first = max(-STEP_MAX, window_of(min(changed)) * WINDOW_STEPS)
     curve.truncate(first)
     curve.chunks = frozenset()  # if the read below fails, the next refresh starts over
     async for point in metadata.metric(identity, name, first=first, at=revision):

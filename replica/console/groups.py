@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from typing import Any, Final
@@ -56,7 +57,7 @@ class MeanCurve:
     """
 
     def __init__(self, last_step: int) -> None:
-        self._width = last_step // MEAN_POINTS_MAX + 1
+        self._width = max(0, last_step) // MEAN_POINTS_MAX + 1
         self._curves: list[dict[int, float]] = []
         self._steps: dict[int, int] = {}
         """The highest logged step of each bucket."""
@@ -79,12 +80,13 @@ class MeanCurve:
 
     def series(self, smoothing: float) -> dict[str, Any]:
         """Return the curve as it is sent to a page."""
-        columns: dict[int, list[float]] = {bucket: [] for bucket in sorted(self._steps)}
+        buckets = sorted(self._steps)
+        columns: dict[int, list[float]] = {bucket: [] for bucket in buckets}
         for curve in self._curves:
             for bucket, value in curve.items():
                 columns[bucket].append(value)
             for (left, start), (right, end) in pairwise(curve.items()):
-                for bucket in filter(columns.__contains__, range(left + 1, right)):
+                for bucket in buckets[bisect_left(buckets, left + 1) : bisect_left(buckets, right)]:
                     share = (bucket - left) / (right - left)
                     columns[bucket].append(start * (1 - share) + end * share)
 

@@ -279,6 +279,11 @@ class Keys:
         return self.audit + hexadecimal(hint) + hexadecimal(identity)
 
 
+def window_of(chunk: bytes) -> int:
+    """Return the window of a chunk of points, given its key after the metric's prefix."""
+    return int(chunk[1:13], 16) - (1 << 48) if chunk.startswith(b"-") else int(chunk[:13], 16)
+
+
 def trailing_id(key: bytes) -> int:
     """Return the id at the end of a key."""
     return int(key[-16:], 16)

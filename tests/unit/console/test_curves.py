@@ -58,3 +58,14 @@ async def test_a_cached_curve_picks_up_new_and_corrected_points(console):
     assert (await drawn())[5000] == 7.0
     await console.md.log_metrics(run, {"loss": [(100, -9.0)]})
     assert -9.0 in (await drawn()).values()
+
+
+@pytest.mark.parametrize("steps", [[-1], [-1, 0, 1], [-(2**48) + 1, -5000, 7]])
+async def test_a_curve_with_negative_steps_is_drawn_alone_and_as_a_mean(console, steps):
+    await console.md.define_type("Train", kind="execution")
+    run = await console.md.put_execution("Train")
+    for step in reversed(steps):
+        await console.md.log_metrics(run, {"loss": [(step, 1.0)]})
+        for page in (f"/curves.json?runs={run.id}", "/means.json?group=name"):
+            (plot,) = (await console.get(f"{page}&metric=loss")).json()["plots"]
+            assert plot["curves"][0]["steps"] == steps[steps.index(step) :]
