@@ -52,6 +52,7 @@ _OPERATOR: Final = re.compile(
 )
 _NUMBER: Final = re.compile(r"\s*+(-?(?:[0-9]{1,400}(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]++)?)(?![\w.])")
 _QUOTED: Final = re.compile(rf"\s*+({_STRING})")
+_QUOTED_INTEGER: Final = re.compile(r"""\s*+('[0-9]{1,19}'|"[0-9]{1,19}")""")
 _OPEN: Final = re.compile(r"\s*+(\()")
 _COMMA: Final = re.compile(r"\s*+(,)")
 _CLOSE: Final = re.compile(r"\s*+(\))")
@@ -91,6 +92,8 @@ class Grammar(NamedTuple):
     """The fields to sort by, in the same form."""
     aliases: Mapping[str, str] = {}
     """Other names of attributes."""
+    quoted_numbers: bool = False
+    """Whether an integer may be in quotes."""
 
 
 def parse_filter(source: str | None, grammar: Grammar) -> list[Condition]:
@@ -184,6 +187,8 @@ def _parse_condition(scanner: _Scanner, grammar: Grammar) -> Condition:
     if name in NULLS:
         return Condition(field, name, None)
     numeric = "<" in allowed
+    if numeric and grammar.quoted_numbers and (quoted := scanner.take(_QUOTED_INTEGER)):
+        return Condition(field, name, int(quoted[1:-1]))
     if name not in LISTS:
         value = _parse_value(scanner, numeric=numeric)
         if name in {"LIKE", "ILIKE"} and len(str(value)) > PATTERN_CHARACTERS_MAX:

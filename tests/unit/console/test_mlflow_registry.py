@@ -170,6 +170,7 @@ async def test_search_filters_sorts_and_pages(api):
 
     assert await versions(filter="tags.ok = 'yes' AND tag.`mlflow.prompt.is_prompt` != 'true'") == ["a1"]
     assert await versions(filter="tag.`mlflow.prompt.is_prompt` = 'true'") == []
+    assert await versions(filter="name = 'a' AND version_number = '2'") == ["a2"]
     assert await versions(filter="name IN ('a', 'c') AND version_number > 1", order_by="name DESC") == ["c2", "a2"]
     first = await api.send("GET", "registered-models/search", max_results=2)
     rest = await api("GET", "registered-models/search", page_token=first["next_page_token"])

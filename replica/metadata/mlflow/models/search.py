@@ -49,6 +49,7 @@ VERSIONS: Final = Grammar(
     orders=frozenset(
         f"attribute.{each}" for each in ("name", "version_number", "creation_timestamp", "last_updated_timestamp")
     ),
+    quoted_numbers=True,
 )
 
 
