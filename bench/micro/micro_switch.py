@@ -1,8 +1,9 @@
 """Benchmark of the pause that a protocol switch causes, beside that of a leader election.
 
-``python -m bench.micro.micro_switch [--keys 1000000] [--replicas 3] [--in-flight 16] [--repetitions 3] [--json]`` loads
-the keys into a new cluster. While a client overwrites random keys, it switches through all eligible protocols and then
-kills the leader. A pause is the longest time between two acknowledged puts during one of these events.
+``python -m bench.micro.micro_switch`` loads a million keys into a new MultiPaxos cluster. While a client overwrites
+random keys, it switches through all eligible protocols, or those of ``--tour``, and then kills the leader.
+
+A pause is the longest time between two acknowledged puts during one of these events.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -64,7 +65,9 @@ class PauseMeter:
         return self._longest_s
 
 
-async def measure(cluster: Cluster, keys: int, in_flight: int, repetitions: int) -> dict[str, list[float]]:
+async def measure(
+    cluster: Cluster, keys: int, in_flight: int, repetitions: int, tour: Sequence[str] = TOUR
+) -> dict[str, list[float]]:
     """Return the pauses in seconds, by event."""
     pauses: dict[str, list[float]] = {}
     async with connect_async(",".join(cluster.endpoints), timeout_s=TIMEOUT_S) as store:
@@ -76,7 +79,7 @@ async def measure(cluster: Cluster, keys: int, in_flight: int, repetitions: int)
             writers = [group.create_task(meter.write()) for _ in range(in_flight)]
             for _ in range(repetitions):
                 pauses.setdefault("nothing", []).append(await meter.pause_during(lambda: None))
-                for name in TOUR:
+                for name in tour:
                     event = f"{cluster.layout.protocol} to {name}"
                     pause = await meter.pause_during(partial(cluster.switch_protocol, name))
                     pauses.setdefault(event, []).append(pause)
@@ -95,6 +98,7 @@ def main() -> None:
     parser.add_argument("--replicas", type=int, default=3)
     parser.add_argument("--in-flight", type=int, default=16)
     parser.add_argument("--repetitions", type=int, default=3)
+    parser.add_argument("--tour", nargs="+", choices=TOUR, default=TOUR, metavar="PROTOCOL")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     if min(options.keys, options.in_flight, options.repetitions) < 1 or options.replicas < 3:
@@ -103,7 +107,7 @@ def main() -> None:
         cluster = Cluster.create(Path(directory, "cluster"), replicas=options.replicas, base_port=0)
         try:
             cluster.up()
-            pauses = run(measure(cluster, options.keys, options.in_flight, options.repetitions))
+            pauses = run(measure(cluster, options.keys, options.in_flight, options.repetitions, options.tour))
         finally:
             cluster.down()
     if options.json:
