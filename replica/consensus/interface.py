@@ -703,12 +703,14 @@ class ProtocolSpec(msgspec.Struct, frozen=True, kw_only=True):
 def parse_options(spec: ProtocolSpec, options: Options) -> Any:
     """Convert `options` to the protocol's options type. Raises `ConfigurationError` naming the field."""
     known = set(spec.options.__struct_fields__)
-    for name in options:
+    for name, value in options.items():
         if name not in known:
             accepted = ", ".join(sorted(known)) or "none"
             raise ConfigurationError(
                 f"protocol.options.{name}: protocol {spec.name!r} has no such option (it has: {accepted})"
             )
+        if isinstance(value, int) and not -(1 << 63) <= value < 1 << 64:  # it could be neither sent nor stored
+            raise ConfigurationError(f"protocol.options.{name}: does not fit in 64 bits")
     try:
         return msgspec.convert(options, spec.options)
     except msgspec.ValidationError as error:

@@ -44,6 +44,10 @@ def quorums_of(configuration: Configuration, options: MultiPaxosOptions) -> Quor
     if options.quorums != "counted":
         raise ConfigurationError(f"protocol.options.quorums: {options.quorums!r} is neither 'counted' nor 'grid'")
     n = len(replicas)
+    if not 0 <= options.q2 <= n:  # otherwise the error would name the q1 that is derived from it
+        raise ConfigurationError(
+            f"protocol.options.q2: a quorum of {options.q2} is not possible among {n} members; give 1 to {n}"
+        )
     majority = n // 2 + 1
     q2 = options.q2 or (n + 1 - options.q1 if options.q1 else majority)
     q1 = options.q1 or n + 1 - q2
