@@ -115,18 +115,25 @@ class Reconfigurer:
         self._supervisor.stop_all()
         self._directory.layout.successor = self._directory.layout.successor or uuid.uuid4().hex
         self._directory.save()
-        try:
-            for entry in left:
-                data = self._directory.path / f"replica-{entry.replica}" / "data"
-                if read_identity(data).cluster != self._directory.layout.successor:
+        successor, ids = self._directory.layout.successor, [each.replica for each in left]
+
+        def convert(replica: int, *, dry_run: bool) -> None:
+            data = self._directory.path / f"replica-{replica}" / "data"
+            try:
+                if read_identity(data).cluster != successor:
                     # The layout does not know of a switch that was made by endpoints.
                     spec = find_protocol(inspect_directory(data).log.protocol or self._directory.layout.protocol)
-                    made = force_new_cluster(
-                        data, self._directory.layout.successor, spec, [each.replica for each in left]
-                    )
-                    self._record_protocol(made.protocol, made.options)
-        except (StorageError, ConfigurationError) as error:
-            raise ClusterError(str(error)) from None
+                    made = force_new_cluster(data, successor, spec, ids, dry_run=dry_run)
+                    if not dry_run:
+                        self._record_protocol(made.protocol, made.options)
+            except (StorageError, ConfigurationError) as error:
+                raise ClusterError(f"replica {replica}: {error} (all replicas are stopped)") from None
+
+        # Survivors may be in different epochs, and one that was converted would wait forever for one that cannot be.
+        for replica in ids[1:]:
+            convert(replica, dry_run=True)
+        for replica in ids:
+            convert(replica, dry_run=False)
         self._directory.layout.cluster, self._directory.layout.successor = self._directory.layout.successor, ""
         self._directory.layout.replicas = left
         self._directory.save()

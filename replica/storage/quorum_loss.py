@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -96,6 +97,18 @@ def readmits_retired(present: Configuration, sealed: Configuration) -> bool:
     return not set(sealed.replicas).isdisjoint(present.retired)
 
 
+def resolve_reconfiguration(present: Configuration, sealed: Configuration, spec: ProtocolSpec) -> Configuration:
+    """Return the configuration that replaces ``sealed``, which predates the recovery and has the protocol ``spec``.
+
+    Another survivor may have entered that epoch before the recovery, and the result must be the configuration that it
+    has now. So a protocol switch is completed, unless no survivor can have been recovered under the new protocol.
+    """
+    if sealed.first_leaders:
+        with suppress(ConfigurationError):
+            return survivor_configuration(spec, sealed, present.replicas)
+    return cancel_reconfiguration(present, sealed)
+
+
 def cancel_reconfiguration(present: Configuration, sealed: Configuration) -> Configuration:
     """Return the configuration that replaces ``sealed``, a membership change found in the survivors' logs.
 
@@ -104,7 +117,7 @@ def cancel_reconfiguration(present: Configuration, sealed: Configuration) -> Con
     """
     joiners = set(sealed.replicas) - set(present.replicas)
     retired = tuple(sorted({*present.retired, *sealed.retired, *joiners} - set(present.replicas)))
-    return msgspec.structs.replace(present, epoch=sealed.epoch, retired=retired)
+    return msgspec.structs.replace(present, epoch=sealed.epoch, retired=retired, first_leaders=())
 
 
 def force_new_cluster(
@@ -114,11 +127,12 @@ def force_new_cluster(
     survivors: Sequence[ReplicaId],
     *,
     revision_gap: int | None = None,
+    dry_run: bool = False,
 ) -> Configuration:
     """Convert a stopped replica's data directory to the new ``cluster`` of the survivors; return its configuration.
 
     Under a total order, the history continues ``revision_gap`` revisions later. The default exceeds everything that can
-    have been written since the directory was formatted.
+    have been written since the directory was formatted. ``dry_run`` only makes the checks.
 
     After a crash no replica starts on the directory, and repeating the call completes it. Raises `StorageError` or
     `ConfigurationError`, and then nothing has changed.
@@ -135,8 +149,12 @@ def force_new_cluster(
             manifest = log.manifest
             if manifest is None:
                 raise CorruptStorage(f"{path}: its replica never was a member, so there is nothing to recover")
+            configuration = manifest.configuration
             if not done:
-                configuration = survivor_configuration(spec, manifest.configuration, survivors)
+                configuration = survivor_configuration(spec, configuration, survivors)
+            if dry_run:
+                return configuration
+            if not done:
                 manifest = _relabel_snapshot(
                     directory, msgspec.structs.replace(manifest, configuration=configuration), cluster
                 )

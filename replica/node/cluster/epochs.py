@@ -20,7 +20,7 @@ from replica.node.errors import NotAMember
 from replica.node.mainloop.interfaces import LoopHooks
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.persistence.snapshots import Snapshotter
-from replica.storage.quorum_loss import cancel_reconfiguration, readmits_retired
+from replica.storage.quorum_loss import readmits_retired, resolve_reconfiguration
 
 __all__ = ["EpochSwitcher"]
 
@@ -93,8 +93,11 @@ class EpochSwitcher:
         manifest, current = driver.manifest_after_seal(""), driver.configuration
         if self._disk.pending_recovery() is None and not readmits_retired(current, manifest.configuration):
             return manifest
-        self._engine.log.warning("cancelled a reconfiguration from before the recovery")
-        return msgspec.structs.replace(manifest, configuration=cancel_reconfiguration(current, manifest.configuration))
+        sealed = manifest.configuration
+        resolved = resolve_reconfiguration(current, sealed, self._engine.protocols.find(sealed.protocol))
+        if not resolved.first_leaders:
+            self._engine.log.warning("cancelled a reconfiguration from before the recovery")
+        return msgspec.structs.replace(manifest, configuration=resolved)
 
     def enter(self, manifest: SnapshotManifest, *, installed: bool) -> None:
         """Continue from a durable manifest that is of a later epoch, or belongs to an ``installed`` snapshot."""

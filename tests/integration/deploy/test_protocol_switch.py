@@ -3,6 +3,7 @@
 import pytest
 
 from deploy import Cluster
+from deploy.directory import ClusterError
 from deploy.members import Members
 from replica.client import connect
 
@@ -35,5 +36,21 @@ def test_a_switched_cluster_restarts_and_recovers_from_quorum_loss(tmp_path):
         assert [each.protocol for each in cluster.status()] == [cluster.layout.protocol] == ["multipaxos"]
         with connect(",".join(cluster.endpoints), timeout_s=60) as store:
             assert store.get("key").value == b"value"
+    finally:
+        cluster.down(timeout_s=5.0)
+
+
+def test_a_recovery_that_one_survivor_prevents_converts_no_other(tmp_path):
+    cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0)
+    try:
+        cluster.up()
+        cluster.switch_protocol("raft")
+        cluster.stop(1)
+        cluster.switch_protocol("mencius")
+        with pytest.raises(ClusterError, match=r"replica 2: protocol 'mencius' cannot go on without a quorum"):
+            cluster.recover([1, 2])
+        cluster.recover([1])
+        cluster.up()
+        assert [each.protocol for each in cluster.status()] == ["raft"]
     finally:
         cluster.down(timeout_s=5.0)
