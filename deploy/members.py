@@ -46,6 +46,8 @@ class ProtocolSwitch(msgspec.Struct, frozen=True, kw_only=True):
     """False if the cluster already had this protocol and these options."""
     pause_s: float
     """Seconds from proposing the switch until the proposing replica accepted commands again; 0 if unknown."""
+    serving: bool = True
+    """False if the switch was made, but the proposing replica timed out waiting for the new protocol to serve."""
 
 
 def crawl(
@@ -198,6 +200,7 @@ class Members:
             previous_protocol=before.protocol if lost_reply else reply.previous_protocol,
             changed=reply.changed or lost_reply,
             pause_s=reply.pause_s,
+            serving=dry_run or not reply.changed or reply.pause_s > 0,
         )
 
     def _request_switch(

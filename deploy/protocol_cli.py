@@ -56,6 +56,8 @@ def switch(
     except ChangeInDoubt as error:
         raise click.ClickException(f"{error}: {SWITCH_IN_DOUBT}") from None
     click.echo(json_text(msgspec.to_builtins(done)) if as_json else printable(_describe(done, dry_run=dry_run)))
+    if not done.serving:
+        raise click.ClickException("the new protocol does not accept commands yet: see `synod status`")
 
 
 def _describe(done: ProtocolSwitch, *, dry_run: bool) -> str:

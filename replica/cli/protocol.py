@@ -23,6 +23,12 @@ class ProtocolGroup(LazyGroup):
         ctx.allow_interspersed_args = True
         return super().parse_args(ctx, args)
 
+    def get_params(self, ctx: click.Context) -> list[click.Parameter]:
+        """Return the parameters. A subcommand's usage line omits NAME, which cannot precede it."""
+        params = super().get_params(ctx)
+        for_subcommand = ctx.parent is not None and ctx.parent.command is self
+        return [each for each in params if each.name != "name"] if for_subcommand else params
+
 
 @click.group(
     cls=ProtocolGroup,

@@ -6,14 +6,16 @@
 from __future__ import annotations
 
 import asyncio
+import statistics
 import time
 from math import inf
 from typing import Final
 
 import msgspec
 
-from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec, ReplicaId
+from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec, ReplicaId, parse_options
 from replica.consensus.membership import UnsafeChangeError
+from replica.consensus.options import LogOptions
 from replica.consensus.switching import (
     is_unchanged,
     require_quorum,
@@ -25,6 +27,7 @@ from replica.kv.features import LEVEL_2
 from replica.node.cluster.links import PeerLinks
 from replica.node.config import parse_scalar, spell
 from replica.node.engine import Engine
+from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.rpc import RpcError, Status
 from replica.transport import Unanswered
 from replica.wire import typed as wire
@@ -49,6 +52,12 @@ SHORT_ROUND_S: Final = 0.1
 SERVING_TIMEOUT_S: Final = 10.0
 """How long the reply waits for the new protocol to accept commands."""
 
+ELECTION_S_MIN: Final = 0.01
+"""Scheduling alone can delay a vote by this much."""
+
+ROUND_TRIP_SAMPLES: Final = 3
+ROUND_TRIP_TIMEOUT_S: Final = 2.0
+
 _preparations: Final = msgspec.msgpack.Decoder(Preparation)
 
 
@@ -56,9 +65,15 @@ class ProtocolSwitcher:
     """Handles `Admin.SwitchProtocol`, one request at a time."""
 
     def __init__(
-        self, engine: Engine, links: PeerLinks, participant: SwitchParticipant, reconfigurer: Reconfigurer
+        self,
+        engine: Engine,
+        disk: ReplicaStorage,
+        links: PeerLinks,
+        participant: SwitchParticipant,
+        reconfigurer: Reconfigurer,
     ) -> None:
         self._engine = engine
+        self._disk = disk
         self._links = links
         self._participant = participant
         self._reconfigurer = reconfigurer
@@ -68,8 +83,8 @@ class ProtocolSwitcher:
         """Switch as requested; see `AdminService.SwitchProtocol`."""
         async with self._lock:
             engine = self._engine
-            current = engine.driver.configuration
-            if problem := why_not_switchable(engine.driver.spec):
+            current, current_spec = engine.driver.configuration, engine.driver.spec
+            if problem := why_not_switchable(current_spec):
                 raise _refused(f"the cluster's {problem}")
             spec, following = await self._plan(current, request)
             if is_unchanged(spec, current, following):
@@ -79,6 +94,9 @@ class ProtocolSwitcher:
             if engine.driver.capabilities.routing == "leader" and not engine.is_leader():
                 raise RpcError(Status.ABORTED, f"this replica does not lead; nothing was changed{leader_hint(engine)}")
             voters = await self._check(spec, following)
+            timeout_s = _election_timeout_s(spec, following)
+            if timeout_s < _election_timeout_s(current_spec, current) and len(following.members) > 1:
+                await self._require_time_to_elect(timeout_s)
             if request.dry_run:
                 return _reply(current, following)
             await self._snapshot_ahead(voters)
@@ -127,6 +145,18 @@ class ProtocolSwitcher:
             raise _refused(str(error)) from None
         return voters
 
+    async def _require_time_to_elect(self, timeout_s: float) -> None:
+        """Refuse a timeout that ends every election early: without a leader, no switch back could be decided."""
+        measured = await self._links.transport.measure_round_trips(ROUND_TRIP_SAMPLES, ROUND_TRIP_TIMEOUT_S)
+        round_trip_s = statistics.median_low([min(samples) for samples in measured.values() if samples] or [0.0])
+        writer = self._disk.writer.statistics
+        election_s = max(ELECTION_S_MIN, round_trip_s + 2 * writer.seconds / max(1, writer.commits))
+        if timeout_s < election_s:
+            raise _refused(
+                f"protocol.options.election_timeout_min_s: {timeout_s:g} s is too short, because an election among "
+                f"these members takes {election_s:.3f} s"
+            )
+
     async def _snapshot_ahead(self, members: frozenset[ReplicaId]) -> None:
         """Let the members take snapshots until little is left for the one at the seal."""
         deadline, previous_s = time.monotonic() + SNAPSHOTS_TIMEOUT_S, inf
@@ -168,9 +198,14 @@ class ProtocolSwitcher:
         began = time.monotonic()
         await self._reconfigurer.propose(following, rejected=Status.ABORTED)
         reply = _reply(current, following)
-        if await engine.loop.until_timeout(lambda: engine.driver.status().accepting, SERVING_TIMEOUT_S):
+        if await engine.loop.until_timeout(lambda: not self._links.readiness_problem(), SERVING_TIMEOUT_S):
             reply.pause_s = time.monotonic() - began
         return reply
+
+
+def _election_timeout_s(spec: ProtocolSpec, configuration: Configuration) -> float:
+    options = parse_options(spec, configuration.options)
+    return options.election_timeout_min_s if isinstance(options, LogOptions) else inf
 
 
 def _reply(current: Configuration, following: Configuration) -> wire.SwitchProtocolReply:

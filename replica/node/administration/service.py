@@ -97,7 +97,7 @@ class AdminService(wire.AdminServicer):
         self._checker = checker
         self._housekeeper = housekeeper
         self._reconfigurer = Reconfigurer(engine, disk, links)
-        self._switcher = ProtocolSwitcher(engine, links, participant, self._reconfigurer)
+        self._switcher = ProtocolSwitcher(engine, disk, links, participant, self._reconfigurer)
         self._callers = callers
 
     def _require_member(self) -> None:

@@ -2,7 +2,8 @@
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
-from unittest.mock import Mock
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from click.testing import CliRunner
@@ -11,9 +12,10 @@ import replica.node.peers.protocols
 from deploy.members import ChangeRejected, Members
 from replica.cli import main
 from replica.client import Unsupported, connect_async
-from replica.consensus.registry import BUILT_IN, available
+from replica.consensus.registry import BUILT_IN, available, find_protocol
 from replica.node.errors import BadDataDirectory
 from replica.rpc import Channel
+from replica.storage.quorum_loss import force_new_cluster
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.integration.node.test_feature_level import start_as_old
@@ -123,9 +125,26 @@ async def test_unsuitable_protocols_and_options_are_refused(tmp_path):
         assert "lacks protocol" in await refusal(cluster, f"{planted}:PROTOCOL")
         assert "no such option" in await refusal(cluster, "raft", {"q1": 1})
         assert "kept from the current options" in await refusal(cluster, "raft", {"heartbeat_s": 0.9})
+        assert "queue_max: does not fit in 64 bits" in await refusal(cluster, "raft", {"queue_max": 1 << 64})
+        assert "q2: a quorum of 9 is not possible" in await refusal(cluster, "fpaxos", {"q2": 9})
     assert not (tmp_path / "executed").exists()
     async with started(tmp_path / "other", 1, protocol__name="epaxos") as cluster:
         assert "the cluster's protocol 'epaxos' has another kind of order" in await refusal(cluster, "raft")
+
+
+async def test_an_election_timeout_in_which_no_leader_can_be_elected_is_refused(tmp_path):
+    """Without a leader, the cluster could never decide a switch back."""
+
+    def timeouts(seconds):
+        return {"heartbeat_s": seconds / 2, "election_timeout_min_s": seconds, "election_timeout_max_s": seconds * 1.1}
+
+    async with started(tmp_path) as cluster:
+        with pytest.raises(ChangeRejected, match=r"election_timeout_min_s: .* is too short"):
+            await switch(cluster, "raft", timeouts(0.00002), dry_run=True)
+        assert (await switch(cluster, "raft", timeouts(0.39), dry_run=True)).changed
+        for node in cluster.running.values():
+            node.links.transport.measure_round_trips = AsyncMock(return_value={1: [0.3], 2: [0.3], 3: [0.3]})
+        assert "is too short" in await refusal(cluster, "mencius", timeouts(0.25))
 
 
 async def test_a_member_that_is_down_is_checked_against_what_it_last_advertised(tmp_path):
@@ -175,6 +194,25 @@ async def test_a_replica_that_missed_two_switches_returns_and_a_new_one_joins(tm
         assert (await store.get("key")).version == 3
         await all_run(cluster, "multipaxos")
         assert not any(node.links.transport.inbound.malformed_messages for node in cluster.running.values())
+
+
+async def test_survivors_on_both_sides_of_a_switch_recover_to_the_same_protocol(tmp_path):
+    async with started(tmp_path) as cluster:
+        ahead, behind = await cluster.leader(), (await cluster.followers())[0]
+        applier = behind.engine.loop.applier
+        applier._hooks = applier._hooks._replace(on_sealed=lambda _sealed: None)
+        await switch(cluster, "fpaxos", {"q1": 2})
+        await eventually(lambda: behind.engine.loop.sealed, "the seal")
+        await cluster.stop()
+        survivors = [ahead.config.replica, behind.config.replica]
+        for node, protocol in ((ahead, "fpaxos"), (behind, "multipaxos")):
+            force_new_cluster(Path(node.config.data), "new", find_protocol(protocol), survivors)
+        await cluster.start(behind.config.replica, cluster="new")
+        driver = cluster.running[behind.config.replica].engine.driver
+        await eventually(lambda: driver.epoch == 2, "the seal in its own log takes effect")
+        await cluster.start(ahead.config.replica, cluster="new")
+        assert driver.configuration == cluster.running[ahead.config.replica].engine.driver.configuration
+        await cluster.ready()
 
 
 async def test_a_replica_that_lacks_the_stored_protocol_says_so(tmp_path, monkeypatch):
@@ -244,3 +282,19 @@ async def test_the_command_switches_by_endpoints_and_the_status_shows_it(tmp_pat
         assert "protocol fpaxos (q2=1, switched in epoch 2)" in (await synod("status"))[1]
         status, output = await synod("protocol", "switch", "abd")
         assert (status, "another kind of order" in output) == (1, True)
+
+
+async def test_the_command_fails_if_the_new_protocol_does_not_serve(tmp_path, monkeypatch):
+    monkeypatch.setattr("replica.node.administration.protocol_switch.SERVING_TIMEOUT_S", 0.05)
+    async with started(tmp_path, 2) as cluster:
+        monkeypatch.setattr("replica.consensus.raft.election.Election._campaign", Mock())
+        arguments = ["protocol", "switch", "raft", "--endpoints", endpoints(cluster)[0]]
+        result = await asyncio.to_thread(CliRunner().invoke, main, arguments)
+        assert result.exit_code == 1
+        assert "switched from multipaxos to raft" in result.stdout
+        assert "does not accept commands yet" in result.stderr
+
+
+def test_the_usage_line_has_one_name():
+    result = CliRunner().invoke(main, ["protocol", "switch", "--help"], prog_name="synod")
+    assert result.output.startswith("Usage: synod protocol switch [OPTIONS] NAME\n")
