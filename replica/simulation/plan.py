@@ -17,13 +17,13 @@ from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.environment.network import LinkProfile
+from replica.simulation.faults.emphasis import draw_named
 from replica.simulation.faults.scenarios import (
     ANY,
     LEADER,
     SCENARIOS,
     Fault,
     draw_fault,
-    draw_named,
     expired_lease,
     log_uniform,
 )
@@ -94,7 +94,7 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     switches: float = 0.25
     """Share of the plans with protocol switches, if the protocol can switch. Requires ``changes``."""
     emphasis: tuple[str, ...] = ()
-    """Scenarios or kinds of fault (`replica.simulation.faults.scenarios`) that every plan also gets, one after the
+    """Scenarios or kinds of fault (`replica.simulation.faults.emphasis`) that every plan also gets, one after the
     other. They provoke a bug that random plans reach only rarely.
     """
 
@@ -392,7 +392,7 @@ def _faults(
         faults.append(draw_fault(draw, draw.choice(sorted(kinds)), timeout, chaos))
     if profile.partitions and profile.crashes and draw.random() < 0.6:
         for _ in range(draw.randrange(1, 4)):
-            faults.extend(SCENARIOS[draw.randrange(len(SCENARIOS))](draw, timeout, draw.uniform(0.05, 0.8) * chaos))
+            faults.extend(draw.choice(list(SCENARIOS.values()))(draw, timeout, draw.uniform(0.05, 0.8) * chaos))
     if not profile.clocks:
         faults = [fault for fault in faults if not fault.kind.startswith("clock")]
     faults.sort(key=lambda fault: fault.at)

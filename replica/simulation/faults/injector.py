@@ -8,7 +8,16 @@ from replica.consensus.interface import ReplicaId
 from replica.simulation.cluster import Cluster
 from replica.simulation.environment.network import LinkProfile
 from replica.simulation.faults.disk_rollback import DiskRollback
-from replica.simulation.faults.scenarios import CRASH_POINTS, LEADER, OTHER, SAME, TIMERS_LAST, Fault
+from replica.simulation.faults.scenarios import (
+    CRASH_POINTS,
+    FOLLOWER,
+    LEADER,
+    OTHER,
+    SAME,
+    SEQUENCER,
+    TIMERS_LAST,
+    Fault,
+)
 from replica.simulation.faults.switches import decode_switch
 from replica.simulation.server.host import Host
 from replica.simulation.server.profile import PendingCrash
@@ -36,11 +45,14 @@ class FaultInjector:
         last = self._cluster.hosts.get(self.last_target)
         if fault.target == SAME and last is not None:
             return last if last.up else None
-        leader = self._cluster.find_leader() if fault.target == LEADER else None
+        leader = self._cluster.find_leader() if fault.target in {LEADER, SEQUENCER} else None
+        if fault.target == SEQUENCER and leader and leader.process and leader.process.driver:
+            leader = self._cluster.hosts.get(leader.process.driver.status().leader or 0)
         if leader is None:
             candidates = [host for host in self._cluster.hosts.values() if host.up]
-            if fault.target == OTHER:
-                candidates = [host for host in candidates if host is not last]
+            if fault.target in {OTHER, FOLLOWER}:
+                spared = last if fault.target == OTHER else self._cluster.find_leader()
+                candidates = [host for host in candidates if host is not spared]
             if not candidates:
                 return None
             leader = candidates[self.draw.randrange(len(candidates))]

@@ -9,6 +9,12 @@ import msgspec
 
 LEADER: Final = "leader"
 
+SEQUENCER: Final = "sequencer"
+"""Targets the host that orders commands, in a protocol where every host accepts them."""
+
+FOLLOWER: Final = "follower"
+"""Targets any host but the leader."""
+
 ANY: Final = "any"
 
 SAME: Final = "same"
@@ -229,73 +235,17 @@ def _crash_then_power_cut(draw: random.Random, timeout: float, at: float) -> lis
     ]
 
 
-def _competing_votes(draw: random.Random, timeout: float, at: float) -> list[Fault]:
-    """An isolated leader keeps votes for slots that its successor decides. That one crashes before announcing it."""
-    crash = Fault(at=at + 0.45 * timeout, kind="crash", target=OTHER, detail="process/after a delivery is applied")
-    return [
-        Fault(at=at, kind="partition", target=LEADER, detail="isolate", seconds=timeout * draw.uniform(1.0, 1.5)),
-        *(msgspec.structs.replace(crash, number=1.0, seconds=timeout * draw.uniform(0.1, 2.0)) for _ in range(3)),
-    ]
-
-
-def _figure_8(draw: random.Random, timeout: float, at: float) -> list[Fault]:
-    """Figure 8 of the Raft paper: two leaders in turn append entries that reach no peer. The first is elected again,
-    and crashes once it has applied something. Then the second returns.
-    """
-    back = timeout * draw.uniform(1.0, 1.4)
-    return [
-        Fault(at=at, kind="partition", target=LEADER, detail="isolate", seconds=back),
-        *(Fault(at=at, kind="client burst", number=32.0) for _ in range(8)),  # more than one round of appends
-        Fault(at=at, kind="isolate successor", seconds=timeout * draw.uniform(1.8, 2.5)),
-        Fault(
-            at=at + back + 0.1 * timeout,
-            kind="crash",
-            target=SAME,
-            detail="process/after a delivery is applied",
-            number=1.0,
-            seconds=3 * timeout,
-        ),
-    ]
-
-
-SCENARIOS: Final = (
-    _isolated_leader,
-    _paused_leader,
-    _repeated_leader_crashes,
-    _flapping_link,
-    _lagging_replica,
-    _reelected_slow_leader,
-    _repeated_power_cuts,
-    _crash_then_power_cut,
-)
-
-
-_NAMED_SCENARIOS: Final = {
+SCENARIOS: Final = {
     "isolated leader": _isolated_leader,
     "paused leader": _paused_leader,
-    "expired lease": expired_lease,
     "repeated leader crashes": _repeated_leader_crashes,
     "flapping link": _flapping_link,
     "lagging replica": _lagging_replica,
     "re-elected slow leader": _reelected_slow_leader,
     "repeated power cuts": _repeated_power_cuts,
     "crash, then power cut": _crash_then_power_cut,
-    "competing votes": _competing_votes,
-    "figure 8": _figure_8,
 }
-
-
-def draw_named(draw: random.Random, name: str, timeout: float, at: float) -> list[Fault]:
-    """Draw the scenario of that name or else one fault of that kind, starting at ``at``.
-
-    Bursts of client operations accompany it, because the planned workload may have ended by then.
-    """
-    if name in _NAMED_SCENARIOS:
-        faults = _NAMED_SCENARIOS[name](draw, timeout, at)
-    else:
-        faults = [msgspec.structs.replace(draw_fault(draw, name, timeout, 0.0), at=at)]
-    delays = (-0.005, 0.0, 0.0, *(draw.uniform(0.0, 2.0) for _ in range(4)))
-    return faults + [Fault(at=at + delay * timeout, kind="client burst", number=8.0) for delay in delays]
+"""The scenarios that any plan may contain, by name."""
 
 
 def draw_fault(draw: random.Random, kind: str, timeout: float, chaos: float) -> Fault:

@@ -3,12 +3,13 @@
 from replica.consensus.multipaxos import PROTOCOL
 from replica.simulation import Controls
 from replica.simulation.zoo import Specimen
+from tests.simulation.zoo._profiles import only
 
 
 def specimen(
-    place: str, bug: str, consequence: str, caught_by: set[str], *, rare: bool = False, **off: bool
+    place: str, bug: str, consequence: str, caught_by: set[str], *, provoked: dict | None = None, **off: bool
 ) -> Specimen:
-    """``off`` names the controls that are switched off."""
+    """``off`` names the controls that are switched off. ``provoked`` has the settings that expose a rare bug."""
     return Specimen(
         place=place,
         bug=bug,
@@ -17,7 +18,7 @@ def specimen(
         spec=PROTOCOL,
         sound=PROTOCOL,
         controls=Controls(**off),
-        rare=rare,
+        **({"operations": 20, **provoked} if provoked else {}),
     )
 
 
@@ -62,7 +63,7 @@ SPECIMENS = (
         "what a crash left is acted upon unsynced",
         "a successor reads a vote that the next power cut takes away",
         {"decided implies durable", "promises are kept"},
-        rare=True,
+        provoked={"profile": only("unsynced votes", times=4)},
         sync_at_start=False,
     ),
     specimen(
@@ -70,7 +71,7 @@ SPECIMENS = (
         "a corrupt record passes for none",
         "an acceptor that cannot read its promise or vote acts as though there had been none",
         {"promises are kept", "one value per slot", "invariants of the protocol"},
-        rare=True,
+        provoked={"profile": only("corruption after a snapshot", times=2), "options": {"tail_slots": 0}, "rare": True},
         corrupt_is_unknown=False,
     ),
     specimen(
@@ -120,7 +121,10 @@ SPECIMENS = (
         "snapshot installed over newer state",
         "what was applied and acknowledged is undone",
         {"prefixes"},
-        rare=True,
+        provoked={
+            "profile": only("overtaken snapshot", times=1, network=True),
+            "options": {"tail_slots": 0, "window_slots": 1024},
+        },
         snapshots_compared=False,
     ),
     specimen(

@@ -23,19 +23,17 @@ CAUGHT_BY = {
     "no poll before a campaign": {"stable leadership"},
 }
 
-RARE = {
-    "gaps never filled",
-    "phase 1b counted before it is whole",
-    "ballot used before it is durable",
-    "read granted before recovery",
-    "snapshot erases votes above it",
-}
+RARE = {"gaps never filled", "phase 1b counted before it is whole", "ballot used before it is durable"}
 
 PROVOKED_BY = {
-    "any vote adopted": only("competing votes", times=3),
-    "read granted without a round": only("isolated leader", times=3),
-    "log completion matched by slot only": only("competing votes", times=3, disks=True, flips=False),
+    "any vote adopted": (only("competing votes", times=3), 50),
+    "gaps never filled": (only("repeated leader crashes", times=3, network=True), 50),
+    "read granted without a round": (only("isolated leader", times=3), 50),
+    "read granted before recovery": (only("unannounced decisions", times=3), 20),
+    "log completion matched by slot only": (only("competing votes", times=3, disks=True, flips=False), 50),
+    "snapshot erases votes above it": (only("lagging replica", times=3), 100),
 }
+"""The fault profile and the number of operations."""
 
 SPECIMENS = tuple(
     Specimen(
@@ -44,9 +42,10 @@ SPECIMENS = tuple(
         caught_by=frozenset(CAUGHT_BY[bug]),
         spec=planted(bug),
         sound=PROTOCOL,
-        profile=PROVOKED_BY.get(bug, "all"),
-        operations=50 if bug in PROVOKED_BY else 500,
+        profile=profile,
+        operations=operations,
         rare=bug in RARE,
     )
     for bug, consequence in BUGS.items()
+    for profile, operations in [PROVOKED_BY.get(bug, ("all", 500))]
 )

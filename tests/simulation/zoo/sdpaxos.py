@@ -4,6 +4,7 @@ from replica.consensus.composition.planted import IGNORES_SEAL
 from replica.consensus.sdpaxos import PROTOCOL
 from replica.consensus.sdpaxos.planted import BUGS, planted
 from replica.simulation.zoo import Specimen
+from tests.simulation.zoo._profiles import only
 
 CAUGHT_BY = {
     "commands delivered without their order": {"one value per slot"},
@@ -13,13 +14,14 @@ CAUGHT_BY = {
     IGNORES_SEAL: {"prefixes", "one value per slot"},
 }
 
-MINORITIES = {"an order believed before it is decided": "network", "what has a place is never filled": "all"}
-"""Need a minority to receive something that the majority proceeds without: five replicas and these fault profiles. They
-take a few dozen seeds.
+SETTINGS = {
+    "an order believed before it is decided": {"replicas": 5, "profile": "network", "operations": 300, "rare": True},
+    "what has a place is never filled": {"replicas": 5, "profile": only("lost proposer", times=1), "operations": 20},
+    "a snapshot forgets half an entry of the order": {"options": {"batch_max": 1}},
+}
+"""Two bugs need a minority to receive something that the majority proceeds without, and so five replicas. The third
+needs an order entry that covers many commands, so each slot holds one command.
 """
-
-HALVES = {"a snapshot forgets half an entry of the order"}
-"""Need an order entry that covers many commands, so each slot holds one command."""
 
 SPECIMENS = tuple(
     Specimen(
@@ -28,11 +30,7 @@ SPECIMENS = tuple(
         caught_by=frozenset(CAUGHT_BY[bug]),
         spec=planted(bug),
         sound=PROTOCOL,
-        replicas=5 if bug in MINORITIES else 3,
-        profile=MINORITIES.get(bug, "all"),
-        options={"batch_max": 1} if bug in HALVES else {},
-        operations=300 if bug in MINORITIES else 500,
-        rare=bug in MINORITIES,
+        **SETTINGS.get(bug, {}),
     )
     for bug, consequence in BUGS.items()
 )

@@ -9,6 +9,7 @@ from replica.consensus.epaxos import planted as epaxos
 from replica.consensus.handover.planted import BUGS
 from replica.consensus.wpaxos import planted as wpaxos
 from replica.simulation.zoo import Specimen
+from tests.simulation.zoo._profiles import only
 
 DIVERGED = {
     "one value per slot",
@@ -16,12 +17,21 @@ DIVERGED = {
     "invariants of the protocol",
     "one configuration per epoch",
     "state digests",
+    "decided implies durable",
     "linearizability",
     "liveness",
 }
 
 SCRIPTED_ONLY = {("abd", "copied before it is frozen")}
 """Covered by a scripted test in `tests.unit.consensus`: it needs a message lost within a few milliseconds."""
+
+BUSY = {"profile": only("busy replacement", times=2, network=True), "operations": 20}
+
+SETTINGS = {
+    ("epaxos", "copied before it is frozen"): {"profile": only("replace", times=3, network=True), "operations": 100},
+    ("wpaxos", "copied before it is frozen"): BUSY,
+    ("wpaxos", "gathered from too few"): BUSY,
+}
 
 SPECIMENS = tuple(
     Specimen(
@@ -30,8 +40,8 @@ SPECIMENS = tuple(
         caught_by=frozenset(DIVERGED),
         spec=package.planted(bug),
         sound=package.PROTOCOL,
-        operations=300,
         rare=True,
+        **SETTINGS.get((package.PROTOCOL.name, bug), {"operations": 300}),
     )
     for package in (abd, epaxos, wpaxos)
     for bug, consequence in BUGS.items()
