@@ -211,11 +211,11 @@ def compare(topology: str) -> None:
     }
     path = Path("/data/compare.toml")
     path.write_text(tomli_w.dumps(suite))
-    with contextlib.redirect_stdout(sys.stderr):
-        try:
+    try:
+        with contextlib.redirect_stdout(sys.stderr):
             bench.main(["suite", str(path), "--no-report", "--into", str(RESULTS)], prog_name="bench")
-        except SystemExit as ended:
-            report({"status": ended.code})
+    except SystemExit as ended:
+        report({"status": ended.code})
     shutil.copytree(RESULTS, "/exchange/results", copy_function=shutil.copyfile)
     report_leftovers()
 
