@@ -39,6 +39,8 @@ STDERR_BYTES_MAX: Final = 16_384
 CLOCK_EXCHANGES: Final = 20
 """Readings of a generator's clock per measurement; the fastest counts."""
 
+_PYTHON_ERRORS: Final = ("Traceback (most recent call last)", "No module named")
+"""Output which shows that the generator's own code failed, and not the connection to its host."""
 
 MODULE: Final = ("-m", "bench.load.generator")
 
@@ -61,7 +63,7 @@ class GeneratorPool:
     def __init__(
         self, specs: list[GeneratorSpec], launch: Launcher = launch_locally, *, hint: str = "", own_clocks: bool = False
     ) -> None:
-        """``hint`` is appended to the error message if a generator dies. ``own_clocks``: they run on other hosts."""
+        """``hint`` is appended to the message if a generator's code fails. ``own_clocks``: they run on other hosts."""
         self._own_clocks = own_clocks
         self._before: list[clocks.Offset] = []
         self.offsets: list[tuple[clocks.Offset, clocks.Offset]] = []
@@ -164,7 +166,8 @@ class GeneratorPool:
         if not line:
             assert process.stderr is not None
             message = (await process.stderr.read(STDERR_BYTES_MAX)).decode(errors="replace").strip().splitlines()
-            raise LoadError(f"a generator died: {message[-1] if message else 'no output'}{self._hint}")
+            hint = self._hint if any(sign in line for line in message for sign in _PYTHON_ERRORS) else ""
+            raise LoadError(f"a generator died: {message[-1] if message else 'no output'}{hint}")
         progress = msgspec.json.decode(line, type=Progress)
         if progress.state != state:
             raise LoadError(f"a generator failed: {progress.error}")

@@ -365,6 +365,13 @@ async def test_a_dead_generator_is_reported_with_its_last_output_and_a_hint():
             await fleet.ready()
 
 
+async def test_a_generator_whose_host_is_lost_gets_no_hint_about_the_image():
+    lost = [sys.executable, "-c", "raise SystemExit('error during connect: connection reset by peer')"]
+    async with GeneratorPool([a_spec("ohio")], lambda *_: lost, hint=" (rebuild it)") as fleet:
+        with pytest.raises(LoadError, match=r"connection reset by peer$"):
+            await fleet.ready()
+
+
 async def test_a_truncated_result_is_an_error():
     broken = A_GENERATOR.replace("len(packed)), packed)", "len(packed)), packed[:-1])")
     async with GeneratorPool([a_spec("ohio")], lambda *_: [sys.executable, "-c", broken, "ohio"]) as fleet:
