@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from matplotlib.lines import Line2D
-from matplotlib.ticker import FuncFormatter, NullFormatter
+from matplotlib.ticker import FixedLocator, FuncFormatter, MaxNLocator, NullFormatter
 
 from bench.report.style import FAULT, INK, Palette, thousands
 from bench.report.views import ExperimentView, PointView
@@ -33,12 +33,16 @@ def use_plain_ticks(axis: Any) -> None:
     axis.set_minor_formatter(NullFormatter())
 
 
-def log_latency(axis: Any, low: float, high: float) -> None:
-    """Set the ticks of a log axis, with intermediate values if it spans less than a factor of 20."""
-    if low > 0 and high / low < 20:
-        steps = (1, 2, 3, 5, 7) if high / low > 3 else (1, 1.2, 1.5, 2, 2.5, 3, 4, 5, 6, 7, 8, 9)
-        marks = [step * 10.0**power for power in range(-4, 8) for step in steps]
-        axis.set_ticks([mark for mark in marks if low <= mark <= high])
+def use_log_ticks(axis: Any) -> None:
+    """Label a log axis with the fewest round values that make three within its current limits."""
+    low, high = axis.get_view_interval()
+    for steps in ((1,), (1, 3), (1, 2, 5), (1, 2, 3, 5, 7), (1, 1.2, 1.5, 2, 2.5, 3, 4, 5, 6, 7, 8, 9)):
+        marks = [mark for power in range(-4, 9) for step in steps if low <= (mark := step * 10.0**power) <= high]
+        if len(marks) >= 3:
+            axis.set_major_locator(FixedLocator(marks))
+            break
+    else:
+        axis.set_major_locator(MaxNLocator(5, min_n_ticks=3))
     use_plain_ticks(axis)
 
 

@@ -20,8 +20,8 @@ from bench.report.axes import (
     bounds,
     draw_marker,
     draw_series,
-    log_latency,
     set_headline,
+    use_log_ticks,
     use_plain_ticks,
 )
 from bench.report.style import INK, Palette, figure
@@ -86,9 +86,9 @@ def curve(view: ExperimentView, palette: Palette) -> Any:
             heaviest.append((plotted[-1][0], xs[-1], plotted[-1][2].mean))
         axes.set_xlim(left=0)
         axes.set_yscale("log")
-        log_latency(axes.yaxis, *axes.get_ylim())
         use_plain_ticks(axes.xaxis)
         _predicted(axes, view, palette, "latency")
+        use_log_ticks(axes.yaxis)
         _name_ends(fig, axes, heaviest, palette)
         axes.set_xlabel("throughput, operations/s")
         axes.set_ylabel("latency, ms (log)")
@@ -220,7 +220,7 @@ def cdf(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
             axes.plot(xs, nines, color=palette.colour(label), label=label)
         if plotted:
             axes.set_xscale("log")
-            log_latency(axes.xaxis, *axes.get_xlim())
+            use_log_ticks(axes.xaxis)
         axes.set_ylim(0, NINES_MAX)
         ticks = (0, 50, 90, 99, 99.9, 99.99)
         axes.set_yticks([-math.log10(1 - share / 100) for share in ticks], [f"{share:g} %" for share in ticks])

@@ -8,7 +8,7 @@ from typing import Any, Final
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
-from bench.report.axes import WIDTH, draw_series, log_latency, use_plain_ticks
+from bench.report.axes import WIDTH, draw_series, use_log_ticks, use_plain_ticks
 from bench.report.style import FAULT, INK, STAGE_COLOURS, Palette, figure
 from bench.report.views import ExperimentView
 from bench.results import RunResult, Scalar
@@ -65,7 +65,7 @@ def timeline(run: RunResult, palette: Palette) -> Any:
             middles = [start + window_s / 2 for start in times[: len(tails)]]
             latency.plot(middles, tails, color=colour, linewidth=1.4, marker=".", markersize=4)
             latency.set_yscale("log")
-            log_latency(latency.yaxis, *latency.get_ylim())
+            use_log_ticks(latency.yaxis)
         latency.set_ylabel("p99, ms (log)")
         latency.set_xlabel("seconds from the start of the run")
         for axes in (throughput, errors):

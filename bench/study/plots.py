@@ -15,9 +15,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from matplotlib.lines import Line2D
+from matplotlib.path import Path
 
 from bench.model.figures import FIGURES
-from bench.report.axes import WIDTH, use_plain_ticks
+from bench.report.axes import WIDTH, use_log_ticks, use_plain_ticks
 from bench.report.plot_selection import PlotSpec
 from bench.report.style import INK, Palette, figure, render
 from bench.report.views import ExperimentView
@@ -43,7 +44,9 @@ Views = Mapping[str, ExperimentView]
 Style = Mapping[str, Any]
 
 POINT: Final[Style] = {"marker": "o", "markersize": 9, "markerfacecolor": "none", "linestyle": "none", "zorder": 5}
-LOWER_BOUND: Final[Style] = {**POINT, "marker": r"$\uparrow$", "markersize": 11}
+ARROW: Final = Path([(-0.3, 0), (0.3, 0), (0, 0), (0, 1), (-0.3, 0.6), (0, 1), (0.3, 0.6)])
+"""Points up from the value."""
+LOWER_BOUND: Final[Style] = {**POINT, "marker": ARROW, "markersize": 22, "markeredgewidth": 1.4}
 MODEL: Final[Style] = {**POINT, "marker": "_", "markersize": 14, "markeredgewidth": 2}
 PEAK: Final[Style] = {"linestyle": "--", "linewidth": 0.9, "zorder": 2}
 IDLE: Final[Style] = {**POINT, "marker": 5, "markersize": 8, "markerfacecolor": None, "clip_on": False}
@@ -127,10 +130,10 @@ def _curves(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[R
                     axes.plot([0], reference.ms, color=palette.colour(each.label), transform=on_axis, **IDLE)
             axes.set_xscale("log")
             axes.set_yscale("log")
-            use_plain_ticks(axes.xaxis)
-            use_plain_ticks(axes.yaxis)
             axes.set_title(_wrap(spec.setting(name).description))
             axes.set_xlabel("throughput, operations/s (log)")
+        use_log_ticks(grid[0][0].xaxis)  # the panels share both axes
+        use_log_ticks(grid[0][0].yaxis)
         grid[0][0].set_ylabel("mean latency, ms (log)")
         _legend(fig, palette, series, {"published peak throughput": PEAK, "published idle latency": IDLE})
         return fig
@@ -141,8 +144,7 @@ def _published_series(spec: StudyFigure, series: Series) -> Published | None:
     return next((each for each in published()[1] if (each.figure, each.series) == (spec.name, name)), None)
 
 
-def _wrap(text: str, width: int = 46) -> str:
-
+def _wrap(text: str, width: int = 34) -> str:
     return textwrap.fill(text[:1].upper() + text[1:], width)
 
 

@@ -2,6 +2,11 @@
 
 from types import SimpleNamespace
 
+import pytest
+from matplotlib.backends.backend_agg import FigureCanvasAgg
+from matplotlib.markers import MarkerStyle
+
+from bench.report.axes import use_log_ticks
 from bench.report.style import Palette, figure
 from bench.report.table_export import rows_of
 from bench.report.views import experiments_of
@@ -9,7 +14,8 @@ from bench.results import merged_latencies, percentile_ms, read_results
 from bench.study import comparison
 from bench.study.config import published, select_figures
 from bench.study.html_report import describe_agreement
-from bench.study.plots import _curves, _regions_along
+from bench.study.plots import LOWER_BOUND, _curves, _regions_along
+from bench.study.suite import experiment_name
 from tests.unit.bench.result_fixtures import run_result, write_results
 
 
@@ -58,3 +64,38 @@ def test_no_panel_cuts_off_a_curve(tmp_path):
     views = {view.name: view for view in experiments_of(stored(tmp_path, [run]))}
     for axes in _regions_along(conflict, views, [""], [], Palette([])).axes:
         assert axes.get_ylim()[1] > max(max(line.get_ydata()) for line in axes.lines)
+
+
+def labelled(axis):
+    low, high = axis.get_view_interval()
+    return [tick for tick in axis.get_majorticklocs() if low <= tick <= high]
+
+
+@pytest.mark.parametrize(("low", "high"), [(4.0, 85.0), (1.1, 95.0), (11.0, 12.0), (0.3, 3000.0)])
+def test_a_log_axis_has_enough_labels_to_read_its_scale(low, high):
+    with figure(6, 4) as (_, grid):
+        grid[0][0].set(yscale="log", ylim=(low, high))
+        use_log_ticks(grid[0][0].yaxis)
+    assert 3 <= len(labelled(grid[0][0].yaxis)) <= 8
+
+
+def test_the_studys_curves_have_readable_axes_and_whole_titles(tmp_path):
+    (lan,) = select_figures(["lan"])
+    runs = [
+        run_result(experiment_name("lan", setting), "EPaxos", load, axis="load.in_flight", throughput=3000.0 + 9 * load)
+        for setting in lan.drawn
+        for load in (9, 576)
+    ]
+    views = {view.name: view for view in experiments_of(stored(tmp_path, runs))}
+    drawn = _curves(lan, views, lan.drawn, [], Palette([]))
+    FigureCanvasAgg(drawn).draw()
+    for axes in drawn.axes:
+        assert min(len(labelled(axes.xaxis)), len(labelled(axes.yaxis))) >= 3
+        assert axes._left_title.get_window_extent().x1 <= axes.get_window_extent().x1
+
+
+def test_a_published_lower_bound_is_an_upright_arrow():
+    with figure(6, 4):
+        marker = MarkerStyle(LOWER_BOUND["marker"])
+    extent = marker.get_path().get_extents()
+    assert extent.height > extent.width
