@@ -13,6 +13,7 @@ A protocol without a total order has no ranges. Its claim names the keys of the 
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import socket
 import subprocess
@@ -30,7 +31,7 @@ from bench.targets.base import TargetError
 from replica.children import python_command
 from replica.client import SynodError
 from replica.client.options import Consistency
-from replica.kv.operations import Delete, DeleteRange, Get, Put, Range, prefix_end
+from replica.kv.operations import Compare, Delete, DeleteRange, Get, Put, Range, Transaction, prefix_end
 from replica.rpc import RpcError
 
 T = TypeVar("T")
@@ -43,7 +44,7 @@ PAGE_KEYS: Final = 2_000
 """Keys deleted by one operation, few enough not to stall the cluster's other clients."""
 
 DRAIN_S: Final = 2.0
-"""After a crash of the harness, the time for its generators' last writes to arrive."""
+"""The time for writes to be applied that timed out, or that were in flight when their generator was killed."""
 
 PASSES_MAX: Final = 4
 
@@ -106,7 +107,8 @@ class KeySpace(msgspec.Struct, frozen=True, kw_only=True):
 
     def claim(self, janitor: int) -> None:
         """Claim the space for a benchmark, unless another one uses it or it holds foreign keys."""
-        claim = self.read_claim()
+        item = self._run(lambda client: _execute(client, Get(self._claim_key))).item
+        claim = None if item is None else _decode(self._claim_key, item.value)
         if claim is not None and claim.in_use:
             raise TargetError(
                 f"{self.prefix} is in use by a benchmark on {claim.host}; nothing was written. If that one has ended, "
@@ -118,7 +120,14 @@ class KeySpace(msgspec.Struct, frozen=True, kw_only=True):
             raise TargetError(
                 f"{self.prefix} holds keys that no benchmark wrote; nothing was written. Choose another --prefix"
             )
-        self.write_claim(msgspec.structs.replace(claim or Claim(), host=socket.gethostname(), process=janitor))
+        own = msgspec.structs.replace(claim or Claim(), host=socket.gethostname(), process=janitor)
+        if not self.ranges:  # nor revisions to compare; without reuse, no other benchmark has this name
+            self.write_claim(own)
+            return
+        unchanged = Compare(self._claim_key, "mod", "=", 0 if item is None else item.mod_revision)
+        swap = Transaction((unchanged,), (Put(self._claim_key, msgspec.json.encode(own)),), ())
+        if not self._run(lambda client: _execute(client, swap)).succeeded:
+            self.claim(janitor)
 
     def clear(self, claim: Claim, first: bytes = b"") -> int:
         """Delete the space's keys from ``first`` on, and return their number."""
@@ -127,17 +136,14 @@ class KeySpace(msgspec.Struct, frozen=True, kw_only=True):
             return self._run(lambda client: _delete_range(client, first or prefix, prefix_end(prefix)))
         return self._run(lambda client: _delete_each(client, claim))
 
-    def remove(self, claim: Claim, *, crashed: bool = False) -> int:
-        """Delete the keys and then the claim, and return the number of keys. After a crash, wait for late writes."""
-        deleted = self.clear(claim)
-        for _ in range(PASSES_MAX if crashed else 0):
+    def remove(self, claim: Claim) -> None:
+        """Delete the keys, then those of late writes, and then the claim."""
+        self.clear(claim)
+        for _ in range(PASSES_MAX):
             time.sleep(DRAIN_S)
-            late = self.clear(claim)
-            deleted += late
-            if not late:
+            if not self.clear(claim):
                 break
         self._run(lambda client: _execute(client, Delete(self._claim_key)))
-        return deleted
 
     def _run(self, work: Callable[[Client], Awaitable[T]]) -> T:
         async def connected() -> T:
@@ -204,12 +210,12 @@ def claimed(space: KeySpace, say: Callable[[str], None]) -> Iterator[None]:
     try:
         space.claim(janitor.pid)
     except TargetError:
-        janitor.communicate(b"ended\n")
+        janitor.communicate()
         raise
     try:
         yield
     finally:
-        outcome = janitor.communicate(b"ended\n")[0].decode().strip()
+        outcome = janitor.communicate()[0].decode().strip()
         if janitor.returncode:
             raise TargetError(
                 f"keys may be left under {space.prefix} ({outcome or 'the process that removes them died'}). Remove "
@@ -218,14 +224,14 @@ def claimed(space: KeySpace, say: Callable[[str], None]) -> Iterator[None]:
         say(outcome)
 
 
-def _clean_up(space: KeySpace, process: int, *, crashed: bool) -> str:
+def _clean_up(space: KeySpace, process: int) -> str:
     claim = space.read_claim()
     if claim is None or (claim.host, claim.process) != (socket.gethostname(), process):
         return ""
     if claim.loaded:
         space.write_claim(msgspec.structs.replace(claim, process=0))
         return f"kept the keys under {space.prefix} for --reuse; `synod bench clean {space.name}` removes them"
-    space.remove(claim, crashed=crashed)
+    space.remove(claim)
     return f"removed the keys under {space.prefix}"
 
 
@@ -234,14 +240,13 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # a service manager signals every process at once
         signal.signal(number, signal.SIG_IGN)
     space = msgspec.json.decode(sys.stdin.buffer.readline(), type=KeySpace)
-    crashed = not sys.stdin.buffer.read()
+    sys.stdin.buffer.read()
     try:
-        outcome, status = _clean_up(space, psutil.Process().pid, crashed=crashed), 0
+        outcome, status = _clean_up(space, psutil.Process().pid), 0
     except TargetError as error:
         outcome, status = str(error), 1
-    if not crashed:
-        with suppress(OSError):
-            sys.stdout.buffer.write(outcome.encode())
+    with suppress(OSError):  # the benchmark was killed
+        os.write(sys.stdout.fileno(), outcome.encode())
     sys.exit(status)
 
 

@@ -9,7 +9,9 @@ import pytest
 from click.testing import CliRunner
 
 from bench.cli import bench
+from bench.load.clients import Credentials
 from bench.results import read_results
+from bench.targets import TargetError, key_space
 from deploy import Cluster
 from replica.cli import main as synod
 from replica.client import connect
@@ -92,6 +94,47 @@ def test_keys_that_no_benchmark_wrote_are_neither_used_nor_cleaned(tmp_path, end
     assert "no benchmark wrote" in synod_bench("run", *arguments, "--into", tmp_path, "--reuse", "mine", status=1)
     assert "nothing was removed" in synod_bench("clean", "mine", *arguments, status=1)
     assert contents(endpoints) == OTHERS
+
+
+def test_a_write_that_is_applied_after_the_keys_were_deleted_is_removed_too(endpoints, monkeypatch):
+    """An interrupt kills the generators while their writes are queued, and a write that timed out may yet commit."""
+    space = key_space.KeySpace(endpoints=endpoints, rpc="session", credentials=Credentials(), name="late")
+    clear, late = key_space.KeySpace.clear, [b"synod-bench/late/0/0000000001"]
+
+    def clear_then_apply(*arguments):
+        deleted = clear(*arguments)
+        with connect(endpoints) as store:
+            while late:
+                store.put(late.pop(), b"1")
+        return deleted
+
+    monkeypatch.setattr(key_space.KeySpace, "clear", clear_then_apply)
+    monkeypatch.setattr(key_space, "DRAIN_S", 0.0)
+    space.claim(1)
+    space.remove(space.read_claim())
+    assert contents(endpoints) == OTHERS
+
+
+@pytest.mark.parametrize("rpc", ["session", "etcd"])
+@pytest.mark.parametrize("idle", [False, True])
+def test_of_two_benchmarks_that_start_at_once_only_one_gets_the_name(endpoints, monkeypatch, rpc, idle):
+    space = key_space.KeySpace(endpoints=endpoints, rpc=rpc, credentials=Credentials(), name="contended")
+    if idle:
+        space.write_claim(key_space.Claim(loaded="some keys"))
+    rivals = [key_space.Claim(host="elsewhere", process=1)]
+
+    def rival_comes_first():
+        while rivals:
+            space.write_claim(rivals.pop())
+        return "here"
+
+    monkeypatch.setattr(key_space.socket, "gethostname", rival_comes_first)
+    monkeypatch.setattr(key_space, "DRAIN_S", 0.0)
+    try:
+        with pytest.raises(TargetError, match="in use by a benchmark on elsewhere"):
+            space.claim(2)
+    finally:
+        space.remove(space.read_claim())
 
 
 @pytest.mark.slow
