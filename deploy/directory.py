@@ -93,6 +93,13 @@ class ClusterDirectory:
         with cluster_errors():
             return self.layout.replica(replica)
 
+    def new_replica_id(self, wanted: int | None) -> int:
+        """Return ``wanted``, or else the next free id. Raises `ClusterError` for an id that was used before."""
+        free = self.layout.last_replica + 1
+        if wanted is not None and wanted < free:
+            raise ClusterError(f"replica id {wanted} was used before (the next free one is {free})")
+        return wanted or free
+
     def configurations(self) -> list[NodeConfig]:
         """Render each replica's first configuration and validate it with the replica's own loader."""
         from replica.node.config import load_config

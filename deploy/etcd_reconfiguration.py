@@ -11,12 +11,9 @@ from typing import Any, Final
 
 from deploy import etcd
 from deploy.admin import AdminError
-from deploy.directory import ClusterDirectory, ClusterError, cluster_errors
-from deploy.drivers import Driver
+from deploy.directory import ClusterError, cluster_errors
 from deploy.layout import ReplicaLayout
-from deploy.network import ClusterNetwork
-from deploy.reconfiguration import ProtocolOptions
-from deploy.supervisor import Supervisor
+from deploy.reconfiguration import BaseReconfigurer, ProtocolOptions
 
 POLL_S: Final = 0.25
 
@@ -24,16 +21,8 @@ Member = dict[str, Any]
 """An entry of etcd's member list."""
 
 
-class EtcdReconfigurer:
+class EtcdReconfigurer(BaseReconfigurer):
     """Implements the membership methods of `Cluster` for etcd. An interrupted change cannot be resumed."""
-
-    def __init__(
-        self, directory: ClusterDirectory, driver: Driver, supervisor: Supervisor, network: ClusterNetwork
-    ) -> None:
-        self._directory = directory
-        self._driver = driver
-        self._supervisor = supervisor
-        self._network = network
 
     def replace(self, old: int, new: int | None, options: ProtocolOptions | None, timeout_s: float) -> int:
         leaving = self._directory.replica(old)
@@ -48,9 +37,7 @@ class EtcdReconfigurer:
         layout = self._directory.layout
         if options:
             raise ClusterError("etcd has no protocol options that change with its members: nothing was changed")
-        new = layout.last_replica + 1 if new is None else new
-        if new <= layout.last_replica:
-            raise ClusterError(f"replica id {new} was used before (the next free one is {layout.last_replica + 1})")
+        new = self._directory.new_replica_id(new)
         entry = ReplicaLayout(replica=new, client="", peer="", region=region, joining=True)
         with cluster_errors():
             self._driver.place(layout, entry, base_port=0, metrics=False)

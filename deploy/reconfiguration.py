@@ -21,11 +21,8 @@ ProtocolOptions = Mapping[str, int | float | str | bool]
 SWITCH_IN_DOUBT = "it is not known whether the switch was or will be made; repeating it is safe"
 
 
-class Reconfigurer:
-    """Implements the membership methods of `Cluster`, which documents them.
-
-    A pending change is recorded in the new replica's layout (``replaces`` or ``arriving``), so that it can be resumed.
-    """
+class BaseReconfigurer:
+    """The parts of a cluster that a membership change uses."""
 
     def __init__(
         self, directory: ClusterDirectory, driver: Driver, supervisor: Supervisor, network: ClusterNetwork
@@ -34,6 +31,13 @@ class Reconfigurer:
         self._driver = driver
         self._supervisor = supervisor
         self._network = network
+
+
+class Reconfigurer(BaseReconfigurer):
+    """Implements the membership methods of `Cluster`, which documents them.
+
+    A pending change is recorded in the new replica's layout (``replaces`` or ``arriving``), so that it can be resumed.
+    """
 
     def replace(self, old: int, new: int | None, options: ProtocolOptions | None, timeout_s: float) -> int:
         leaving = self._directory.replica(old)
@@ -157,11 +161,7 @@ class Reconfigurer:
 
     def _create(self, new: int | None, like: ReplicaLayout) -> ReplicaLayout:
         """Add a new replica to the layout, in the region of ``like``. It replaces ``like`` unless that has id 0."""
-        new = self._directory.layout.last_replica + 1 if new is None else new
-        if new <= self._directory.layout.last_replica:
-            raise ClusterError(
-                f"replica id {new} was used before (the next free one is {self._directory.layout.last_replica + 1})"
-            )
+        new = self._directory.new_replica_id(new)
         try:
             self._members().coordinator()
         except admin.AdminError as error:
