@@ -8,6 +8,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -94,6 +95,15 @@ def test_a_reload_needs_no_program_but_the_shell() -> None:
     with subprocess.Popen(["sleep", "60"]) as replica:
         subprocess.run(command, env={"PATH": "", "MAINPID": str(replica.pid)}, check=True)
     assert replica.returncode == -signal.SIGHUP
+
+
+@pytest.mark.slow
+def test_the_reload_test_passes_under_nohup() -> None:
+    """Its child must not inherit the ignored SIGHUP."""
+    test = f"{__file__}::{test_a_reload_needs_no_program_but_the_shell.__name__}"
+    command = ["nohup", sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", test]
+    done = subprocess.run(command, cwd=DEPLOY.parent, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout
 
 
 def test_the_configuration_beside_the_unit_is_valid() -> None:
