@@ -274,8 +274,8 @@ class EtcdClient(Client):
                 self._failover = asyncio.ensure_future(self._fail_over_soon())
             elif error.status is Status.UNAUTHENTICATED:  # the login has expired
                 self._failover = asyncio.ensure_future(self._log_in_again())
-        # These were not proposed; anything else may have been.
-        return "fail" if error.status in _NOT_PROPOSED else "unknown"
+        # etcd applies the writes that take it over its quota, and then reports an error.
+        return "fail" if error.status in _NOT_PROPOSED and "space exceeded" not in error.details() else "unknown"
 
     async def close(self) -> None:
         if self._failover is not None:

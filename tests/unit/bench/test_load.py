@@ -379,3 +379,12 @@ async def test_a_truncated_result_is_an_error():
         fleet.start(Load(seconds=0.01, warm_up_s=0.0, cool_down_s=0.0))
         with pytest.raises(LoadError, match="its result did not arrive"):
             await fleet.finish(timeout_s=60.0)
+
+
+@pytest.mark.parametrize(
+    ("details", "outcome"),
+    [("etcdserver: mvcc: database space exceeded", "unknown"), ("etcdserver: too many requests", "fail")],
+)
+def test_a_put_that_exceeds_etcds_quota_may_have_been_applied(details, outcome):
+    client = EtcdClient("127.0.0.1:1", consistency="linearizable", timeout_s=1.0, in_flight=1)
+    assert client.outcome(RpcError(Status.RESOURCE_EXHAUSTED, details)) == outcome
