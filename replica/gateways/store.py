@@ -25,11 +25,11 @@ from replica.kv.importer import IMPORTING
 from replica.kv.operations import AnyOperation, Get, KeyValue, Put, ReadOperation
 from replica.kv.ranges import Scan
 from replica.kv.steps import Steps
+from replica.node.clients.forwarding import Peers
 from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
 from replica.node.slices import JobInterrupted
 from replica.node.telemetry.lag import describe_keys
-from replica.rpc import Channel, Metadata
 from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.wire import typed as wire
 
@@ -46,19 +46,6 @@ REQUEST_TIMEOUT_S: Final = 7.0
 """After this long, an operation fails with an unknown outcome."""
 
 _LINEARIZABLE: Final = wire.Consistency.LINEARIZABLE
-
-
-class Peers(Protocol):
-    """The part of the peer transport that a gateway uses."""
-
-    def reaches(self, peer: ReplicaId, /) -> bool:
-        """Return True if the peer is reachable."""
-
-    def channel(self, peer: ReplicaId, /, *, message_bytes_max: int) -> Channel:
-        """Open a channel to the peer's listener."""
-
-    def introduction(self) -> Metadata:
-        """Return the call metadata that identifies this replica to a peer."""
 
 
 class Storage(Protocol):

@@ -20,6 +20,7 @@ from .administration.switch_preparation import SwitchParticipant
 from .availability import Condition
 from .clients.access import AdminGuard, TokenFileError, Tokens
 from .clients.callers import Callers
+from .clients.forwarding import Forwarder
 from .clients.service import SessionService
 from .cluster.epochs import EpochSwitcher
 from .cluster.host import PeerHost
@@ -171,7 +172,8 @@ class Replica:
             guard=None if self.tokens is None else AdminGuard(self.tokens),
             **({} if gateway is None else gateway.http_handlers()),
         )
-        SessionService(self.engine.sessions, self.engine.frame_failed).add_to(server)
+        forwarder = Forwarder(self.engine, self.links.transport)
+        SessionService(self.engine.sessions, self.engine.frame_failed, forwarder=forwarder).add_to(server)
         wire.add_admin_servicer(self._admin, server)
         self._health.add_to(server)
         await self._health.set(False)

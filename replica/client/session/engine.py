@@ -97,7 +97,7 @@ class SessionEngine(Generic[T]):
         self._jitter = jitter
         self._client = client
         self.cluster = cluster
-        """The cluster id; empty until the first welcome."""
+        """The cluster id; empty until the first welcome or redirect."""
         self._region = region
         self._zone = zone
         self._stall_s = stall_s
@@ -339,6 +339,7 @@ class SessionEngine(Generic[T]):
 
     def _rejected(self, rejection: Rejection, now: float) -> None:
         code, reason = rejection.code, reason_of(rejection.code, rejection.message)
+        self.cluster = self.cluster or rejection.cluster
         if code == Code.SESSION_UNKNOWN:
             self.session_lost(reason)
             return

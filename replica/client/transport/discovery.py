@@ -5,7 +5,9 @@ back off exponentially, with jitter so that clients of a failed replica do not r
 backoff. Consecutive hints are limited, so replicas that point at each other cannot cause a busy loop.
 
 Hints and member lists hold the addresses that replicas *advertise*. Behind NAT or port forwarding those lead nowhere,
-or to something else. So until they are known to work, all seeds are tried before each one.
+or to something else. So until they are known to work, all seeds are tried before each one. If a hinted address
+does not lead to the leader, and the seeds are fewer than the members, the client reports it (`Discovery.unreachable`)
+to the replica that gave the hint, which then forwards the stream.
 """
 
 from __future__ import annotations
@@ -83,6 +85,11 @@ class Discovery:
         self._tried: set[str] = set()
         """The seeds tried since the last response or the last attempt at another address."""
         self._hint = ""
+        self._hinted_by = ""
+        self._following = False
+        """The current endpoint came from a hint, and has not responded yet."""
+        self.unreachable = ""
+        """The leader's address, if the client needs a follower to forward its stream there."""
         self._hints_in_a_row = 0
         self._attempts = 0
         self._failures: dict[str, str] = {}
@@ -102,6 +109,7 @@ class Discovery:
         """Return the endpoint to try and the seconds to wait first."""
         if self._view.endpoints != self._learned:
             self.learn(self._view.endpoints)
+        self._following = False
         self._current, delay = self._choose()
         if self._current in self._seeds:
             self._tried.add(self._current)
@@ -118,6 +126,7 @@ class Discovery:
                 return seed, 0.0
             endpoint, self._hint = self._hint, ""
             self._hints_in_a_row += 1
+            self._following = True
             return endpoint, 0.0
         delay = self._delay()
         self._attempts += 1
@@ -136,9 +145,16 @@ class Discovery:
         return next((seed for seed in self._seeds if seed not in self._tried), "")
 
     def hint(self, endpoint: str) -> None:
-        """Try ``endpoint`` next, as a replica suggested. An empty hint is ignored."""
+        """Try ``endpoint`` next, as a replica suggested. An empty hint means that the attempt failed without one."""
+        failed = self._following and not endpoint and self._current not in self._seeds
+        misleads = endpoint == self._current  # a follower answers at the leader's address
+        has_all = 0 < len(self._learned) <= len(self._seeds)
+        if (failed or misleads) and not has_all and self._current != self.unreachable:
+            self.unreachable = self._current
+            if failed:
+                self.visit(self._hinted_by)
         if endpoint and self._hints_in_a_row < HINTS_IN_A_ROW_MAX:
-            self._hint = endpoint
+            self._hint, self._hinted_by = endpoint, self._current
 
     def visit(self, endpoint: str) -> None:
         """Try ``endpoint`` next, before any hint or seed."""
@@ -165,6 +181,9 @@ class Discovery:
         self._attempts = 0
         self._hints_in_a_row = 0
         self._hint = ""
+        self._following = False
+        if self._current == self.unreachable:
+            self.unreachable = ""
         self._tried = {self._current}
         self._failures.clear()
         self._view.direct |= self._current in self._learned

@@ -202,7 +202,7 @@ class Tokens:
         for key, value in metadata or ():
             if key == "authorization":
                 text = value if isinstance(value, str) else value.decode(errors="replace")
-                return self._grant(text.removeprefix(_SCHEME).strip())
+                return self.grant_by_digest(hash_token(text.removeprefix(_SCHEME).strip()))
         raise AccessDenied("a token is required, and the client sent none", known=False)
 
     def check(self, grant: Grant) -> None:
@@ -212,9 +212,10 @@ class Tokens:
             raise AccessDenied(f"the token {grant.name!r} was revoked or changed", known=False)
         self._check_expiry(grant)
 
-    def _grant(self, token: str) -> Grant:
+    def grant_by_digest(self, digest: str) -> Grant:
+        """Return the grant of the token with this `hash_token`. Raises `AccessDenied`."""
         self._refresh()
-        grant = self._grants.get(hash_token(token))
+        grant = self._grants.get(digest)
         if grant is None:
             raise AccessDenied("the client's token is not known here", known=False)
         self._check_expiry(grant)

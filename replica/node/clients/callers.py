@@ -16,8 +16,10 @@ from replica.transport.security import CertificateFields, common_name
 
 from .access import AccessDenied, Grant, Tokens
 
-__all__ = ["Caller", "Callers"]
+__all__ = ["DIGEST_FIELD", "Caller", "Callers"]
 
+DIGEST_FIELD: Final = "synod-token-digest"
+"""Metadata of a forwarded stream: the digest of its client's token; empty if the follower requires none."""
 
 UNARY_CALLERS_MAX: Final = 4096
 """Maximum number of clients without a stream whose rate limit state is kept."""
@@ -63,6 +65,13 @@ class Callers:
         """Identify the client of a new stream; pair with `leave`. Raises `AccessDenied`."""
         grant = None if self._tokens is None else self._tokens.grant_of(call.metadata)
         return self.enter(call.auth, call.peer, grant)
+
+    def authenticate_forwarded(self, call: Call) -> Caller:
+        """Like `authenticate`, for a stream that a member forwards. Without tokens, that member is the client."""
+        digest = str(dict(call.metadata).get(DIGEST_FIELD, ""))
+        if bool(digest) != (self._tokens is not None):
+            raise AccessDenied("the request cannot be forwarded: only some replicas require tokens", known=False)
+        return self.enter(call.auth, call.peer, None if self._tokens is None else self._tokens.grant_by_digest(digest))
 
     def enter(self, auth: CertificateFields, peer: str, grant: Grant | None) -> Caller:
         """Count a new stream of an authenticated client; pair with `leave`."""

@@ -1,18 +1,21 @@
 """gRPC handler for `Session.Attach`, the bidirectional stream between a client and a replica.
 
 It is served on the client listener, and on the peer listener for the gateways of other replicas (`replica.gateways`). A
-gateway authorizes its own clients and forwards their requests to the leader.
+gateway authorizes its own clients and forwards their requests to the leader. The peer listener also serves the streams
+that followers forward (`replica.node.clients.forwarding`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from google.protobuf.message import DecodeError
 
 from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.wire import typed as wire
 
+from .forwarding import ATTACH_FORWARDED, ForwardedStream, Forwarder
 from .sessions import Sessions
 
 __all__ = ["SessionService"]
@@ -27,6 +30,7 @@ class SessionService:
         on_error: Callable[[Exception], None],
         *,
         authorize_peer: Callable[[Call], None] | None = None,
+        forwarder: Forwarder | None = None,
     ) -> None:
         """``on_error`` receives unexpected errors from handling a frame. With ``authorize_peer``, which raises
         `RpcError` for a caller that is not a member, callers are replicas and have full access.
@@ -34,17 +38,20 @@ class SessionService:
         self._sessions = sessions
         self._on_error = on_error
         self._authorize_peer = authorize_peer
+        self._forwarder = forwarder
         self._peer_streams: set[_StreamHandler] = set()
 
     def add_to(self, server: Server) -> None:
         """Register the service with ``server``."""
         server.add_stream(wire.method_path(wire.SESSION, "Attach"), self._accept)
+        if self._authorize_peer is not None:
+            server.add_stream(ATTACH_FORWARDED, partial(self._accept, forwarded=True))
 
-    def _accept(self, call: Call) -> _StreamHandler:
+    def _accept(self, call: Call, *, forwarded: bool = False) -> _StreamHandler:
         if self._authorize_peer is None:
-            return _StreamHandler(call, self._sessions, self._on_error, is_peer=False)
+            return _StreamHandler(call, self._sessions, self._on_error, forwarder=self._forwarder)
         self._authorize_peer(call)
-        handler = _StreamHandler(call, self._sessions, self._on_error, is_peer=True)
+        handler = _StreamHandler(call, self._sessions, self._on_error, full_access=not forwarded, forwarded=forwarded)
         self._peer_streams.add(handler)
         return handler
 
@@ -64,14 +71,26 @@ class SessionService:
 class _StreamHandler:
     """Connects one gRPC call to its `ClientStream`."""
 
-    __slots__ = ("_stream", "_on_error", "_sessions", "call", "closed")
+    __slots__ = ("_forwarder", "_on_error", "_sessions", "_stream", "_upstream", "call", "closed")
 
-    def __init__(self, call: Call, sessions: Sessions, on_error: Callable[[Exception], None], *, is_peer: bool) -> None:
+    def __init__(
+        self,
+        call: Call,
+        sessions: Sessions,
+        on_error: Callable[[Exception], None],
+        *,
+        forwarder: Forwarder | None = None,
+        full_access: bool = False,
+        forwarded: bool = False,
+    ) -> None:
         self.call = call
         self.closed = False
         self._sessions = sessions
         self._on_error = on_error
-        self._stream = sessions.attach(None if is_peer else call, on_wake=self._send)
+        self._forwarder = forwarder
+        self._upstream: ForwardedStream | None = None
+        """If set, it gets all frames. The local stream then only counts towards limits, and ends with the replica."""
+        self._stream = sessions.attach(None if full_access else call, on_wake=self._send, forwarded=forwarded)
 
     def _send(self) -> None:
         """Send queued frames while flow control allows, and end the call after the last one."""
@@ -95,18 +114,34 @@ class _StreamHandler:
         self.closed = True
         self._stream.on_wake = None
         self._sessions.detach(self._stream)
+        if self._upstream is not None:
+            self._upstream.close()
 
     def message(self, data: bytes, /) -> None:
         stream = self._stream
         try:
-            self._sessions.receive(stream, wire.ClientFrame.FromString(data))
+            if self._upstream is None:
+                frame = wire.ClientFrame.FromString(data)
+                if stream.handshake_done or not self._start_forwarding(frame):
+                    self._sessions.receive(stream, frame)
+            if self._upstream is not None:
+                self._upstream.send(data)
         except DecodeError:
             stream.close(wire.Code.INVALID, "a frame could not be decoded")
         except Exception as error:  # noqa: BLE001 - one bad frame must not stop the replica
             self._on_error(error)
             stream.close(wire.Code.INTERNAL, "the replica failed to handle a frame; see its log")
 
+    def _start_forwarding(self, frame: wire.ClientFrame) -> bool:
+        stream, hello = self._stream, frame.hello
+        if self._forwarder and hello.unreachable and not (stream.ended or self._sessions.check_hello(stream, frame)):
+            self._upstream = self._forwarder.open(self.call, hello, stream.caller, self._detach)
+        return self._upstream is not None
+
     def half_closed(self) -> None:
+        if self._upstream is not None:
+            self._upstream.call.half_close()
+            return
         # Queued responses are still sent.
         self._stream.ended = True
         self._stream.wake()
@@ -116,3 +151,5 @@ class _StreamHandler:
 
     def writable(self) -> None:
         self._send()
+        if self._upstream is not None:
+            self._upstream.call.resume()

@@ -35,9 +35,10 @@ class _OpenRequest:
 class SessionOpener:
     """Opens the sessions of one replica."""
 
-    def __init__(self, backend: Backend, bind: Callable[[ClientStream, int], None]) -> None:
+    def __init__(self, backend: Backend, cluster: str, bind: Callable[[ClientStream, int], None]) -> None:
         """``bind`` assigns a session to a stream."""
         self._backend = backend
+        self._cluster = cluster
         self._bind = bind
 
         self._openings: dict[bytes, _OpenRequest] = {}
@@ -66,7 +67,9 @@ class SessionOpener:
                     del self._openings[nonce]
                 if stream.ended:
                     return
-                stream.put_rejection(make_rejection(self._backend, outcome.reason, outcome.definite, outcome.hint))
+                rejection = make_rejection(self._backend, outcome.reason, outcome.definite, outcome.hint)
+                rejection.cluster = self._cluster  # the client has had no welcome
+                stream.put_rejection(rejection)
                 stream.close(CODES[outcome.reason], f"no session opened: {MESSAGES[outcome.reason]}")
                 return
             result = batches.decode_results(outcome, 1)[0]

@@ -10,6 +10,7 @@ Guarantees to clients:
   (`Welcome`) carries its id. ``session`` 0 without a nonce attaches without a session, for reads only. A session id in
   the handshake is not verified: if it is unknown, its batches fail.
 - A failed handshake ends the stream with a `Rejection`, which names the leader where that helps.
+- The stream of a client that cannot reach the leader is forwarded to it (`replica.node.clients.forwarding`).
 - A client belongs to the cluster that it names or whose session it holds. A client from before a restore from backup or
   a forced recovery is rejected with ``WRONG_CLUSTER``.
 - While storage is nearly full, writes are rejected with ``STORAGE_FULL``. Opening a session, and batches of only
@@ -90,7 +91,7 @@ class Sessions:
         self.by_session: dict[int, ClientStream] = {}
         """The streams that have a session. Read-only outside this class."""
         self._touched: set[ClientStream] = set()
-        self._opener = SessionOpener(backend, self._bind)
+        self._opener = SessionOpener(backend, cluster, self._bind)
         self.writes = self.writes_type(
             backend, limits, metrics, self.by_session, self._touched, batch_max=batch_max, callers=callers
         )
@@ -103,14 +104,16 @@ class Sessions:
         """The number of streams."""
         return len(self._streams)
 
-    def attach(self, call: Call | None = None, *, on_wake: Callable[[], None] | None = None) -> ClientStream:
+    def attach(
+        self, call: Call | None = None, *, on_wake: Callable[[], None] | None = None, forwarded: bool = False
+    ) -> ClientStream:
         """Create a stream. Its client is authenticated by ``call``; without one it has full access."""
         stream = ClientStream(
             min(self._limits.frame_bytes_max, RESPONSE_FRAME_BYTES_MAX), on_wake, self._watches.updates_taken
         )
-        if self.callers is not None and call is not None:
+        if (callers := self.callers) is not None and call is not None:
             try:
-                stream.caller = self.callers.authenticate(call)
+                stream.caller = callers.authenticate_forwarded(call) if forwarded else callers.authenticate(call)
             except AccessDenied as denied:
                 stream.denied = denied
         self._streams.add(stream)
@@ -204,7 +207,7 @@ class Sessions:
         if frame.goodbye:
             self._close_session(stream)
 
-    def _check_hello(self, stream: ClientStream, frame: wire.ClientFrame) -> tuple[wire.Code, str] | None:
+    def check_hello(self, stream: ClientStream, frame: wire.ClientFrame) -> tuple[wire.Code, str] | None:
         """Return the error for a stream's first frame, or None to accept it."""
         hello, caller, limits = frame.hello, stream.caller, self._limits
         if not frame.HasField("hello"):
@@ -237,7 +240,7 @@ class Sessions:
 
     def _handshake(self, stream: ClientStream, frame: wire.ClientFrame) -> bool:
         hello = frame.hello
-        if (refusal := self._check_hello(stream, frame)) is not None:
+        if (refusal := self.check_hello(stream, frame)) is not None:
             self._reject_handshake(stream, *refusal)
             return False
         stream.handshake_done = True

@@ -73,7 +73,7 @@ class ClientFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[Hello, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., reads: _Optional[_Iterable[_Union[Read, _Mapping]]] = ..., goodbye: bool = ..., watches: _Optional[_Iterable[_Union[Watch, _Mapping]]] = ..., unwatch: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("wire_version", "cluster", "session", "nonce", "client", "region", "zone", "long_keys")
+    __slots__ = ("wire_version", "cluster", "session", "nonce", "client", "region", "zone", "long_keys", "unreachable")
     WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
@@ -82,6 +82,7 @@ class Hello(_message.Message):
     REGION_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
     LONG_KEYS_FIELD_NUMBER: _ClassVar[int]
+    UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster: str
     session: int
@@ -90,7 +91,8 @@ class Hello(_message.Message):
     region: str
     zone: str
     long_keys: bool
-    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., session: _Optional[int] = ..., nonce: _Optional[bytes] = ..., client: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., long_keys: bool = ...) -> None: ...
+    unreachable: str
+    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., session: _Optional[int] = ..., nonce: _Optional[bytes] = ..., client: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., long_keys: bool = ..., unreachable: _Optional[str] = ...) -> None: ...
 
 class Run(_message.Message):
     __slots__ = ("first_sequence", "count", "acknowledged", "operations")
@@ -232,7 +234,7 @@ class ReadResult(_message.Message):
     def __init__(self, id: _Optional[int] = ..., results: _Optional[bytes] = ...) -> None: ...
 
 class Rejection(_message.Message):
-    __slots__ = ("first_sequence", "count", "read_id", "code", "definite", "message", "leader", "leader_address")
+    __slots__ = ("first_sequence", "count", "read_id", "code", "definite", "message", "leader", "leader_address", "cluster")
     FIRST_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     READ_ID_FIELD_NUMBER: _ClassVar[int]
@@ -241,6 +243,7 @@ class Rejection(_message.Message):
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
     first_sequence: int
     count: int
     read_id: int
@@ -249,7 +252,8 @@ class Rejection(_message.Message):
     message: str
     leader: int
     leader_address: str
-    def __init__(self, first_sequence: _Optional[int] = ..., count: _Optional[int] = ..., read_id: _Optional[int] = ..., code: _Optional[_Union[Code, str]] = ..., definite: bool = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ...) -> None: ...
+    cluster: str
+    def __init__(self, first_sequence: _Optional[int] = ..., count: _Optional[int] = ..., read_id: _Optional[int] = ..., code: _Optional[_Union[Code, str]] = ..., definite: bool = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., cluster: _Optional[str] = ...) -> None: ...
 
 class WatchNews(_message.Message):
     __slots__ = ("ids", "started", "batches", "progress", "ended", "partial")

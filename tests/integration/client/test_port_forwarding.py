@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import socket
 
@@ -12,7 +13,7 @@ from click.testing import CliRunner
 from deploy import Cluster, node_config
 from deploy.drivers import process
 from replica.cli import main
-from replica.client import connect
+from replica.client import connect, connect_async
 
 
 @pytest.fixture(scope="module")
@@ -48,6 +49,10 @@ def leader_last(cluster):
     return ",".join(each.client for each in sorted(cluster.layout.replicas, key=lambda each: each.replica == leader))
 
 
+def a_follower(cluster):
+    return leader_last(cluster).split(",")[0]
+
+
 def synod(cluster, *arguments):
     result = CliRunner().invoke(main, [*arguments, "--endpoints", leader_last(cluster)])
     assert result.exit_code == 0, result.output
@@ -71,3 +76,22 @@ def test_a_session_follows_the_leader(cluster):
         synod(cluster, "leader", "move")
         store.put("after", "2")
         assert store.get("after").value == b"2"
+
+
+def test_one_port_to_a_follower_is_enough(cluster):
+    value = bytes(900_000)
+    with connect(a_follower(cluster), timeout_s=20.0, stall_s=1.0) as store:
+        store.put("forwarded", "1")
+        with store.watch(key="forwarded", revision=store.get("forwarded").mod_revision) as watch:
+            assert len(watch.next().events) == 1
+        for _ in range(2):
+            synod(cluster, "leader", "move")
+            store.add("moves", 1)
+        assert store.get("moves").value == b"2"
+
+    async def fill_frames():
+        async with connect_async(a_follower(cluster), timeout_s=20.0) as store:
+            await asyncio.gather(*(store.put(f"large/{number}", value) for number in range(12)))
+            return await asyncio.gather(*(store.get(f"large/{number}") for number in range(12)))
+
+    assert [each.value for each in asyncio.run(fill_frames())] == [value] * 12

@@ -137,3 +137,39 @@ def test_the_diagnosis_names_the_last_failure_of_each_endpoint():
     found.failed("b", "b: silent")
     found.failed("a", "a: another cluster")
     assert found.diagnosis() == "b: silent; a: another cluster"
+
+
+def fail_at_hint(found: Discovery, hint: str) -> None:
+    found.hint(hint)
+    while found.next()[0] != hint:
+        pass
+    found.hint("")
+
+
+def test_an_unreachable_leader_is_reported_to_the_replica_that_named_it():
+    found = discovery("port")
+    found.learn(["a", "b", "c"])
+    found.next()
+    fail_at_hint(found, "b")
+    assert (found.next(), found.unreachable) == (("port", 0.0), "b")
+    found.progress()
+    assert found.unreachable == "b", "the next stream needs forwarding too"
+    found.visit("b")
+    found.next()
+    found.progress()
+    assert not found.unreachable
+
+
+def test_a_client_with_an_endpoint_for_every_member_asks_for_no_forwarding():
+    found = discovery("x", "y", "z")
+    found.learn(["a", "b", "c"])
+    found.next()
+    fail_at_hint(found, "b")
+    assert not found.unreachable
+
+
+def test_a_port_that_has_the_leaders_address_but_leads_to_a_follower_asks_for_forwarding():
+    found = discovery("a")
+    found.learn(["a", "b", "c"])
+    found.hint(found.next()[0])
+    assert (found.next(), found.unreachable) == (("a", 0.0), "a")

@@ -1,0 +1,120 @@
+"""Forwards the stream of a client that cannot reach the leader, as behind NAT, to the leader's peer listener.
+
+The follower passes frames on in both directions and keeps no state. The session lives at the leader, so the guarantees
+are those of a direct stream, and losing either hop is an ordinary loss of the stream.
+
+The follower authenticates the client, and passes on the digest of its token, never the token. The leader enforces that
+token's permissions. This needs its own method, because a peer's ``Attach`` has full access.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from replica.consensus.interface import ReplicaId
+from replica.rpc import Call, Channel, Metadata, Status
+from replica.transport.bounds import FRAME_BYTES_MAX
+from replica.wire import typed as wire
+
+from .backend import Backend
+from .callers import DIGEST_FIELD, Caller
+
+__all__ = ["ATTACH_FORWARDED", "ForwardedStream", "Forwarder", "Peers"]
+
+ATTACH_FORWARDED: Final = wire.method_path(wire.SESSION, "AttachForwarded")
+
+RESPONSE_BYTES_MAX: Final = 16 << 20
+"""The largest frame that clients accept."""
+
+
+class Peers(Protocol):
+    """The part of the peer transport that calls the services of other replicas."""
+
+    def reaches(self, peer: ReplicaId, /) -> bool:
+        """Return True if the peer is reachable."""
+
+    def channel(self, peer: ReplicaId, /, *, message_bytes_max: int) -> Channel:
+        """Open a channel to the peer's listener."""
+
+    def introduction(self) -> Metadata:
+        """Return the call metadata that identifies this replica to a peer."""
+
+
+class Forwarder:
+    """Decides which client streams to forward."""
+
+    def __init__(self, backend: Backend, peers: Peers) -> None:
+        self._backend = backend
+        self._peers = peers
+
+    def open(
+        self, call: Call, hello: wire.Hello, caller: Caller | None, on_end: Callable[[], None]
+    ) -> ForwardedStream | None:
+        """Start forwarding ``call`` if another replica leads at the address that the client cannot reach."""
+        leader, address = self._backend.leader()
+        if address != hello.unreachable or not self._peers.reaches(leader):
+            return None
+        grant = None if caller is None else caller.grant
+        stream = ForwardedStream(call, self._peers, leader, "" if grant is None else grant.digest, on_end)
+        self._backend.spawn(stream.close_channel_at_end())
+        return stream
+
+
+class ForwardedStream:
+    """The call to the leader on behalf of one client's call. Backpressure on either pauses the other."""
+
+    def __init__(self, client: Call, peers: Peers, leader: ReplicaId, digest: str, on_end: Callable[[], None]) -> None:
+        self._client = client
+        self._peers = peers
+        self._leader = leader
+        self._on_end = on_end
+        self._welcomed = False
+        self._closed = asyncio.Event()
+        self._channel = peers.channel(leader, message_bytes_max=RESPONSE_BYTES_MAX)
+        metadata = (*peers.introduction(), (DIGEST_FIELD, digest))
+        self.call = self._channel.open(ATTACH_FORWARDED, self, metadata=metadata)
+
+    async def close_channel_at_end(self) -> None:
+        """Close the connection to the leader after `close`, or when the replica stops."""
+        async with self._channel:
+            await self._closed.wait()
+
+    def close(self) -> None:
+        """End the call to the leader."""
+        self.call.cancel()
+        self._closed.set()
+
+    def send(self, data: bytes) -> None:
+        """Pass a client's frame to the leader."""
+        if not self._peers.reaches(self._leader):
+            self.ended(Status.UNAVAILABLE, "it is no longer reachable", ())
+            return
+        self.call.push(data)
+        if self.call.unsent:
+            self._client.pause()
+
+    # Callbacks of the call to the leader
+
+    def message(self, data: bytes, /) -> None:
+        if not self._welcomed and (frame := wire.ServerFrame.FromString(data)).HasField("welcome"):
+            self._welcomed = True
+            limits = frame.welcome.limits
+            limits.frame_bytes_max = min(limits.frame_bytes_max, FRAME_BYTES_MAX)  # the peer listener's limit
+            data = frame.SerializeToString()
+        self._client.push(data)
+        if self._client.unsent:
+            self.call.pause()
+
+    def half_closed(self) -> None: ...
+
+    def writable(self) -> None:
+        self._client.resume()
+
+    def ended(self, status: Status, details: str, _trailers: Metadata, /) -> None:
+        if status is Status.OK:
+            self._client.end()
+        else:  # any status is about this replica's call, so the client may retry
+            self._client.end(Status.UNAVAILABLE, f"forwarding to replica {self._leader}, the leader, failed: {details}")
+        self._on_end()
