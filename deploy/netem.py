@@ -22,6 +22,7 @@ import ipaddress
 import json
 import re
 from collections.abc import Collection, Mapping
+from socket import IPPROTO_TCP
 from typing import Any, Final
 
 import msgspec
@@ -179,9 +180,11 @@ def block_script(blocked: Collection[str], others: Collection[str]) -> str:
 def block_ports_script(endpoints: Collection[str], hosts: Collection[str], own_port: int) -> str:
     """Return a script that blocks TCP to ``endpoints``, and from ``own_port`` to ``hosts``, and unblocks all else.
 
-    This is for peers that share their addresses with clients. It needs Linux 4.17.
+    This is for peers that share their addresses with clients. It needs Linux 4.17. The protocol is given by number,
+    because slim images have no ``/etc/protocols``.
     """
-    rules = [f"to {host}/32 ipproto tcp sport {own_port}" for host in sorted(hosts)]
-    rules += [f"to {host}/32 ipproto tcp dport {port}" for host, _, port in (e.rpartition(":") for e in endpoints)]
+    rules = [f"to {host}/32 ipproto {IPPROTO_TCP} sport {own_port}" for host in sorted(hosts)]
+    peers = [endpoint.rpartition(":") for endpoint in endpoints]
+    rules += [f"to {host}/32 ipproto {IPPROTO_TCP} dport {port}" for host, _, port in peers]
     lines = ["set -e", f"while ip rule del priority {RULE_PRIORITY} 2>/dev/null; do :; done"]
     return "\n".join([*lines, *(f"ip rule add priority {RULE_PRIORITY} {rule} blackhole" for rule in rules)])

@@ -109,7 +109,7 @@ def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
     deployments = [point.deployment for point in view.points]
 
     def all_of(name: str) -> str:
-        return ", ".join(dict.fromkeys(str(getattr(each, name)) for each in deployments if getattr(each, name) != ""))
+        return ", ".join(dict.fromkeys(str(getattr(each, name)) for each in deployments if getattr(each, name)))
 
     loop = run.load.get("loop", "")
     described = f"{loop} loop" if loop else ""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import textwrap
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -21,15 +20,11 @@ COLUMN_MM: Final = 84.0
 """Column width of the ACM and IEEE two-column formats."""
 
 MM_PER_INCH: Final = 25.4
-POINTS_PER_INCH: Final = 72
 
 FONT_SIZE_PT: Final = 7.5
 """The maximum font size."""
 
 CHARACTERS_PER_INCH: Final = 17
-
-MARKER_WIDTH_CHARACTERS: Final = 6
-"""Width of a legend entry's marker and gap."""
 
 
 def write_figures(result_set: ResultSet, target: Path, column_mm: float = COLUMN_MM) -> Sequence[Path]:
@@ -65,22 +60,10 @@ def without_title(fig: Any) -> Any:
 
 
 def _fit_to_column(fig: Any) -> Any:
-    """Cap the font sizes, and reflow the legend to the figure's width."""
+    """Cap the font sizes, and wrap the axis label."""
     for text in fig.findobj(Text):
         text.set_fontsize(min(text.get_fontsize(), FONT_SIZE_PT))
-    width, height = fig.get_size_inches()
     if len(fig.axes) == 1:
         axes = fig.axes[0]
-        axes.set_xlabel(textwrap.fill(axes.get_xlabel(), int(CHARACTERS_PER_INCH * 0.7 * width)))
-    for legend in list(fig.legends):
-        handles, names = legend.legend_handles, [text.get_text() for text in legend.get_texts()]
-        available = CHARACTERS_PER_INCH * width
-        columns = max(1, min(4, len(names), int(available // (max(map(len, names)) + MARKER_WIDTH_CHARACTERS))))
-        legend.remove()
-        fig.legend(
-            handles, names, loc="outside lower center", ncols=columns, fontsize=FONT_SIZE_PT, frameon=False,
-            columnspacing=1.2,
-        )  # fmt: skip
-        rows = math.ceil(len(names) / columns)
-        fig.set_size_inches(width, height + (rows - 1) * 1.5 * FONT_SIZE_PT / POINTS_PER_INCH)
+        axes.set_xlabel(textwrap.fill(axes.get_xlabel(), int(CHARACTERS_PER_INCH * 0.7 * fig.get_figwidth())))
     return fig

@@ -123,6 +123,20 @@ def figure(width: float, height: float, rows: int = 1, columns: int = 1, **optio
         yield fig, fig.subplots(rows, columns, squeeze=False, **options)
         for axes in fig.axes:
             reveal_overlaps(axes)
+        for legend in list(fig.legends):
+            _fit_legend(fig, legend)
+
+
+def _fit_legend(fig: Any, legend: Any) -> None:
+    """Give a legend that is wider than its figure fewer columns, and the figure the height for the added rows."""
+    handles, names = legend.legend_handles, [text.get_text() for text in legend.get_texts()]
+    height = legend.get_window_extent().height
+    for columns in (3, 2, 1):
+        if legend.get_window_extent().width <= fig.bbox.width:
+            break
+        legend.remove()
+        legend = fig.legend(handles, names, loc="outside lower center", ncols=columns)
+    fig.set_figheight(fig.get_figheight() + (legend.get_window_extent().height - height) / fig.dpi)
 
 
 _METADATA: Final[dict[str, Any]] = {

@@ -140,7 +140,8 @@ def test_a_cluster_on_hosts_takes_every_command(hosts, image, tmp_path):
         count_packets_by_destination(cluster)
         with connect(",".join(cluster.endpoints), timeout_s=300.0) as store:
             for command in (("partition", "1", "2,3"), ("heal",), ("pause", 2), ("resume", 2), ("kill", 3)):
-                assert synod("cluster", *command, *folder).exit_code == 0
+                done = synod("cluster", *command, *folder)
+                assert done.exit_code == 0, done.output
                 store.put(command[0], "done")
                 if command[0] == "partition":
                     peers = [cluster.layout.replica(1).peer, cluster.layout.replica(3).peer, cluster.endpoints[0]]
@@ -150,7 +151,7 @@ def test_a_cluster_on_hosts_takes_every_command(hosts, image, tmp_path):
             assert "listening" in synod("cluster", "logs", 3, "--lines", 500, *folder).output
             assert synod("member", "replace", 3, "--timeout", "600", *folder).exit_code == 0
             assert Cluster.open(folder[1]).layout.replica(4).region == "california"
-            assert len(store.range(prefix="")) == 5
+            assert len(list(store.range(prefix=""))) == 5
         assert all(packets_by_class(cluster)), "traffic to each peer passes through its own class"
         assert hosts.run("ohio", "tc", "qdisc", "show", "dev", "eth0") == qdiscs, "the host's traffic is not shaped"
         assert synod("cluster", "down", *folder).exit_code == 0

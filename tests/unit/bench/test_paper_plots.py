@@ -99,3 +99,19 @@ def test_a_published_lower_bound_is_an_upright_arrow():
         marker = MarkerStyle(LOWER_BOUND["marker"])
     extent = marker.get_path().get_extents()
     assert extent.height > extent.width
+
+
+def test_a_legend_with_long_names_stays_inside_the_figure():
+    with figure(7, 4) as (fig, grid):
+        for name in (
+            "multipaxos, election_timeout_max_s 10.0, election_timeout_min_s 5.0: mean",
+            "epaxos",
+            "etcd",
+            "p99",
+        ):
+            grid[0][0].plot([0, 1], [0, 1], label=name)
+        fig.legend(loc="outside lower center", ncols=4)
+    FigureCanvasAgg(fig).draw()
+    (legend,) = fig.legends
+    assert len(legend.get_texts()) == 4
+    assert 0 <= legend.get_window_extent().x0 < legend.get_window_extent().x1 <= fig.bbox.x1

@@ -110,9 +110,9 @@ def test_a_partition_blocks_peer_ports_and_never_a_whole_host(tmp_path, publishe
     layout.groups = [[1, 2], [3, 4]]  # replicas 1 and 4 share a host
     rules = [line.partition(" to ")[2] for line in HostsDriver().block_script(layout, layout.replica(2)).splitlines()]
     assert set(filter(None, rules)) == {
-        "10.0.0.3/32 ipproto tcp dport 7101 blackhole",
-        "10.0.0.3/32 ipproto tcp sport 7101 blackhole",
-        "10.0.0.1/32 ipproto tcp dport 7102 blackhole",
+        "10.0.0.3/32 ipproto 6 dport 7101 blackhole",
+        "10.0.0.3/32 ipproto 6 sport 7101 blackhole",
+        "10.0.0.1/32 ipproto 6 dport 7102 blackhole",
     }
 
 
