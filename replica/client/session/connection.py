@@ -52,6 +52,10 @@ NEARER_SHARE: Final = 0.7
 NEARER_ATTEMPTS_MAX: Final = 200
 """Attempts, one every `SWEEP_S`, to switch to it without losing operations in flight."""
 
+PROBE_INTERVAL_FIRST_S: Final = 0.5
+PROBE_INTERVAL_MAX_S: Final = 8.0
+"""The interval between probes of unreachable addresses doubles from the first value to this one."""
+
 Future = asyncio.Future
 
 
@@ -130,6 +134,9 @@ class Connection:
         self._endpoint = ""
         self._measured = False
         self._measuring: asyncio.Task[None] | None = None
+        self._probing: asyncio.Task[None] | None = None
+        self._probe_interval_s = PROBE_INTERVAL_FIRST_S
+        self._stall_s = stall_s
         self._drained: Future[None] | None = None
         self._supervisor = spawn_background(self._loop, self._supervise(), "synod-client")
 
@@ -287,12 +294,11 @@ class Connection:
 
     async def _stop(self) -> None:
         """Cancel the supervisor, which closes the stream."""
-        if self._measuring is not None:
-            self._measuring.cancel()
-            await asyncio.wait([self._measuring])
-            self._measuring = None
-        self._supervisor.cancel()
-        await asyncio.wait([self._supervisor])
+        tasks = [task for task in (self._measuring, self._probing, self._supervisor) if task is not None]
+        self._measuring = self._probing = None
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
         # Retrieve the cancellation: its traceback would keep the stream and its channel alive.
         with suppress(asyncio.CancelledError):
             self._supervisor.result()
@@ -307,7 +313,12 @@ class Connection:
                     continue
             endpoint = await self._connector.next_endpoint()
             self.engine.cluster = self.engine.cluster or self._view.cluster
-            opened = await self._connector.open(endpoint, self.engine.begin_attach(self._loop.time()))
+            hello, discovery = self.engine.begin_attach(self._loop.time()), self._connector.discovery
+            if not hello.cluster and not discovery.at_seed:
+                hello.cluster = self.engine.redirected_by  # behind NAT, a hinted address may lead to another cluster
+            if discovery.avoided and (self._probing is None or self._probing.done()):
+                self._probing = spawn_background(self._loop, self._probe_avoided(), "synod-probe")
+            opened = await self._connector.open(endpoint, hello)
             reconnect = opened if isinstance(opened, Reconnect) else await self._run_stream(opened, endpoint)
             self.engine.detached(reconnect.describe(endpoint))
             if (error := self._connector.disconnected(endpoint, reconnect)) is not None:
@@ -334,6 +345,33 @@ class Connection:
         """Close the current stream. Only the first reason is kept."""
         if self._disconnected is not None and not self._disconnected.done():
             self._disconnected.set_result(reconnect)
+
+    async def _probe_avoided(self) -> None:
+        """Probe the addresses that are presumed unreachable, so that a passing failure causes no lasting forwarding."""
+        discovery = self._connector.discovery
+        while discovery.avoided:
+            await asyncio.sleep(self._probe_interval_s)
+            self._probe_interval_s = min(2 * self._probe_interval_s, PROBE_INTERVAL_MAX_S)
+            await asyncio.gather(*map(self._probe, discovery.avoided))
+
+    async def _probe(self, address: str) -> None:
+        """If ``address`` leads to its replica, stop avoiding it, and move a stream that is forwarded to it."""
+        engine, discovery = self.engine, self._connector.discovery
+        try:
+            async with asyncio.timeout(self._stall_s):
+                status = await self._port.status(address)
+        except (StreamLost, TimeoutError):
+            return
+        misleads = status.leader_address == address and status.leader != status.replica
+        if misleads or status.cluster != (engine.cluster or engine.redirected_by):
+            return
+        if address == discovery.unreachable:
+            if not engine.attached:  # a handshake in flight has asked for forwarding
+                self._disconnect(Reconnect("the leader is reachable again", address, nearer=True))
+            elif engine.replica == status.replica and not engine.switch_to_nearer(address):
+                return
+        discovery.reached(address)
+        self._after_engine()
 
     async def _find_nearest(self) -> None:
         """Measure the round trip to each replica once, and switch to the nearest if it is clearly nearer."""
@@ -379,7 +417,7 @@ class Connection:
             return
         if self._answers_before is not None and engine.answers != self._answers_before:
             self._answers_before = None
-            self._connector.discovery.progress()
+            self._connector.discovery.progress(engine.leader_address)
             self._connector.mismatches.clear()
         if frame.endpoints or (welcome and engine.attached):
             self._connector.discovery.learn(engine.endpoints)

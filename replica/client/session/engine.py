@@ -97,7 +97,9 @@ class SessionEngine(Generic[T]):
         self._jitter = jitter
         self._client = client
         self.cluster = cluster
-        """The cluster id; empty until the first welcome or redirect."""
+        """The cluster id; empty until the first welcome."""
+        self.redirected_by = ""
+        """Id of the cluster that last redirected a handshake. It may have been replaced, so it binds nothing."""
         self._region = region
         self._zone = zone
         self._stall_s = stall_s
@@ -339,7 +341,8 @@ class SessionEngine(Generic[T]):
 
     def _rejected(self, rejection: Rejection, now: float) -> None:
         code, reason = rejection.code, reason_of(rejection.code, rejection.message)
-        self.cluster = self.cluster or rejection.cluster
+        if rejection.leader_address:
+            self.redirected_by = rejection.cluster
         if code == Code.SESSION_UNKNOWN:
             self.session_lost(reason)
             return
@@ -369,8 +372,9 @@ class SessionEngine(Generic[T]):
         if code == Code.SESSION_UNKNOWN:
             self.session_lost(reason)
         elif self._reconnect is None:
-            # Keep an earlier rejection's request, which may be more specific.
-            self._request_reconnect(Reconnect(reason, mismatch=MISMATCHES.get(code)))
+            # Keep an earlier rejection's request, which may be more specific. After a welcome, the next handshake
+            # decides whether the client is rejected: its token may only have changed.
+            self._request_reconnect(Reconnect(reason, mismatch=None if self.attached else MISMATCHES.get(code)))
 
     # ---------------------------------------------------------------------------------------- failing and expiring
 

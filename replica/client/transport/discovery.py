@@ -7,7 +7,8 @@ backoff. Consecutive hints are limited, so replicas that point at each other can
 Hints and member lists hold the addresses that replicas *advertise*. Behind NAT or port forwarding those lead nowhere,
 or to something else. So until they are known to work, all seeds are tried before each one. If a hinted address
 does not lead to the leader, and the seeds are fewer than the members, the client reports it (`Discovery.unreachable`)
-to the replica that gave the hint, which then forwards the stream.
+to the replica that gave the hint, which then forwards the stream. From then on the client uses only its seeds, and
+asks for forwarding to each new leader at once, until a probe in the background reaches an advertised address.
 """
 
 from __future__ import annotations
@@ -42,7 +43,9 @@ class ClusterView:
         have been restored from a backup that lacks the client's writes.
         """
         self.direct = False
-        """True once advertised addresses are known to work: one is a seed, or has served the client."""
+        """True once advertised addresses are known to work: one is a seed, or has responded to the client."""
+        self.forwarded = False
+        """True once the client has been served by a leader whose address it could not reach."""
 
 
 class MismatchTracker:
@@ -96,8 +99,29 @@ class Discovery:
 
     @property
     def known(self) -> Sequence[str]:
-        """All endpoints, seeds first."""
-        return tuple(self._known)
+        """The endpoints that the client tries, seeds first."""
+        return tuple(self._seeds if self._seeds_only else self._known)
+
+    @property
+    def at_seed(self) -> bool:
+        """True if the user gave the current endpoint."""
+        return self._current in self._seeds
+
+    @property
+    def _seeds_only(self) -> bool:
+        return self._view.forwarded and not self._view.direct
+
+    @property
+    def avoided(self) -> Sequence[str]:
+        """The advertised addresses that are presumed unreachable until they are reported as `reached`."""
+        addresses = (self.unreachable, *(self._learned if self._seeds_only else ()))
+        return tuple(dict.fromkeys(filter(None, addresses)))
+
+    def reached(self, address: str) -> None:
+        """Record that an advertised address leads to its replica."""
+        self._view.direct = True
+        if address == self.unreachable:
+            self.unreachable = ""
 
     def update_seeds(self, endpoints: Sequence[str]) -> None:
         """Update the seed endpoints, which can change if they come from a file."""
@@ -111,7 +135,7 @@ class Discovery:
             self.learn(self._view.endpoints)
         self._following = False
         self._current, delay = self._choose()
-        if self._current in self._seeds:
+        if self.at_seed:
             self._tried.add(self._current)
         else:
             self._tried.clear()
@@ -126,13 +150,16 @@ class Discovery:
                 return seed, 0.0
             endpoint, self._hint = self._hint, ""
             self._hints_in_a_row += 1
+            if self._seeds_only:
+                self.unreachable = endpoint
+                return self._hinted_by, 0.0
             self._following = True
             return endpoint, 0.0
         delay = self._delay()
         self._attempts += 1
         # After a backoff the replica may know the leader, so allow one more hint.
         self._hints_in_a_row = min(self._hints_in_a_row, HINTS_IN_A_ROW_MAX - 1)
-        position = (self._position + 1) % len(self._known)
+        position = (self._position + 1) % len(self.known)
         if len(self._seeds) >= len(self._learned) and (seed := self._seed_before(self._known[position])):
             return seed, delay  # the seeds may be all the members, under other addresses
         self._position = position
@@ -146,7 +173,7 @@ class Discovery:
 
     def hint(self, endpoint: str) -> None:
         """Try ``endpoint`` next, as a replica suggested. An empty hint means that the attempt failed without one."""
-        failed = self._following and not endpoint and self._current not in self._seeds
+        failed = self._following and not endpoint and not self.at_seed
         misleads = endpoint == self._current  # a follower answers at the leader's address
         has_all = 0 < len(self._learned) <= len(self._seeds)
         if (failed or misleads) and not has_all and self._current != self.unreachable:
@@ -176,14 +203,15 @@ class Discovery:
         self._failures.pop(endpoint, None)
         self._failures[endpoint] = reason
 
-    def progress(self) -> None:
-        """Reset the backoff and the failures after a response."""
+    def progress(self, leader_address: str = "") -> None:
+        """Reset the backoff and the failures after a response on a stream whose welcome named ``leader_address``."""
         self._attempts = 0
         self._hints_in_a_row = 0
         self._hint = ""
         self._following = False
-        if self._current == self.unreachable:
+        if self.unreachable == self._current or self.unreachable != leader_address:
             self.unreachable = ""
+        self._view.forwarded |= bool(self.unreachable)
         self._tried = {self._current}
         self._failures.clear()
         self._view.direct |= self._current in self._learned
@@ -194,7 +222,7 @@ class Discovery:
     def diagnosis(self) -> str:
         """Return the last failure of each endpoint, as one line."""
         if not self._failures:
-            return f"no answer from {', '.join(self._known)}"
+            return f"no answer from {', '.join(self.known)}"
         return "; ".join(self._failures.values())
 
     def _delay(self) -> float:

@@ -250,7 +250,8 @@ class WatchEngine:
         for message in frame.watch_news:
             self._on_message(message, now)
         if frame.HasField("closing") and self._reconnect is None:
-            mismatch = MISMATCHES.get(frame.closing.code)
+            # After a welcome, the next handshake decides: the client's token may only have changed.
+            mismatch = None if self._welcomed else MISMATCHES.get(frame.closing.code)
             self._reconnect = Reconnect(frame.closing.message or "the replica ended the stream", mismatch=mismatch)
 
     def _welcome(self, welcome: ServerFrame.Welcome) -> None:

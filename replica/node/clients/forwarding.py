@@ -116,5 +116,7 @@ class ForwardedStream:
         if status is Status.OK:
             self._client.end()
         else:  # any status is about this replica's call, so the client may retry
+            if status is Status.UNIMPLEMENTED:
+                details = "it runs an earlier release; upgrade it, or give the client an endpoint for every replica"
             self._client.end(Status.UNAVAILABLE, f"forwarding to replica {self._leader}, the leader, failed: {details}")
         self._on_end()

@@ -124,7 +124,7 @@ class _StreamHandler:
                 frame = wire.ClientFrame.FromString(data)
                 if stream.handshake_done or not self._start_forwarding(frame):
                     self._sessions.receive(stream, frame)
-            if self._upstream is not None:
+            if self._upstream is not None and not stream.ended:
                 self._upstream.send(data)
         except DecodeError:
             stream.close(wire.Code.INVALID, "a frame could not be decoded")
@@ -136,7 +136,8 @@ class _StreamHandler:
         stream, hello = self._stream, frame.hello
         if self._forwarder and hello.unreachable and not (stream.ended or self._sessions.check_hello(stream, frame)):
             self._upstream = self._forwarder.open(self.call, hello, stream.caller, self._detach)
-        return self._upstream is not None
+        stream.forwarded = self._upstream is not None
+        return stream.forwarded
 
     def half_closed(self) -> None:
         if self._upstream is not None:

@@ -137,7 +137,7 @@ class Sessions:
     def close_unauthorized(self) -> None:
         """End the streams whose tokens have expired or were revoked."""
         for stream in list(self._streams):
-            if stream.caller is not None and stream.caller.grant is not None and stream.handshake_done:
+            if stream.handshake_done or stream.forwarded:
                 denied = self._recheck_token(stream)
                 if denied is not None and not stream.ended:
                     stream.close(denied.code, str(denied))

@@ -92,6 +92,7 @@ class ClientStream:
         "caller",
         "denied",
         "ended",
+        "forwarded",
         "handshake_done",
         "in_flight",
         "in_flight_operations",
@@ -121,6 +122,8 @@ class ClientStream:
         self.long_keys = False
         """The client pages correctly through keys of more than 250 bytes."""
         self.handshake_done = False
+        self.forwarded = False
+        """The leader handles the handshake and all other frames."""
         self.ended = False
         """No more frames are accepted, and no more responses are queued."""
         self.in_flight: dict[int, tuple[int, int]] = {}

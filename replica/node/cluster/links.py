@@ -20,6 +20,7 @@ from replica.consensus.membership import admissions_needed
 from replica.driver.manifest import META_TABLE
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.node.availability import Condition
+from replica.node.clients.forwarding import ATTACH_FORWARDED
 from replica.node.clients.service import SessionService
 from replica.node.engine import Engine
 from replica.node.errors import CannotListen
@@ -185,7 +186,8 @@ class PeerLinks:
 
     def _accept_gateway(self, call: Call) -> None:
         self.authorize_peer(call)
-        self._gateways[introduced(call)[0]] = call
+        if call.path != ATTACH_FORWARDED:  # one client's stream, which may end before the peer's gateway does
+            self._gateways[introduced(call)[0]] = call
 
     # ------------------------------------------------------------------------------------- admission and readiness
 

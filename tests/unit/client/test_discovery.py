@@ -152,12 +152,50 @@ def test_an_unreachable_leader_is_reported_to_the_replica_that_named_it():
     found.next()
     fail_at_hint(found, "b")
     assert (found.next(), found.unreachable) == (("port", 0.0), "b")
-    found.progress()
+    found.progress("b")
     assert found.unreachable == "b", "the next stream needs forwarding too"
     found.visit("b")
     found.next()
-    found.progress()
+    found.progress("b")
     assert not found.unreachable
+
+
+def forwarded_to_b() -> Discovery:
+    found = discovery("port")
+    found.learn(["a", "b", "c"])
+    found.next()
+    fail_at_hint(found, "b")
+    found.next()
+    found.progress("b")
+    return found
+
+
+def test_a_forwarded_client_uses_only_its_seeds_until_an_advertised_address_is_reached():
+    found = forwarded_to_b()
+    assert {found.next()[0] for _ in range(8)} == {"port"}
+    found.hint("c")
+    assert (found.next(), found.unreachable) == (("port", 0.0), "c")
+    assert set(found.avoided) == {"a", "b", "c"}
+    found.reached("a")
+    assert found.avoided == ("c",)
+    assert {found.next()[0] for _ in range(4)} == {"port", "a", "b", "c"}
+
+
+def test_a_forwarded_client_backs_off_at_a_replica_that_only_redirects():
+    found, waits = forwarded_to_b(), []
+    for _ in range(8 * HINTS_IN_A_ROW_MAX):
+        found.hint("c")
+        waits.append(found.next()[1])
+    assert sum(waits) > 0
+
+
+def test_a_leader_that_died_is_forgotten_once_another_one_serves():
+    found = discovery("port")
+    found.next()
+    fail_at_hint(found, "b")
+    found.next()
+    found.progress("a")
+    assert not found.avoided
 
 
 def test_a_client_with_an_endpoint_for_every_member_asks_for_no_forwarding():
