@@ -107,9 +107,19 @@ class Palette:
 
 
 @contextmanager
+def _styled() -> Iterator[None]:
+    """Apply the style while a figure is built, measured or rendered."""
+    import matplotlib as mpl
+
+    with mpl.rc_context(_STYLE | (_PRINT_STYLE if _column.get() else {})), warnings.catch_warnings():
+        # Labels may use any script. Missing glyphs appear as boxes, and the tables have the full text.
+        warnings.filterwarnings("ignore", message=r"Glyph .* missing from font", category=UserWarning)
+        yield
+
+
+@contextmanager
 def figure(width: float, height: float, rows: int = 1, columns: int = 1, **options: Any) -> Iterator[tuple[Any, Any]]:
     """Yield a styled figure and its axes; sizes are in inches. Avoids pyplot and its global state."""
-    import matplotlib as mpl
     from matplotlib.figure import Figure
 
     from bench.report.overlaps import reveal_overlaps
@@ -118,7 +128,7 @@ def figure(width: float, height: float, rows: int = 1, columns: int = 1, **optio
     if column:
         wanted = column if columns == 1 else 2.1 * column
         width, height = wanted, max(HEIGHT_MIN * (1 + (rows - 1) / 2), height * wanted / width)
-    with mpl.rc_context(_STYLE | (_PRINT_STYLE if column else {})):
+    with _styled():
         fig = Figure(figsize=(width, height), layout="constrained")
         yield fig, fig.subplots(rows, columns, squeeze=False, **options)
         for axes in fig.axes:
@@ -149,7 +159,6 @@ _METADATA: Final[dict[str, Any]] = {
 
 def render(fig: Any, kind: str = "svg") -> bytes:
     """Render the figure in the format ``kind``, reproducibly."""
-    import matplotlib as mpl
     from matplotlib.text import Text
 
     for text in fig.findobj(Text):
@@ -157,9 +166,7 @@ def render(fig: Any, kind: str = "svg") -> bytes:
         text.set_text(printable_lines(text.get_text()))
     buffer = io.BytesIO()
     metadata = _METADATA[kind]
-    with mpl.rc_context(_STYLE | (_PRINT_STYLE if _column.get() else {})), warnings.catch_warnings():
-        # Labels may use any script. Missing glyphs appear as boxes, and the tables have the full text.
-        warnings.filterwarnings("ignore", message=r"Glyph .* missing from font", category=UserWarning)
+    with _styled():
         fig.savefig(buffer, format=kind, dpi=130, metadata=metadata)
     return buffer.getvalue()
 
