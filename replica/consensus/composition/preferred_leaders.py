@@ -40,7 +40,7 @@ class PreferredLeaders:
         for part in parts:
             if self._homes[part.number][0] == self._replica or part.status().leader != self._replica:
                 self._hand_over_at[part.number] = now + interval
-            elif now >= self._hand_over_at.get(part.number, now + interval):
+            elif now >= self._hand_over_at.setdefault(part.number, now + interval):
                 self._hand_over_at[part.number] = now + interval
                 home = self._better(self._homes[part.number], now)
                 if home is not None:

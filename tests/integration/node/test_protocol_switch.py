@@ -163,6 +163,17 @@ async def test_a_member_that_is_down_is_checked_against_what_it_last_advertised(
         assert (await switch(cluster, "fpaxos")).changed
 
 
+@pytest.mark.parametrize("name", ["mencius", "sdpaxos"])
+async def test_a_member_that_was_down_at_the_switch_gets_its_home_log(tmp_path, name):
+    """Its log's first leader is elected before the first tick, and must still transfer the leadership."""
+    async with started(tmp_path) as cluster:
+        await cluster.stop(3)
+        await switch(cluster, name, {"heartbeat_s": 0.2, "election_timeout_min_s": 0.6, "election_timeout_max_s": 0.8})
+        await cluster.start(3)
+        await all_run(cluster, name)
+        await eventually(lambda: cluster.running[3].engine.driver.status().accepting, "replica 3 accepts commands")
+
+
 async def test_a_member_of_an_earlier_release_prevents_a_switch(tmp_path):
     async with nodes(tmp_path, protocol__name="raft") as cluster:
         await cluster.start(1, 2)
