@@ -9,6 +9,7 @@ import uvicorn
 
 from replica.client.errors import InvalidArgument
 from replica.console.app import create_app
+from replica.console.coalescing import CoalescingProtocol
 from replica.console.settings import Settings, is_loopback
 
 
@@ -33,6 +34,7 @@ def serve(
         try:
             config = uvicorn.Config(
                 create_app(settings),
+                http=CoalescingProtocol,
                 log_level="warning",
                 access_log=False,
                 server_header=False,

@@ -9,6 +9,7 @@ import uvicorn
 
 from replica.client import connect_async
 from replica.console import Settings, create_app
+from replica.console.coalescing import CoalescingProtocol
 from replica.metadata import AsyncMetadata
 from tests.support.nodes import eventually
 
@@ -25,7 +26,8 @@ TIMEOUT_S = 300.0
 async def served(endpoints, **settings):
     """A console that listens; yields its address."""
     app = create_app(Settings(endpoints=endpoints, timeout_s=30.0, **settings))
-    server = uvicorn.Server(uvicorn.Config(app, port=0, log_level="warning", timeout_graceful_shutdown=5))
+    config = uvicorn.Config(app, port=0, http=CoalescingProtocol, log_level="warning", timeout_graceful_shutdown=5)
+    server = uvicorn.Server(config)
     task = asyncio.create_task(server.serve())
     await eventually(lambda: server.started or task.done(), "the console listens")
     yield f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}"
