@@ -287,6 +287,19 @@ async def test_a_source_must_lie_in_the_artifacts_of_its_run(api, tmp_path):
             assert not uri or local_path(uri).resolve().is_relative_to(directory), source
 
 
+async def test_the_logged_models_of_a_deleted_experiment_are_hidden_until_it_is_restored(api):
+    experiment_id = await api("POST", "experiments/create", name="old")
+    created = await api("POST", "logged-models", experiment_id=experiment_id, name="m")
+    path = f"logged-models/{created['info']['model_id']}"
+    await api("POST", "experiments/delete", experiment_id=experiment_id)
+    assert await api.error("GET", path) == "RESOURCE_DOES_NOT_EXIST"
+    assert await api("GET", path, allow_deleted=True) == created
+    assert not await api("POST", "logged-models/search", experiment_ids=[experiment_id])
+    await api("POST", "experiments/restore", experiment_id=experiment_id)
+    assert await api("GET", path) == created
+    assert await api("POST", "logged-models/search", experiment_ids=[experiment_id]) == [created]
+
+
 async def test_logged_models_are_searched_by_metrics_on_data_sets(api):
     run = await api.run()
     ids = {}

@@ -108,10 +108,17 @@ class LoggedModelStore:
         if (
             not isinstance(found, Artifact)
             or found.type != LOGGED_MODEL_TYPE
-            or (is_deleted(found) and not allow_deleted)
+            or (not allow_deleted and await self._is_deleted(found, at))
         ):
             raise not_found(f"Logged model with ID '{model_id}' not found.")
         return found
+
+    async def _is_deleted(self, model: Artifact, at: int | None) -> bool:
+        """Return True if a model or its experiment is deleted."""
+        revision = await self._db.revision() if at is None else at
+        (edges,) = await self._db.fetch_prefixes([self._db.keys.edges_of(model.id, b"mc")], revision)
+        experiments = await self._experiments.among([trailing_id(item.key) for item in edges], revision)
+        return is_deleted(model) or any(map(is_deleted, experiments.values()))
 
     async def info(self, model_id: str) -> LoggedModelInfo:
         """Return the attributes of a model that is not deleted, without its tags and experiment."""

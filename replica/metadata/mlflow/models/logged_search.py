@@ -113,7 +113,7 @@ class LoggedModelSearch:
         except UnknownType:
             return []
         rows: dict[int, _Row] = {}
-        for experiment in filter(None, experiments):
+        for experiment in [each for each in experiments if each is not None and not is_deleted(each)]:
             members = self._db.keys.edges_of(experiment.id, b"mm")
             first, last = (members + hexadecimal(each << SERIAL_BITS) for each in (number, number + 1))
             async for page in self._db.scan(first, last, revision, keys_only=True):
