@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 from typing import NamedTuple
 
 
@@ -257,7 +258,8 @@ class RandomCalls:
         conditions = [
             *(self.comparison(self.field("metrics", "metric"), 0, 0.5, -1.5, "1e-3") for _ in range(3)),
             *(self.text_condition(self.field("params", "parameter", "tags")) for _ in range(4)),
-            self.text_condition("tags.mlflow.parentRunId", self.known["run"]).replace("%1%", "%"),
+            # Each server draws its own run ids, so a pattern must not depend on their digits.
+            re.sub("%1%|a%|%b", "%", self.text_condition("tags.mlflow.parentRunId", self.known["run"])),
             self.text_condition(
                 self.pick("run_name", "attributes.`Run Name`", "tags.`mlflow.runName`"), "abc", nulls=False
             ),
