@@ -84,3 +84,17 @@ async def test_the_studys_window_follows_a_slow_calibration(tmp_path, monkeypatc
     assert run.failure is None
     assert run.summary.operations >= 2 * run.load["in_flight"]
     assert "too short for its latency" in run.notes[0]
+
+
+@pytest.mark.slow
+async def test_unbatched_epaxos_drains_after_a_slow_calibration(tmp_path, monkeypatch):
+    slow = Costs(turn_s=164e-6, frame_s=34e-6, client_frame_s=132e-6, sync_s=206e-6, commit_s=322e-6)
+    (tmp_path / "costs.json").write_bytes(msgspec.json.encode(slow))
+    monkeypatch.setenv(COSTS_VARIABLE, str(tmp_path / "costs.json"))
+    options = StudyOptions(figures=select_figures(["lan"]), series=("EPaxos",), settings=("single",), scale=0.1)
+    suite, _ = suite_of(options)
+    suite = msgspec.structs.replace(suite, experiments=suite.experiments[:1])
+    await run_suite(suite, Settings(directory=tmp_path / "results", ceilings=False), SilentProgress())
+    (run,) = read_results(tmp_path / "results").runs
+    assert run.failure is None
+    assert run.summary.operations >= run.load["in_flight"]
