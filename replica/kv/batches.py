@@ -2,8 +2,9 @@
 
 A *batch* is a MessagePack array of operations with consecutive sequence numbers in one session. Its *payload*, which
 consensus decides on, is ``[acknowledged, operations]``: ``acknowledged`` is the sequence number up to which the client
-has all results. A third element, true, marks the system's own commands. Payloads are built by concatenation, so
-operations are parsed only where they are applied, and by the single C call in `validate_batch`.
+has all results. A third element, true, marks the system's own commands, and a fourth is the client's principal
+(`replica.kv.auth`). Payloads are built by concatenation, so operations are parsed only where they are applied, and by
+the single C call in `validate_batch`.
 
 The limits on keys, values and numbers are part of the operations' types and are checked at every decoding. So if a
 replica proposes an invalid batch, all replicas reject it alike when they apply it.
@@ -12,7 +13,7 @@ replica proposes an invalid batch, all replicas reject it alike when they apply 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -24,8 +25,11 @@ from .operations import (
     VALUE_BYTES_MAX,
     AbortImport,
     Add,
+    AddLogin,
     AnyOperation,
     AnyResult,
+    AuthOperationBase,
+    AuthRead,
     BeginAnew,
     ClientOperation,
     CloseSession,
@@ -33,6 +37,8 @@ from .operations import (
     Compare,
     Delete,
     DeleteRange,
+    DeleteRole,
+    DeleteUser,
     DescribeImport,
     DescribeLease,
     Get,
@@ -41,12 +47,17 @@ from .operations import (
     KeepAlive,
     ListLeases,
     Number,
+    OnBehalf,
     OpenSession,
     Put,
     RaiseFeatureLevel,
     Range,
     ReadOperation,
     RevokeLease,
+    RevokePermission,
+    RevokeRole,
+    RevokeToken,
+    SetPassword,
     Transaction,
 )
 
@@ -65,18 +76,21 @@ class Payload(msgspec.Struct, frozen=True, array_like=True):
     acknowledged: Number
     operations: list[AnyOperation]
     system: bool = False
+    principal: bytes = b""
 
 
 class _Parts(msgspec.Struct, frozen=True, array_like=True):
     acknowledged: int
     operations: list[msgspec.Raw]
     system: bool = False
+    principal: bytes = b""
 
 
 _encode = msgspec.msgpack.Encoder().encode
 _payloads: Final = msgspec.msgpack.Decoder(Payload)
 _parts: Final = msgspec.msgpack.Decoder(_Parts)
 _client_batches: Final = msgspec.msgpack.Decoder(list[ClientOperation])
+_gateway_batches: Final = msgspec.msgpack.Decoder(list[ClientOperation | OnBehalf])
 _reads: Final = msgspec.msgpack.Decoder(list[ReadOperation])
 _results: Final = msgspec.msgpack.Decoder(list[AnyResult])
 _raw_results: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
@@ -144,8 +158,10 @@ def array_header(length: int) -> bytes:
 # ---------------------------------------------------------------------------------------------------------- payloads
 
 
-def pack_payload(acknowledged: int, operations: bytes, *, system: bool = False) -> bytes:
+def pack_payload(acknowledged: int, operations: bytes, *, system: bool = False, principal: bytes = b"") -> bytes:
     """Build a payload around the encoded ``operations``. Only the system's own commands may set ``system``."""
+    if principal:
+        return _encode((acknowledged, msgspec.Raw(operations), system, principal))
     if system:
         return b"\x93" + _encode(acknowledged) + operations + b"\xc3"
     return b"\x92" + _encode(acknowledged) + operations
@@ -188,17 +204,18 @@ def split_payload(payload: bytes, max_operations: int) -> list[tuple[int, int, b
     for offset in range(0, len(operations), max_operations):
         chunk = operations[offset : offset + max_operations]
         batch = array_header(len(chunk)) + b"".join(map(bytes, chunk))
-        payloads.append((offset, len(chunk), pack_payload(parts.acknowledged, batch, system=parts.system)))
+        part = pack_payload(parts.acknowledged, batch, system=parts.system, principal=parts.principal)
+        payloads.append((offset, len(chunk), part))
     return payloads
 
 
 # --------------------------------------------------------------------------------------------------------- validation
 
 
-def validate_batch(operations: bytes, count: int) -> list[ClientOperation]:
+def validate_batch(operations: bytes, count: int, *, gateway: bool = False) -> list[ClientOperation]:
     """Validate a client's batch before it is proposed, and return its operations. Raises `MalformedOperation`.
 
-    It takes one C call for the whole batch (0.2 µs per 128-byte put).
+    It takes one C call for the whole batch (0.2 µs per 128-byte put). Only a ``gateway`` may send `OnBehalf`.
     """
     if len(operations) > OPERATION_BYTES_MAX or (len(operations) > BATCH_BYTES_MAX and count > 1):
         raise OversizedOperation(
@@ -208,7 +225,7 @@ def validate_batch(operations: bytes, count: int) -> list[ClientOperation]:
     if not 0 < count <= BATCH_OPERATIONS_MAX:
         raise OversizedOperation(f"a batch has 1 to {BATCH_OPERATIONS_MAX} operations, this one says {count}")
     try:
-        decoded = _client_batches.decode(operations)
+        decoded: list[Any] = (_gateway_batches if gateway else _client_batches).decode(operations)
     except _DECODE_ERRORS as error:
         raise _unparsable("the batch", error) from None
     if len(decoded) != count:
@@ -222,13 +239,18 @@ def validate_reads(operations: bytes, count: int) -> list[ReadOperation]:
         raise OversizedOperation(f"reads of {len(operations)} bytes; {BATCH_BYTES_MAX} are allowed")
     if not 0 < count <= BATCH_OPERATIONS_MAX:
         raise OversizedOperation(f"a batch has 1 to {BATCH_OPERATIONS_MAX} reads, this one says {count}")
-    try:
-        decoded = _reads.decode(operations)
-    except _DECODE_ERRORS as error:
-        raise _unparsable("the reads", error) from None
+    decoded = decode_reads(operations)
     if len(decoded) != count:
         raise MalformedOperation(f"a batch says it has {count} reads and has {len(decoded)}")
     return decoded
+
+
+def decode_reads(operations: bytes) -> list[ReadOperation]:
+    """Decode a batch of reads. Raises `MalformedOperation`."""
+    try:
+        return _reads.decode(operations)
+    except _DECODE_ERRORS as error:
+        raise _unparsable("the reads", error) from None
 
 
 def _unparsable(what: str, error: Exception) -> MalformedOperation:
@@ -239,20 +261,39 @@ def _unparsable(what: str, error: Exception) -> MalformedOperation:
 
 
 def only_removes(operations: Sequence[AnyOperation]) -> bool:
-    """Return True if the operations eventually free space, and add nothing but tombstones.
+    """Return True if the operations eventually free space.
 
-    Reads and keep-alives are allowed. Transactions are not, because their branch is chosen only when they are applied.
+    Reads, leases, logins and revocations are allowed. So is a transaction if each branch either adds nothing or deletes
+    a range: that is how a client marks a deletion that must also write, such as an audit record.
     """
-    return all(isinstance(operation, _REMOVING) for operation in operations)
+    bare = (operation.operation if isinstance(operation, OnBehalf) else operation for operation in operations)
+    return all(map(_removes, bare))
+
+
+def _removes(operation: AnyOperation) -> bool:
+    if not isinstance(operation, Transaction):
+        return isinstance(operation, _REMOVING)
+    return all(
+        all(map(_removes, branch)) or any(isinstance(part, DeleteRange) for part in branch)
+        for branch in (operation.then, operation.otherwise)
+    )
 
 
 _REMOVING: Final = (
+    AddLogin,
+    DeleteRole,
+    DeleteUser,
+    RevokeRole,
+    RevokePermission,
+    RevokeToken,
+    SetPassword,
     Delete,
     DeleteRange,
     Compact,
     CloseSession,
     Get,
     Range,
+    GrantLease,
     KeepAlive,
     RevokeLease,
     DescribeLease,
@@ -303,7 +344,7 @@ _EVERYTHING: Final = (b"", b"")
 def footprint(operations: Sequence[AnyOperation]) -> KeyFootprint:
     """Return the union of the operations' footprints, without duplicates, in order of first mention.
 
-    A transaction counts with both branches. Compaction, sessions and leases interfere with everything.
+    A transaction counts with both branches. Compaction, sessions, leases and access control interfere with everything.
     """
     touched = _FootprintBuilder()
     for operation in operations:
@@ -347,6 +388,10 @@ class _FootprintBuilder:
                         self.ranges[condition.first, condition.last] = None
                 for simple in (*operation.then, *operation.otherwise):
                     self.add(simple)
+            case OnBehalf():
+                self.add(operation.operation)
+            case AuthOperationBase():
+                (self.ranges if isinstance(operation, AuthRead) else self.written_ranges)[_EVERYTHING] = None
             case DescribeLease() | ListLeases():
                 self.ranges[_EVERYTHING] = None
             case Compact() | OpenSession() | CloseSession() | BeginAnew() | RaiseFeatureLevel():

@@ -11,6 +11,9 @@ from typing import Final
 
 import msgspec
 
+from .auth.changes import apply_auth
+from .auth.command import CommandAuthorizer
+from .auth.state import AuthState
 from .batches import Payload
 from .evaluation import Evaluation
 from .history import History
@@ -22,12 +25,18 @@ from .operations import (
     SESSION_WINDOW,
     AnyOperation,
     AnyResult,
+    AuthOperation,
+    AuthOperationBase,
+    AuthRead,
     BeginAnew,
     CloseSession,
     Compacted,
+    DescribeAuth,
+    EnableAuth,
     Failed,
     Failure,
     ImportOperationBase,
+    OnBehalf,
     OpenSession,
     RaiseFeatureLevel,
     SessionClosed,
@@ -36,9 +45,12 @@ from .operations import (
 )
 from .outcomes import OpenedSession, Outcome
 from .sessions import ExecutedBatch, Session, Sessions, recall
-from .steps import Steps
+from .steps import COST_BYTES, Steps
 
 _encode = msgspec.msgpack.Encoder().encode
+
+_CHANGES_PRINCIPAL: Final = frozenset({OnBehalf, EnableAuth})
+"""The operations with which even an anonymous command in an open cluster needs authorization."""
 
 
 class Execution:
@@ -53,7 +65,10 @@ class Execution:
         payload: Payload,
         *,
         importer: Importer,
+        auth: AuthState,
+        authorized: bool = False,
     ) -> None:
+        """``authorized``: the caller has found that the principal may execute all operations."""
         self._history = history
         self._sessions = sessions
         self._importer = importer
@@ -61,6 +76,15 @@ class Execution:
         self._session = session
         self._operations = payload.operations
         self._system = payload.system
+        self._auth = auth
+        self._principal = payload.principal
+        self._authorizer = None
+        if not (authorized or payload.system) and (
+            payload.principal or auth.enabled or not _CHANGES_PRINCIPAL.isdisjoint(map(type, payload.operations))
+        ):
+            authorizer = CommandAuthorizer(auth, history, payload, detached=session is None)
+            self._operations = authorizer.operations
+            self._authorizer = None if authorizer.allows_all() else authorizer
         self._budget = RESULT_BYTES_MAX
         self._results: list[AnyResult] = []
         outcome.answers = self._results
@@ -75,14 +99,14 @@ class Execution:
             self._results.extend([self._failed(Failure.CROWDED, CROWDED)] * len(operations))
             return
         if not puts:
-            puts = self._puts(operations, 0)
+            puts = self._puts(operations, 0, start)
         results: list[AnyResult] = [Written(revision) for revision in puts]
         done, meter = len(results), self._history.meter
         while done < len(operations) and self._budget > 0:
             if meter.step_due:
                 yield meter.take()
-            results.append((yield from self._execute_one(operations[done])))
-            results.extend(Written(revision) for revision in self._puts(operations, done + 1))
+            results.append((yield from self._execute_one(start + done)))
+            results.extend(Written(revision) for revision in self._puts(operations, done + 1, start))
             done = len(results)
         if self._session is not None:
             first = self._outcome.sequence + start
@@ -97,10 +121,15 @@ class Execution:
         results.extend([self._failed(Failure.CROWDED, CROWDED)] * (len(operations) - done))
         self._results.extend(results)
 
-    def _puts(self, operations: Sequence[AnyOperation], start: int) -> range:
-        """Execute the plain puts at the front of ``operations[start:]``; returns their revisions."""
+    def _puts(self, operations: Sequence[AnyOperation], start: int, offset: int) -> range:
+        """Execute the plain puts at the front of ``operations[start:]``; returns their revisions.
+
+        ``offset`` is the index of the first of ``operations`` in the batch.
+        """
         if self._system or self._importer.open or start >= len(operations):
             return range(0)
+        if self._authorizer is not None:
+            operations, start = self._authorizer.plain_puts(offset + start, offset + len(operations)), 0
         revision = self._history.revision + 1
         return range(revision, revision + self._history.put_plain(operations, start) - start)
 
@@ -141,7 +170,7 @@ class Execution:
             if isinstance(operation, READ_ONLY):
                 yield self._history.meter.take()
                 result = (
-                    (yield from self._execute_one(operation))
+                    (yield from self._execute_one(start + step))
                     if self._budget > 0
                     else self._failed(Failure.CROWDED, CROWDED)
                 )
@@ -152,9 +181,16 @@ class Execution:
                 result = recorded[offset + step] or self._failed(Failure.INVALID, REUSED)
             self._results.append(result)
 
-    def _execute_one(self, operation: AnyOperation) -> Steps[AnyResult]:
+    def _execute_one(self, index: int) -> Steps[AnyResult]:
+        operation = self._operations[index]
+        if self._authorizer is not None and (denied := self._authorizer.check(index)) is not None:
+            return self._audit(index, denied)
+        if isinstance(operation, AuthOperationBase):
+            return self._apply_auth(index, operation)
         if isinstance(operation, OpenSession):
             opened, evicted = self._sessions.open()
+            if owner := self._auth.session_owner(self._principal):
+                self._sessions.owners[opened] = owner
             self._outcome.opened += (OpenedSession(operation.nonce, opened, evicted),)
             return SessionOpened(self._history.revision, opened)
         if isinstance(operation, CloseSession):
@@ -170,9 +206,24 @@ class Execution:
         if self._importer.open and (refusal := self._importer.refusal(operation)):
             return refusal
         evaluation = Evaluation(self._history, system=self._system)
-        result = yield from evaluation.run(operation)
+        result = yield from evaluation.run(operation)  # type: ignore[arg-type]  # `OnBehalf` was unwrapped
         self._history.meter.records += 1
         self._budget -= evaluation.spent
+        return result
+
+    def _apply_auth(self, index: int, operation: AuthOperation) -> AnyResult:
+        result = apply_auth(self._auth, operation, self._history.revision, self._principal_of(index))
+        self._history.meter.records += 1 + self._auth.size // COST_BYTES  # some operations scan all records
+        if isinstance(operation, DescribeAuth):
+            self._budget = 0
+        return result if isinstance(operation, AuthRead) else self._audit(index, result)
+
+    def _principal_of(self, index: int) -> bytes:
+        return b"" if self._authorizer is None else self._authorizer.principals[index]
+
+    def _audit(self, index: int, result: AnyResult) -> AnyResult:
+        audited = self._outcome.audited = self._outcome.audited or []
+        audited.append((self._principal_of(index), self._operations[index], result))
         return result
 
     def _restart_history(self, operation: BeginAnew) -> AnyResult:

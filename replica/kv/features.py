@@ -7,6 +7,7 @@ refused before it is proposed (`replica.node.peers.features`).
     level  what it adds
     1      keys of 250 bytes, values of 1 MiB; releases that advertise no level
     2      keys of 4,096 bytes, values of 2 MiB, the operations in `OPERATION_LEVELS`, and protocol switches
+    3      access control; peer messages, records and protocol options that release 0.3.0 cannot read
 
 The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
 operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`
@@ -24,12 +25,14 @@ from .layout import META, CorruptState
 from .operations import (
     Add,
     AnyOperation,
+    AuthOperation,
     Compare,
     Condition,
     Delete,
     DeleteRange,
     Get,
     ImportOperation,
+    OnBehalf,
     Put,
     RaiseFeatureLevel,
     Range,
@@ -41,15 +44,22 @@ from .store import Reader, Store
 
 BASE_LEVEL: Final = 1
 LEVEL_2: Final = 2
+LEVEL_3: Final = 3
 
-SUPPORTED_LEVEL: Final = LEVEL_2
+SUPPORTED_LEVEL: Final = LEVEL_3
 """The highest level that this release supports."""
 
 BASE_KEY_BYTES_MAX: Final = 250
 BASE_VALUE_BYTES_MAX: Final = 1 << 20
 
-OPERATION_LEVELS: Final[Mapping[type, int]] = dict.fromkeys((RaiseFeatureLevel, *get_args(ImportOperation)), LEVEL_2)
+OPERATION_LEVELS: Final[Mapping[type, int]] = {
+    **dict.fromkeys((RaiseFeatureLevel, *get_args(ImportOperation)), LEVEL_2),
+    **dict.fromkeys((OnBehalf, *get_args(AuthOperation)), LEVEL_3),
+}
 """The operations that the base level lacks, with the level that introduces each."""
+
+ALL_REQUESTS_LEVEL: Final = max(OPERATION_LEVELS.values())
+"""The level from which every request is allowed, so that none needs to be checked."""
 
 _KEY: Final = b"feature_level"
 

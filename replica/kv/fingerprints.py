@@ -56,7 +56,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
     first: int = 0
     """Under a total order, the first revision of the first part."""
     width: int = 0
-    """Under a total order, the revisions per part. The last part covers sessions and leases, which have no revision."""
+    """Under a total order, the revisions per part. The last part covers sessions, leases and access control."""
 
 
 class Difference(msgspec.Struct, frozen=True):
@@ -93,6 +93,8 @@ def fingerprint_of(
         if keys % KEYS_PER_PAUSE == 0:
             between()
     sums[PARTS] = _hash64(machine.sessions.executed()) + _hash64(machine.leases.canonical()) + history.compacted
+    if machine.auth.changes:
+        sums[PARTS] += _hash64(machine.auth.canonical())
     return Fingerprint(
         FINGERPRINT_VERSION,
         (machine.applied,),

@@ -51,7 +51,7 @@ from .operations import SYSTEM_PREFIX, AnyOperation, KeyValue, Put, prefix_end
 from .plain_puts import PlainPuts, PutsByKey
 from .range_index import RangeIndex
 from .steps import COST_BYTES, STEP_RECORDS, CostMeter, Steps, finish
-from .store import Store
+from .store import MeteredStore, Store
 
 CACHED_KEYS_MAX: Final = 1 << 16
 """Keys in the cache; one batch may exceed it. When it is full, the oldest eighth is evicted."""
@@ -112,6 +112,8 @@ class History:
         self.feature_level = BASE_LEVEL
         """The replicated feature level (`replica.kv.features`)."""
         self.meter = CostMeter()
+        if isinstance(store, MeteredStore):
+            store.charge_to(self.meter)
         self.reset(0, 0, 0)
 
     def reset(self, revision: int, compacted: int, gc_floor: int, origin: HistoryOrigin | None = None) -> None:

@@ -35,6 +35,7 @@ from .operations import (
     AbortImport,
     AnyOperation,
     AnyResult,
+    AuthOperationBase,
     BeginImport,
     DescribeImport,
     DescribeLease,
@@ -127,7 +128,7 @@ class Importer:
     def refusal(self, operation: AnyOperation) -> Failed | None:
         """Return the failure for an ordinary operation during an import, or None for the importer's own reads."""
         revision = self._history.revision
-        if isinstance(operation, DescribeLease | ListLeases) or (
+        if isinstance(operation, DescribeLease | ListLeases | AuthOperationBase) or (
             isinstance(operation, Range) and operation.revision == revision
         ):
             return None

@@ -133,7 +133,8 @@ class Leases:
 
     def remove(self, lease: int) -> None:
         """Remove an existing lease that has no keys left."""
-        assert not self._leases.pop(lease).keys
+        removed = self._leases.pop(lease)
+        assert not removed.keys
         self._dirty[lease] = None
         self.touched.pop(lease, None)
 

@@ -26,7 +26,8 @@ from typing import Final, TypeAlias
 from .chunks import READ_CHUNK_BYTES
 from .layout import CorruptState
 from .operations import prefix_end
-from .store import Reader, Store
+from .steps import CostMeter
+from .store import MeteredStore, Reader, Store
 
 Item: TypeAlias = tuple[bytes, bytes]
 
@@ -205,6 +206,11 @@ class LongKeyStore(LongKeyReader):
     def __init__(self, rows: Store) -> None:
         """Nothing else may write long keys to ``rows`` while this object is in use."""
         super().__init__(rows)
+
+    def charge_to(self, meter: CostMeter) -> None:
+        """See `MeteredStore`."""
+        if isinstance(self._rows, MeteredStore):
+            self._rows.charge_to(meter)
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
         """Insert or replace."""

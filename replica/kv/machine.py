@@ -22,6 +22,11 @@ from typing import Final, Protocol, cast
 
 import msgspec
 
+from .auth.changes import apply_auth
+from .auth.command import unwrap_authorized
+from .auth.records import Rights
+from .auth.rights import has_full_access
+from .auth.state import AuthState
 from .batches import MalformedOperation, Payload, unpack
 from .evaluation import ITEM_BYTES, Evaluation
 from .execution import CROWDED, MALFORMED, SESSION_UNKNOWN, Execution
@@ -35,6 +40,8 @@ from .operations import (
     LEASES_MAX,
     RESULT_BYTES_MAX,
     AnyResult,
+    AuthOperationBase,
+    DescribeAuth,
     Failed,
     Failure,
     Get,
@@ -88,7 +95,7 @@ class Digest(msgspec.Struct, frozen=True, array_like=True):
     revision: int
     keys: int
     digest: str
-    """Hexadecimal. Covers live keys, sessions, leases and the compacted revision."""
+    """Hexadecimal. Covers live keys, sessions, leases, access control and the compacted revision."""
 
 
 class _Meta(msgspec.Struct, array_like=True):
@@ -134,6 +141,7 @@ class StateMachine:
             raise CorruptState(META, _META_KEY, f"the layout is version {meta.format}, this program reads {FORMAT}")
         self.applied = meta.applied
         self.importer.load(self.store)
+        self.auth = AuthState(self.store)
         self._stored_origin = read_origin(self.store)
         self.history.feature_level = self._stored_feature_level = read_feature_level(self.store)
         self.history.reset(meta.revision, meta.compacted, meta.gc_floor, self._stored_origin)
@@ -260,15 +268,26 @@ class StateMachine:
             return self._fail_all(command, Failure.INVALID, MALFORMED), None
         session = None
         fresh = True
+        rights = self.auth.resolve(payload.principal) if payload.principal or self.auth.enabled else None
         if command.session:
             session = self.sessions.use(command.session)
             if session is None:
                 return self._fail_all(command, Failure.SESSION_UNKNOWN, SESSION_UNKNOWN), None
+            if rights is not None and (refused := self._check_owner(command, payload.principal, rights)) is not None:
+                return refused, None
             session.acknowledge(payload.acknowledged)
             fresh = session.is_fresh(command.sequence, count)
         outcome = Outcome(session=command.session, sequence=command.sequence, count=count)
         first = history.revision + 1
-        if not fresh or self.importer.open:
+        if rights is None:
+            authorized = True
+        elif isinstance(payload, PlainPuts):
+            authorized = type(rights) is Rights and rights.writable.contains_all(payload.keys)
+        elif fresh and not self.importer.open and (unwrapped := unwrap_authorized(self.auth, payload)) is not None:
+            payload, authorized = unwrapped, True
+        else:
+            authorized = has_full_access(rights, payload.operations)
+        if not (fresh and authorized) or self.importer.open:
             again = unpack(command.payload) if isinstance(payload, PlainPuts) else payload
             execution = self._execution(outcome, session, again)
             return outcome, execution.execute(0, count) if fresh else execution.execute_retry()
@@ -277,7 +296,7 @@ class StateMachine:
         elif payload.system:
             return outcome, self._execution(outcome, session, payload).execute(0, count)
         elif (done := history.put_plain(payload.operations, 0)) < count:
-            execution = self._execution(outcome, session, payload)
+            execution = self._execution(outcome, session, payload, authorized=rights is not None)
             return outcome, execution.execute(0, count, puts=range(first, first + done))
         # The common case: a new batch of only plain puts.
         outcome.first_revision = first
@@ -285,8 +304,32 @@ class StateMachine:
             session.record_puts(command.sequence, count, first)
         return outcome, None
 
-    def _execution(self, outcome: Outcome, session: Session | None, payload: Payload) -> Execution:
-        return Execution(self.history, self.sessions, outcome, session, payload, importer=self.importer)
+    def _check_owner(self, command: AppliedCommand, principal: bytes, rights: Rights | str) -> Outcome | None:
+        """Fail a command that may not use its session, without reading or recording any result."""
+        owner = self.auth.session_owner(principal) if isinstance(rights, str) else rights.subject
+        if not owner:
+            outcome = self._fail_all(command, Failure.UNAUTHENTICATED, str(rights))
+            outcome.audited = list(
+                zip([principal], unpack(command.payload).operations, outcome.results(), strict=False)
+            )
+            return outcome
+        if self.sessions.owners.setdefault(command.session, owner) != owner:
+            return self._fail_all(command, Failure.SESSION_UNKNOWN, SESSION_UNKNOWN)
+        return None
+
+    def _execution(
+        self, outcome: Outcome, session: Session | None, payload: Payload, *, authorized: bool = False
+    ) -> Execution:
+        return Execution(
+            self.history,
+            self.sessions,
+            outcome,
+            session,
+            payload,
+            importer=self.importer,
+            auth=self.auth,
+            authorized=authorized,
+        )
 
     def _fail_all(self, command: AppliedCommand, code: str, message: str) -> Outcome:
         answers: list[AnyResult] = [Failed(self.history.revision, code, message)] * command.count
@@ -325,6 +368,10 @@ class StateMachine:
                 if item is not None:
                     budget -= len(item.key) + len(item.value) + ITEM_BYTES
                 continue
+            if isinstance(operation, AuthOperationBase):
+                results.append(apply_auth(self.auth, operation, history.revision))
+                budget -= RESULT_BYTES_MAX if isinstance(operation, DescribeAuth) else 0
+                continue
             while history.writing and isinstance(operation, LeaseOperationBase):
                 yield WAIT
             evaluation = Evaluation(history, system=False)
@@ -353,6 +400,8 @@ class StateMachine:
             total += hash_term(b"feature level" + _encode(history.feature_level))
         if imported := self.importer.canonical():
             total += hash_term(b"import" + imported)
+        if self.auth.changes:
+            total += hash_term(self.auth.canonical())
         if self.leases.used:
             total += hash_term(self.leases.canonical())
         return Digest(self.applied, history.revision, keys, digest_hex(total))

@@ -2,7 +2,7 @@
 
 Operations and results are MessagePack arrays that begin with an integer tag (``array_like`` msgspec structs), so any
 language can encode them and Python needs one C call per batch. Fields may only be appended, with defaults. This module
-depends only on msgspec.
+depends only on msgspec and `replica.kv.auth.records`.
 
 Keys are non-empty byte strings of at most `KEY_BYTES_MAX`. Ranges are half-open, ``[first, last)``, and an empty
 ``last`` means the end. Revisions count from 1: each operation that changes something takes the next one, and all
@@ -17,6 +17,8 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
+
+from .auth.records import AuthRecords, Name, PasswordHash, Permission, Rights, Token, TokenDigest, UnixTime
 
 KEY_BYTES_MAX: Final = 4096
 """A key's limit, in bytes. It is lower until the cluster has feature level 2 (`replica.kv.features`)."""
@@ -346,6 +348,144 @@ class DescribeImport(ImportOperationBase, frozen=True, gc=False, tag=25):
 
 ImportOperation: TypeAlias = BeginImport | ImportLeases | ImportKeys | FinishImport | AbortImport | DescribeImport
 
+
+class AuthOperationBase(Operation, frozen=True, gc=False):
+    """Base of the operations of access control (`replica.kv.auth`). They take no revision."""
+
+
+class EnableAuth(AuthOperationBase, frozen=True, gc=False, tag=30):
+    """Deny anonymous clients. The user ``root`` must have the role ``root``."""
+
+
+class DisableAuth(AuthOperationBase, frozen=True, gc=False, tag=31):
+    """Admit anonymous clients, and end all login tokens."""
+
+
+class AddUser(AuthOperationBase, frozen=True, gc=False, tag=32):
+    """Create a user without roles."""
+
+    name: Name
+    password_hash: PasswordHash = ""
+
+
+class DeleteUser(AuthOperationBase, frozen=True, gc=False, tag=33):
+    """Remove a user, and revoke its tokens."""
+
+    name: str
+
+
+class SetPassword(AuthOperationBase, frozen=True, gc=False, tag=34):
+    """Replace or remove a user's password, which ends its login tokens."""
+
+    name: str
+    password_hash: PasswordHash
+
+
+class GrantRole(AuthOperationBase, frozen=True, gc=False, tag=35):
+    """Give a user a role."""
+
+    user: str
+    role: str
+
+
+class RevokeRole(AuthOperationBase, frozen=True, gc=False, tag=36):
+    """Take a role from a user."""
+
+    user: str
+    role: str
+
+
+class AddRole(AuthOperationBase, frozen=True, gc=False, tag=37):
+    """Create a role without permissions."""
+
+    name: Name
+
+
+class DeleteRole(AuthOperationBase, frozen=True, gc=False, tag=38):
+    """Remove a role, also from its users."""
+
+    name: str
+
+
+class GrantPermission(AuthOperationBase, frozen=True, gc=False, tag=39):
+    """Add a permission to a role, in place of any for the same range."""
+
+    role: str
+    permission: Permission
+
+
+class RevokePermission(AuthOperationBase, frozen=True, gc=False, tag=40):
+    """Remove a role's permission for exactly this range."""
+
+    role: str
+    key: bytes
+    end: bytes = b""
+
+
+class AddToken(AuthOperationBase, frozen=True, gc=False, tag=41):
+    """Register a named token, or update the one with its digest. Tokens may share a name, as during a rotation."""
+
+    token: Token
+
+
+class RevokeToken(AuthOperationBase, frozen=True, gc=False, tag=42):
+    """Revoke a token for good, whether the cluster or a token file defines it."""
+
+    digest: TokenDigest
+
+
+class AddLogin(AuthOperationBase, frozen=True, gc=False, tag=43):
+    """Register a login token for the caller, which must have presented its password."""
+
+    digest: TokenDigest
+    expires_at: UnixTime
+
+
+class GetAuthStatus(AuthOperationBase, frozen=True, gc=False, tag=44):
+    """Read whether authentication is enabled."""
+
+
+class DescribeAuth(AuthOperationBase, frozen=True, gc=False, tag=45):
+    """Read all users, roles and named tokens; with ``secrets``, the password hashes too."""
+
+    secrets: bool = False
+
+
+class WhoAmI(AuthOperationBase, frozen=True, gc=False, tag=46):
+    """Read the caller's identity and rights. The replica answers it, if it is alone in its batch."""
+
+
+class ListFileTokens(AuthOperationBase, frozen=True, gc=False, tag=47):
+    """Read the tokens in the replica's file. The replica answers it, if it is alone in its batch."""
+
+
+class OnBehalf(Operation, frozen=True, gc=False, tag=48):
+    """An operation that is authorized as that of an encoded ``principal``. Only replicas may send it."""
+
+    principal: bytes
+    operation: ClientOperation
+
+
+AuthRead: TypeAlias = GetAuthStatus | DescribeAuth | WhoAmI | ListFileTokens
+
+AuthOperation: TypeAlias = (
+    EnableAuth
+    | DisableAuth
+    | AddUser
+    | DeleteUser
+    | SetPassword
+    | GrantRole
+    | RevokeRole
+    | AddRole
+    | DeleteRole
+    | GrantPermission
+    | RevokePermission
+    | AddToken
+    | RevokeToken
+    | AddLogin
+    | AuthRead
+)
+
 AnyOperation: TypeAlias = (
     Put
     | Get
@@ -365,18 +505,30 @@ AnyOperation: TypeAlias = (
     | DescribeLease
     | ListLeases
     | ImportOperation
+    | AuthOperation
+    | OnBehalf
 )
 
 LeaseOperation: TypeAlias = GrantLease | KeepAlive | RevokeLease | DescribeLease | ListLeases
 
 ClientOperation: TypeAlias = (
-    Put | Get | Range | Delete | DeleteRange | Add | Transaction | Compact | LeaseOperation | ImportOperation
+    Put
+    | Get
+    | Range
+    | Delete
+    | DeleteRange
+    | Add
+    | Transaction
+    | Compact
+    | LeaseOperation
+    | ImportOperation
+    | AuthOperation
 )
 """The operations allowed in a client's batch. The client's replica opens and closes sessions for it."""
 
-ReadOperation: TypeAlias = Get | Range | DescribeLease | ListLeases
+ReadOperation: TypeAlias = Get | Range | DescribeLease | ListLeases | AuthRead
 
-READ_ONLY: Final = (Get, Range, DescribeLease, ListLeases)
+READ_ONLY: Final = (Get, Range, DescribeLease, ListLeases, GetAuthStatus, DescribeAuth, WhoAmI, ListFileTokens)
 
 
 # ---------------------------------------------------------------------------------------------------------- results
@@ -514,6 +666,50 @@ class ImportStatus(Result, frozen=True, gc=False, tag=20):
     keys: int = 0
 
 
+class AuthStatus(Result, frozen=True, gc=False, tag=30):
+    """The status of access control. ``auth_revision`` counts as etcd's does; ``changes`` also counts logins."""
+
+    enabled: bool = False
+    auth_revision: int = 1
+    changes: int = 0
+
+
+class AuthDescribed(Result, frozen=True, gc=False, tag=31):
+    """Users, roles and tokens."""
+
+    records: AuthRecords
+
+
+class Identity(Result, frozen=True, gc=False, tag=32):
+    """The caller's rights, and the ``name`` of its token or user. Unless ``required``, all clients have all rights."""
+
+    rights: Rights
+    name: str = ""
+    user: str = ""
+    required: bool = False
+
+
+class AuthFailure:
+    """Codes of `Failed` for changes of users, roles and tokens. Nothing was changed."""
+
+    PREFIX: Final = "auth: "
+    USER_EXISTS: Final = "auth: user exists"
+    USER_UNKNOWN: Final = "auth: user unknown"
+    ROLE_EXISTS: Final = "auth: role exists"
+    ROLE_UNKNOWN: Final = "auth: role unknown"
+    ROLE_NOT_GRANTED: Final = "auth: role not granted"
+    PERMISSION_NOT_GRANTED: Final = "auth: permission not granted"
+    ROOT_USER_MISSING: Final = "auth: root user missing"
+    ROOT_ROLE_MISSING: Final = "auth: root role missing"
+    ROOT_REQUIRED: Final = "auth: root required"
+    EMPTY_RANGE: Final = "auth: empty range"
+    TOKEN_EXISTS: Final = "auth: token exists"
+    TOKEN_UNKNOWN: Final = "auth: token unknown"
+    TOKEN_REVOKED: Final = "auth: token revoked"
+    PASSWORD_REQUIRED: Final = "auth: password required"
+    FULL: Final = "auth: full"
+
+
 class Failure:
     """Codes of `Failed`."""
 
@@ -544,6 +740,10 @@ class Failure:
     """The limit on leases, or on the keys of one lease, is reached; nothing was changed."""
     IMPORTING: Final = "importing"
     """An import is in progress, and the store serves no client until it ends; nothing was changed."""
+    UNAUTHENTICATED: Final = "unauthenticated"
+    """The client is anonymous, or its credential is no longer valid; nothing was changed."""
+    PERMISSION_DENIED: Final = "permission denied"
+    """The client's rights do not allow the operation; nothing was changed."""
     CROWDED: Final = "crowded"
     """The results of earlier operations in the batch have reached `RESULT_BYTES_MAX`. This operation and all later ones
     were not executed, and may be resent with the same sequence numbers.
@@ -574,6 +774,9 @@ AnyResult: TypeAlias = (
     | LeaseDescribed
     | LeasesListed
     | ImportStatus
+    | AuthStatus
+    | AuthDescribed
+    | Identity
 )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from .batches import array_header
-from .operations import AnyResult, Written
+from .operations import AnyOperation, AnyResult, Written
 from .plain_puts import encode_written
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -32,6 +32,8 @@ class Outcome(msgspec.Struct, kw_only=True):
     """For a batch of only successful plain puts, the first of their consecutive revisions; otherwise 0."""
     answers: list[AnyResult] | None = None
     """The results of any other batch."""
+    audited: list[tuple[bytes, AnyOperation, AnyResult]] | None = None
+    """The denials and the changes of access control, each with its principal, for the audit log."""
 
     def results(self) -> list[AnyResult]:
         """Return one result per operation."""

@@ -25,6 +25,9 @@ _SYSTEM_END: Final = prefix_end(SYSTEM_PREFIX)
 _SHORT_PUT: Final = b"\x93\x01"
 """The start of a put that omits all defaults, as the client library's puts do."""
 
+_WITH_PRINCIPAL: Final = 0x94
+"""The first byte of a payload of four elements."""
+
 _HEAD_BYTES_MAX: Final = 15
 """The most bytes that precede a payload's first operation."""
 
@@ -33,6 +36,9 @@ _value: Final = itemgetter(2)
 _encode: Final = msgspec.msgpack.Encoder().encode
 # Bare tuples instead of `Put` structs: saves 6 % of a put's CPU time end to end, with 512 in flight.
 _decode: Final = msgspec.msgpack.Decoder(tuple[Number, list[tuple[Literal[1], Key, Value]]]).decode
+_decode_with_principal: Final = msgspec.msgpack.Decoder(
+    tuple[Number, list[tuple[Literal[1], Key, Value]], bool, bytes]
+).decode
 _exhaust: Final = deque[None](maxlen=0).extend
 
 
@@ -43,6 +49,7 @@ class PlainPuts(msgspec.Struct, frozen=True, gc=False):
     values: list[bytes]
     acknowledged: int = 0
     """The acknowledged mark of their payload."""
+    principal: bytes = b""
 
     @classmethod
     def of(cls, puts: Sequence[Put]) -> PlainPuts:
@@ -55,28 +62,31 @@ def plain_puts_in(payload: bytes) -> PlainPuts | None:
 
     None does not mean that the payload is invalid: `replica.kv.batches.unpack` decides that.
     """
-    acknowledged, puts = _short_puts_in(payload)
+    acknowledged, puts, principal = _short_puts_in(payload)
     keys: list[bytes] = list(map(_key, puts))
     if not keys or (min(keys) < _SYSTEM_END and any(map(bytes.startswith, keys, repeat(SYSTEM_PREFIX)))):
         return None
-    return PlainPuts(keys, list(map(_value, puts)), acknowledged)
+    return PlainPuts(keys, list(map(_value, puts)), acknowledged, principal)
 
 
 def lone_put_in(payload: bytes) -> bytes | None:
     """Return the value if the payload is a single plain put, else None."""
-    _, puts = _short_puts_in(payload)
+    _, puts, _ = _short_puts_in(payload)
     return puts[0][2] if len(puts) == 1 and not puts[0][1].startswith(SYSTEM_PREFIX) else None
 
 
-def _short_puts_in(payload: bytes) -> tuple[int, Sequence[tuple[int, bytes, bytes]]]:
-    """Return a payload's acknowledged mark and operations if all are puts in their shortest encoding."""
+def _short_puts_in(payload: bytes) -> tuple[int, Sequence[tuple[int, bytes, bytes]], bytes]:
+    """Return a payload's acknowledged mark, operations and principal if all are puts in their shortest encoding."""
     if payload.find(_SHORT_PUT, 0, _HEAD_BYTES_MAX + len(_SHORT_PUT)) < 0:
-        return 0, ()
+        return 0, (), b""
     try:
+        if payload[0] == _WITH_PRINCIPAL:
+            acknowledged, puts, system, principal = _decode_with_principal(payload)
+            return acknowledged, () if system else puts, principal
         acknowledged, puts = _decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return 0, ()
-    return acknowledged, puts
+        return 0, (), b""
+    return acknowledged, puts, b""
 
 
 def encode_written(first: int, number: int) -> bytes:

@@ -1,4 +1,4 @@
-"""Builds a new state from the keys and leases of a backup.
+"""Builds a new state from the keys, leases and replicated settings of a backup.
 
 Keys keep their revisions and versions, and leases keep their IDs with a full TTL. There are no sessions. The history
 starts, fully compacted, at the backup's revision, or at a later one so that no revision of the original cluster is
@@ -7,16 +7,19 @@ reused (`replica.kv.history_origin`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import msgspec
 
-from .features import BASE_LEVEL, size_requirement, write_feature_level
+from .export import StateRecord
+from .features import BASE_KEY_BYTES_MAX, BASE_LEVEL, LEVEL_3, size_requirement, write_feature_level
 from .history_origin import HistoryOrigin, write_origin
 from .layout import HISTORY, NEWEST, pack_revision, prefix_of
 from .leases import Leases
 from .machine import write_meta
+from .objects.machine import KEYS, NAMES
+from .objects.record import KeyRecord, encode_record
 from .operations import KeyValue
 from .sessions import Sessions
 from .store import Store
@@ -37,6 +40,7 @@ def restore(
     items: Iterable[KeyValue],
     leases: Iterable[tuple[int, int]] = (),
     origin: HistoryOrigin | None = None,
+    settings: Sequence[StateRecord] = (),
 ) -> int:
     """Fill an empty store with ``items``, in ascending key order, as of ``revision``. Return their number.
 
@@ -48,7 +52,9 @@ def restore(
         table.grant(ttl_ms, lease)
     records: list[tuple[bytes, bytes]] = []
     size = count = 0
-    level = BASE_LEVEL
+    level = LEVEL_3 if settings else BASE_LEVEL
+    for setting in settings:
+        store.put(*setting)
     for item in items:
         if not 0 < item.create_revision <= item.mod_revision <= revision or item.version < 1:
             raise ValueError(f"key {item.key!r} has impossible revisions as of revision {revision}")
@@ -80,3 +86,17 @@ def restore(
     write_meta(store, revision=revision if origin is None else origin.revision)
     store.commit()
     return count
+
+
+def restore_objects(store: Store, items: Iterable[KeyValue], object_of: Callable[[bytes], str]) -> None:
+    """Like `restore`, for a protocol that orders per key. Each key continues from its own revision."""
+    size = 0
+    for item in items:
+        store.put(KEYS, item.key, encode_record(KeyRecord(item, item.mod_revision)))
+        if len(item.key) > BASE_KEY_BYTES_MAX:
+            store.put(NAMES, object_of(item.key).encode(), item.key)
+        size += len(item.key) + len(item.value)
+        if size >= CHUNK_BYTES:
+            store.commit()
+            size = 0
+    store.commit()

@@ -9,6 +9,8 @@ Batches are recorded whole. A batch of only successful puts, the usual case, is 
 consecutive ones are merged. Any other is recorded as its encoded results, with nil for reads, which a retry executes
 again.
 
+A session belongs to the first authenticated client that uses it, so that no other can read or displace its results.
+
 Evictions and limits are a function of the log, so all replicas evict the same sessions and results.
 """
 
@@ -19,6 +21,7 @@ from operator import attrgetter
 from typing import Final
 
 import msgspec
+from msgspec.structs import astuple
 
 from .layout import SESSIONS, decode_record, pack_revision
 from .operations import SESSION_WINDOW, AnyResult, Written
@@ -121,6 +124,12 @@ class Session(msgspec.Struct, array_like=True):
         self.batches.insert(bisect_right(self.batches, batch.first, key=_first), batch)
 
 
+class _OwnedSession(Session, array_like=True):
+    """The record of a session. That of a session without an owner lacks the last field, as in earlier releases."""
+
+    owner: str = ""
+
+
 class _Counters(msgspec.Struct, array_like=True):
     """The next session ID, and the logical clock for least-recently-used eviction."""
 
@@ -130,7 +139,7 @@ class _Counters(msgspec.Struct, array_like=True):
 
 _first = attrgetter("first")
 _encode = msgspec.msgpack.Encoder().encode
-_session = msgspec.msgpack.Decoder(Session)
+_session = msgspec.msgpack.Decoder(_OwnedSession)
 _counters = msgspec.msgpack.Decoder(_Counters)
 _results: Final = msgspec.msgpack.Decoder(list[AnyResult | None])
 
@@ -149,13 +158,19 @@ class Sessions:
         """Drop the in-memory state and read the store. Raises `CorruptState`."""
         self._counters = _Counters()
         self._sessions: dict[int, Session] = {}
+        self.owners: dict[int, str] = {}
+        """The owners of the sessions that have one. Add to it only after `use` or `open`."""
         self._dirty: dict[int, None] = {}
         self._changed = False
         for key, data in self._store.scan(SESSIONS, b"", b""):
             if key == _COUNTERS_KEY:
                 self._counters = decode_record(_counters, SESSIONS, key, data)
             else:
-                self._sessions[int.from_bytes(key, "big")] = decode_record(_session, SESSIONS, key, data)
+                session = int.from_bytes(key, "big")
+                *fields, owner = astuple(decode_record(_session, SESSIONS, key, data))
+                self._sessions[session] = Session(*fields)
+                if owner:
+                    self.owners[session] = owner
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -196,6 +211,7 @@ class Sessions:
         """Remove the session. Return False if it did not exist."""
         if self._sessions.pop(session, None) is None:
             return False
+        self.owners.pop(session, None)
         self._dirty[session] = None
         return True
 
@@ -210,7 +226,8 @@ class Sessions:
             if found is None:
                 self._store.delete(SESSIONS, key)
             else:
-                records.append((key, _encode(found)))
+                owner = self.owners.get(session)
+                records.append((key, _encode((*astuple(found), owner) if owner else found)))
         records.append((_COUNTERS_KEY, _encode(self._counters)))
         self._store.put_many(SESSIONS, records)
         self._dirty.clear()
@@ -218,7 +235,7 @@ class Sessions:
 
     def canonical(self) -> bytes:
         """Encode all sessions. The bytes are equal on all replicas at the same position."""
-        return _encode([self._counters, sorted(self._sessions.items())])
+        return _encode([self._counters, sorted(self._sessions.items()), *sorted(self.owners.items())])
 
     def executed(self) -> bytes:
         """Like `canonical`, but without the results."""
@@ -231,7 +248,7 @@ class Sessions:
             )
             for number, each in sorted(self._sessions.items())
         ]
-        return _encode([self._counters, sessions])
+        return _encode([self._counters, sessions, *sorted(self.owners.items())])
 
 
 def recall(batch: ExecutedBatch) -> list[AnyResult | None] | None:

@@ -7,7 +7,9 @@ between two commits survive a restart together or not at all.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Protocol
+from typing import Protocol, runtime_checkable
+
+from .steps import CostMeter
 
 
 class Reader(Protocol):
@@ -24,7 +26,8 @@ class Reader(Protocol):
 
         All keys that share the rest of a start must have its length. Unlike `seek`, it never walks over deleted items
         of other keys. It stops early, after at least one result, when the values reach
-        `replica.kv.chunks.READ_CHUNK_BYTES`: the list may be shorter than ``starts``.
+        `replica.kv.chunks.READ_CHUNK_BYTES` or many deleted items were skipped: the list may be shorter than
+        ``starts``.
         """
 
     def seek_before(self, table: str, key: bytes) -> tuple[bytes, bytes] | None:
@@ -35,6 +38,14 @@ class Reader(Protocol):
 
     def count(self, table: str) -> int:
         """Return the number of items in the table."""
+
+
+@runtime_checkable
+class MeteredStore(Protocol):
+    """A store whose reads may do work that their results do not show, such as skipping deleted rows."""
+
+    def charge_to(self, meter: CostMeter) -> None:
+        """Add the cost of that work to ``meter`` from now on."""
 
 
 class Store(Reader, Protocol):

@@ -2,18 +2,20 @@
 
     FORMAT        the identity, as JSON: cluster, replica, disk, format version, creation time
     LOCK          held (flock) by the process that has the directory open
+    LAST-BACKUP   empty; modified when a backup of the cluster is complete
     log/          the consensus log and its WAL: promises, accepted values and the snapshot manifest
     state/        the applied state, which can be rebuilt
     snapshots/    immutable snapshots; its staging/ holds those being written or received
 
-`replica.storage.markers` describes two more files that are normally absent.
+`replica.storage.markers` and `replica.storage.upgrade` describe more files that are normally absent.
 
 A directory is formatted once and belongs to one replica of one cluster permanently. Formatting generates the ``disk``
 ID, so a wiped and reformatted directory is a different disk and its replica a new member. ``FORMAT`` is written last,
 so an interrupted format is recognised (only ``FORMAT.new`` exists) and can be repeated.
 
 A directory in an earlier format is used as it is. `upgrade_format` raises its version before anything is written that
-an earlier release would overlook. There is no downgrade.
+an earlier release would overlook: to `COMPATIBLE_FORMAT` when it is opened, and further only when the cluster's upgrade
+is finalized (`replica.storage.upgrade`). The version never falls.
 
     format  change
     1       the log is LMDB only
@@ -25,6 +27,7 @@ an earlier release would overlook. There is no downgrade.
     6       the log records feature levels (`replica.kv.features`), and the replica has advertised level 2; the state
             has a range index (tables ``index_*``), which an earlier release would not maintain, and may hold keys
             beyond LMDB's limit (table ``long_keys``, `replica.kv.long_keys`)
+    7       the replica has advertised level 3, so its log, state and snapshots may hold whatever that level adds
 """
 
 from __future__ import annotations
@@ -32,8 +35,11 @@ from __future__ import annotations
 import datetime as dt
 import fcntl
 import os
+import re
+import time
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
@@ -51,11 +57,17 @@ from .errors import (
     WrongReplica,
 )
 
-FORMAT_VERSION: Final = 6
+FORMAT_VERSION: Final = 7
 """The version of the layout and of every file format in it. A directory with a later version is rejected."""
+
+COMPATIBLE_FORMAT: Final = 6
+"""The previous release's version, which is the earliest that this release can write."""
 
 _HARMLESS: Final = frozenset({"lost+found"})
 """Entries that a freshly mounted file system may contain."""
+
+
+_RESTORE_SUFFIX: Final = re.compile(r"\+[0-9a-f]{12}\Z")
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
@@ -70,10 +82,42 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     """The time of formatting, in ISO 8601, UTC."""
 
 
-def new_identity(cluster: str, replica: int) -> Identity:
+def new_identity(cluster: str, replica: int, version: int = FORMAT_VERSION) -> Identity:
     """Return an identity with a new disk ID."""
     created = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
-    return Identity(cluster=cluster, replica=replica, disk=str(uuid.uuid4()), created=created)
+    return Identity(cluster=cluster, replica=replica, disk=str(uuid.uuid4()), format=version, created=created)
+
+
+def base_name(cluster: str) -> str:
+    """Return a cluster's name without the suffix that a restore adds."""
+    return _RESTORE_SUFFIX.sub("", cluster)
+
+
+def restored_name(cluster: str, digest: str) -> str:
+    """Return the identity of a restored cluster: its name, a plus sign, and the start of a hexadecimal ``digest``."""
+    return f"{base_name(cluster)}+{digest[:12]}"
+
+
+def is_restored(cluster: str) -> bool:
+    """Return True for a result of `restored_name`."""
+    return base_name(cluster) != cluster
+
+
+def resolve_cluster(path: Path, configured: str) -> str:
+    """Return the identity in the data directory if it was restored under the name ``configured``; else that name."""
+    try:
+        stored = read_identity(path).cluster
+    except (StorageError, OSError):
+        return configured  # reported when the directory is opened
+    return stored if is_restored(stored) and base_name(stored) == base_name(configured) else configured
+
+
+def has_partial_restore(path: Path) -> bool:
+    """Return True if a restore into the unformatted directory ``path`` was interrupted."""
+    try:
+        return is_restored(msgspec.json.decode((path / "FORMAT.new").read_bytes(), type=Identity).cluster)
+    except (OSError, msgspec.DecodeError):
+        return False
 
 
 class DataDirectory:
@@ -83,6 +127,16 @@ class DataDirectory:
         self.path = path
         self.identity = identity
         self._lock = lock
+        self.backup_time = 0.0
+        """The Unix time of the last `record_backup`, or 0."""
+        with suppress(OSError):
+            self.backup_time = (path / "LAST-BACKUP").stat().st_mtime
+
+    def record_backup(self) -> None:
+        """Note that a backup is complete. On a full disk, the note lasts only until the next start."""
+        self.backup_time = time.time()
+        with suppress(OSError):
+            (self.path / "LAST-BACKUP").touch(FILE_MODE)
 
     @property
     def log(self) -> Path:
@@ -151,12 +205,14 @@ def format_directory(path: Path, identity: Identity, prepare: Callable[[DataDire
         write_file(path / "FORMAT", msgspec.json.encode(identity))
 
 
-def upgrade_format(directory: DataDirectory) -> None:
-    """Durably raise the directory's format to the current version. Earlier releases reject it afterwards."""
-    if directory.identity.format < FORMAT_VERSION:
-        identity = msgspec.structs.replace(directory.identity, format=FORMAT_VERSION)
+def upgrade_format(directory: DataDirectory, version: int = COMPATIBLE_FORMAT) -> None:
+    """Durably raise the directory's format to at least ``version``. Earlier releases reject it afterwards."""
+    if directory.identity.format < version:
+        identity = msgspec.structs.replace(directory.identity, format=version)
         write_file(directory.path / "FORMAT", msgspec.json.encode(identity))
         directory.identity = identity
+    else:
+        sync_directory(directory.path)  # the process that raised it may have crashed between the rename and its sync
 
 
 def read_identity(path: Path) -> Identity:

@@ -119,7 +119,7 @@ class Findings(msgspec.Struct, kw_only=True):
 def inspect_directory(path: Path) -> Findings:
     """Inspect the data directory ``path``. Raises `StorageError` if it is not one, or is in use."""
     identity = read_identity(path)
-    with _shared_lock(path):
+    with shared_lock(path):
         log = _inspect_log(path / "log")
         state = _inspect_state(path / "state")
         if reason := Marker.DIVERGED.read(path):
@@ -134,7 +134,8 @@ def inspect_directory(path: Path) -> Findings:
 
 
 @contextmanager
-def _shared_lock(path: Path) -> Iterator[None]:
+def shared_lock(path: Path) -> Iterator[None]:
+    """Keep replicas from opening a data directory, without writing to it. Raises `StorageError`."""
     try:
         descriptor = os.open(path / "LOCK", os.O_RDONLY | os.O_CLOEXEC)
     except OSError as error:

@@ -1,6 +1,6 @@
 """Tracks the disk ID and progress of each peer, for rollback detection (`replica.storage.rollback`).
 
-The module is pure; the node and the simulator share it.
+The module is pure; `replica.peering.handshake` uses it.
 """
 
 from __future__ import annotations

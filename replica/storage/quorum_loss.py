@@ -33,7 +33,7 @@ from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.history_origin import gap_after
 from replica.storage.snapshots.format import write_layered_snapshot
 
-from .data_directory import DataDirectory, Identity, open_directory, upgrade_format
+from .data_directory import DataDirectory, Identity, base_name, open_directory, upgrade_format
 from .disk.files import write_file
 from .errors import CorruptStorage, StorageError, WrongReplica
 from .log.log import LogEnvironment
@@ -55,15 +55,21 @@ def revision_gap_since(created: str) -> int:
     return gap_after((dt.datetime.now(dt.UTC) - then).total_seconds())
 
 
+def require_recoverable(spec: ProtocolSpec) -> None:
+    """Raise `ConfigurationError` unless survivors of this protocol can form a new cluster in place."""
+    if not (spec.capabilities.reconfiguration and spec.capabilities.total_order) or spec.by_member:
+        # Without a single log, a survivor cannot tell what it is missing.
+        raise ConfigurationError(
+            f"protocol {spec.name!r} cannot go on without a quorum: restore a backup into a new cluster; `synod backup "
+            "FILE` takes one from a survivor, with --data DIRECTORY if it is stopped"
+        )
+
+
 def survivor_configuration(
     spec: ProtocolSpec, configuration: Configuration, survivors: Sequence[ReplicaId]
 ) -> Configuration:
     """Return the same epoch's configuration with only the survivors as members. Raises `ConfigurationError`."""
-    if not (spec.capabilities.reconfiguration and spec.capabilities.total_order) or spec.by_member:
-        # Without a single log, a survivor cannot tell what it is missing.
-        raise ConfigurationError(
-            f"protocol {configuration.protocol!r} cannot go on without a quorum: restore a backup into a new cluster"
-        )
+    require_recoverable(spec)
     for replica in survivors:
         if configuration.member(replica) is None:
             raise ConfigurationError(
@@ -138,7 +144,7 @@ def force_new_cluster(
     `ConfigurationError`, and then nothing has changed.
     """
     with open_directory(path) as directory:
-        if directory.identity.cluster == cluster:
+        if cluster in {directory.identity.cluster, base_name(directory.identity.cluster)}:
             raise ConfigurationError(f"cluster: {path} belongs to {cluster!r} already: give the new one another name")
         verify_in_child(directory.log, checksums=True)
         upgrade_format(directory)

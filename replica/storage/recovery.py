@@ -14,18 +14,29 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 from pathlib import Path
 from typing import Final, Self
 
 import msgspec
 
+from replica.consensus.interface import Write
 from replica.driver.manifest import SnapshotManifest
 from replica.storage.state.generations import Layer, StateDirectory, StateParts
 from replica.storage.state.store import STATE_MAP_BYTES, LmdbStore
 
-from .data_directory import DataDirectory, Identity, format_directory, new_identity, open_directory, upgrade_format
+from .data_directory import (
+    COMPATIBLE_FORMAT,
+    FORMAT_VERSION,
+    DataDirectory,
+    Identity,
+    format_directory,
+    new_identity,
+    open_directory,
+    upgrade_format,
+)
 from .disk.environment import looks_whole
 from .disk.files import make_directory, remove_tree
 from .disk.space import FREE_BYTES_MIN, SpaceGuard, Usage
@@ -38,6 +49,8 @@ from .state.layers import TOMBSTONE_SHARE_MAX, TOMBSTONES_MIN
 from .state.scrub import Scrub
 from .state.stack import StackedStore, StackView
 from .verification import verify_in_child
+
+INITIAL_RECORDS_PER_COMMIT: Final = 128
 
 STATE_VERIFIED_BYTES_MAX: Final = 256 << 20
 """After a process crash, a state up to this size is verified before use, in about half a second. A larger one is
@@ -52,20 +65,28 @@ def format_storage(
     replica: int,
     manifest: SnapshotManifest | None,
     fill: Callable[[LmdbStore], object] | None = None,
+    records: Iterator[Write] | None = None,
 ) -> Identity:
     """Format ``path`` for a new replica, and return its identity.
 
     ``manifest`` holds a new cluster's first configuration. It is None for a joining replica, which receives one with a
     snapshot. ``fill`` writes a new cluster's initial state, and must write the same on every replica; if it raises, the
-    directory stays unformatted. Raises `AlreadyFormatted`, `DirectoryInUse`, `StorageError`, `OSError`.
+    directory stays unformatted. ``records`` are the first of the log.
+
+    Raises `AlreadyFormatted`, `DirectoryInUse`, `StorageError`, `OSError`.
     """
-    identity = new_identity(cluster, replica)
+    # A new cluster has no earlier release to return to. A joining replica follows its cluster, which may have.
+    identity = new_identity(cluster, replica, COMPATIBLE_FORMAT if manifest is None else FORMAT_VERSION)
 
     def prepare(directory: DataDirectory) -> None:
         initial = manifest
         if manifest is not None and fill is not None:
             initial = _write_initial_snapshot(directory, manifest, fill)
         LogEnvironment.create(directory.log, identity, initial)
+        if records is not None:
+            with contextlib.closing(LogEnvironment(directory.log, identity)) as log:
+                while writes := list(islice(records, INITIAL_RECORDS_PER_COMMIT)):
+                    log.commit([writes])
 
     format_directory(path, identity, prepare)
     return identity

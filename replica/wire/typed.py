@@ -14,10 +14,15 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from .v1.admin_pb2 import (
+    BackupChunk,
+    BackupRequest,
     DigestReply,
     DigestRequest,
     DrainReply,
     DrainRequest,
+    HealthProblem,
+    HoldFeatureLevelReply,
+    HoldFeatureLevelRequest,
     InjectFaultsReply,
     InjectFaultsRequest,
     LinkFault,
@@ -27,8 +32,14 @@ from .v1.admin_pb2 import (
     MemberStatus,
     MetricsReply,
     MetricsRequest,
+    RecordBackupReply,
+    RecordBackupRequest,
     ReplaceMemberReply,
     ReplaceMemberRequest,
+    SetRetentionReply,
+    SetRetentionRequest,
+    SettingsReply,
+    SettingsRequest,
     StatusReply,
     StatusRequest,
     SwitchProtocolReply,
@@ -159,12 +170,15 @@ __all__ = [
     "Run", "RunResult", "ServerFrame", "SessionServicer", "Watch", "WatchEnded", "WatchNews",
     "add_session_servicer", "session_stub",
     # operators
-    "AdminServicer", "DigestReply", "DigestRequest", "DrainReply", "DrainRequest", "InjectFaultsReply",
-    "InjectFaultsRequest", "LinkFault",
+    "AdminServicer", "DigestReply", "DigestRequest", "DrainReply", "DrainRequest", "HealthProblem",
+    "InjectFaultsReply",
+    "SetRetentionReply", "SetRetentionRequest",
+    "InjectFaultsRequest", "LinkFault", "HoldFeatureLevelReply", "HoldFeatureLevelRequest",
     "LinkMeasurement", "MeasureLinksReply", "MeasureLinksRequest", "MemberStatus", "MetricsReply", "MetricsRequest",
     "ReplaceMemberReply", "ReplaceMemberRequest", "StatusReply", "StatusRequest", "TakeSnapshotReply",
     "SwitchProtocolReply", "SwitchProtocolRequest", "TakeSnapshotRequest", "VerifiedReplica", "VerifyReply",
     "VerifyRequest", "YieldReply", "YieldRequest", "add_admin_servicer", "admin_stub",
+    "BackupChunk", "BackupRequest", "RecordBackupReply", "RecordBackupRequest", "SettingsReply", "SettingsRequest",
     # names
     "ADMIN", "PEER", "SESSION", "WIRE_VERSION", "method_path",
 ]  # fmt: skip

@@ -86,6 +86,15 @@ class PlainRegisters:
         value = None if record is None else _values.decode(record).value
         return encode_results(self._run(command, value)[0])
 
+    def item_of(self, key: bytes, record: bytes) -> KeyValue | None:
+        """Return a record's item for a backup, as if it was written once; None if the key is deleted."""
+        value = _values.decode(record).value
+        return None if value is None else KeyValue(key, value, 1, 1, 1)
+
+    def record_of(self, item: KeyValue) -> bytes:
+        """Return the record of a restored item."""
+        return _encode(_Value(item.value))
+
     def _run(self, command: AppliedCommand, value: bytes | None) -> tuple[list[AnyResult], bytes | None]:
         operations = _operations(command)
         if operations is None:
@@ -133,6 +142,14 @@ class AtomicRegisters:
     def read(self, record: bytes | None, command: AppliedCommand) -> bytes:
         """See `Registers.read`."""
         return execute(_OneKey(record), command, self._abilities, sessions_max=self._sessions_max).encoded()
+
+    def item_of(self, _key: bytes, record: bytes) -> KeyValue | None:
+        """Return a record's item; None if the key is deleted."""
+        return decode_record(record).item
+
+    def record_of(self, item: KeyValue) -> bytes:
+        """Return the record of a restored item."""
+        return encode_record(KeyRecord(item, item.mod_revision))
 
 
 class RegisterMachine:

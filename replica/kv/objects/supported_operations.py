@@ -10,6 +10,7 @@ from replica.kv.batches import footprint
 from replica.kv.operations import (
     Add,
     AnyOperation,
+    AuthOperationBase,
     BeginAnew,
     CloseSession,
     Compact,
@@ -21,6 +22,7 @@ from replica.kv.operations import (
     ImportOperationBase,
     KeepAlive,
     ListLeases,
+    OnBehalf,
     OpenSession,
     Put,
     RaiseFeatureLevel,
@@ -72,6 +74,8 @@ def _needs_revisions(operation: AnyOperation) -> str:
             return "compaction"
         case ImportOperationBase():
             return "an import"
+        case AuthOperationBase() | OnBehalf():
+            return "replicated access control (use a token file instead)"
         case BeginAnew():
             return "restarting the history"
         case RaiseFeatureLevel():

@@ -6,6 +6,7 @@ import contextlib
 import os
 from pathlib import Path
 
+from replica.atomic_files import AtomicFile, flush_path
 from replica.platforms import flush
 
 DIRECTORY_MODE = 0o700
@@ -19,11 +20,7 @@ _HEADROOM_FACTOR = 16
 
 def sync_directory(path: Path) -> None:
     """Make the directory's entries durable. Syncing a file does not sync its name."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        flush(descriptor)
-    finally:
-        os.close(descriptor)
+    flush_path(path)
 
 
 def make_directory(path: Path) -> None:
@@ -41,19 +38,8 @@ def write_file(path: Path, content: bytes, *, sync: bool = True) -> None:
     Without ``sync`` the call does not wait for the disk, and the guarantee covers only process crashes: a power cut may
     also leave an empty file.
     """
-    scratch = path.with_name(path.name + ".new")
-    descriptor = os.open(scratch, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE)
-    try:
-        view = memoryview(content)
-        while view:
-            view = view[os.write(descriptor, view) :]
-        if sync:
-            flush(descriptor)
-    finally:
-        os.close(descriptor)
-    scratch.replace(path)
-    if sync:
-        sync_directory(path.parent)
+    with AtomicFile(path, mode=FILE_MODE, durable=sync, strict=True, temporary_name=f"{path.name}.new") as file:
+        file.write(content)
 
 
 def preallocate(path: Path, size: int) -> None:

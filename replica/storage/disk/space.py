@@ -60,6 +60,11 @@ for fragmentation by large records.
 MAP_USED_REMOVING_MAX: Final = 0.95
 """Above this share removals are refused, too."""
 
+HEADROOM_RESERVES: Final = 2
+"""A replica takes over from a nearly full one only with this many reserves free, so that disks which fill together do
+not pass the leadership around.
+"""
+
 FRESHNESS_S: Final = 0.25
 """The longest time for which a result is cached."""
 
@@ -101,6 +106,8 @@ class SpaceGuard:
         self._reason_removing: str | None = None
         self._margin_bytes = 0.0
         self._resume_free_bytes = 0.0
+        self.free_bytes = 0
+        """The file system's free space when `nearly_full` last measured it."""
         self.freshness_s = FRESHNESS_S
         self.pretend_full = False
         """Simulate a full disk, for experiments. Takes effect immediately."""
@@ -115,6 +122,14 @@ class SpaceGuard:
             holds = max(FRESHNESS_MIN_S, self._margin_bytes / FILLING_BYTES_PER_S)
             self._fresh_until = now + min(self.freshness_s, holds)
         return self._reason_removing if removing else self._reason
+
+    def has_headroom(self) -> bool:
+        """Return True if the file system and the maps are far from nearly full. The result is not cached."""
+        status = os.statvfs(self._path)
+        if self.pretend_full or status.f_bavail * status.f_frsize < HEADROOM_RESERVES * self._free_bytes_min:
+            return False
+        used_max = 1 - HEADROOM_RESERVES * (1 - MAP_USED_MAX)
+        return all(usage.used_bytes <= usage.map_bytes * used_max for usage in (source() for source in self._sources))
 
     def exhausted(self) -> str | None:
         """Return why the replica should pause, or None. The result is not cached.
@@ -142,7 +157,7 @@ class SpaceGuard:
     def _check(self) -> tuple[str | None, str | None]:
         """Return the reason to reject additions and the reason to reject deletions, each None if there is none."""
         status = os.statvfs(self._path)
-        free = status.f_bavail * status.f_frsize
+        self.free_bytes = free = status.f_bavail * status.f_frsize
         reserve = self._free_bytes_min
         self._margin_bytes = free - reserve
         usages = [source() for source in self._sources]

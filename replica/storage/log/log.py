@@ -266,7 +266,7 @@ class LogEnvironment(ReplicaRecords):
         # If a commit holds the lock, commits are flowing and will trigger a checkpoint themselves.
         if self.memtables[0].frees and self._lock.acquire(blocking=False):
             try:
-                if self._checkpointer is None and self._wal is not None and self.failure is None:
+                if self._checkpointer is None and self._wal is not None:
                     self._start_checkpoint()
             finally:
                 self._lock.release()
@@ -367,8 +367,11 @@ class LogEnvironment(ReplicaRecords):
         self._release_checkpointed(checkpoint, (Memtable(),))
 
     def _start_checkpoint(self) -> None:
-        """Freeze the active memtable and checkpoint it on a background thread."""
+        """Freeze the active memtable and checkpoint it on a background thread. No checkpoint may be running."""
         assert self._wal is not None
+        if self.failure is not None:
+            # The last checkpoint may have failed just now. Another would move the WAL's start past its records.
+            return
         memtable = self.memtables[0]
         self.memtables = (Memtable(), memtable)
         self._wal_used_bytes = 0

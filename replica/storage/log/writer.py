@@ -19,6 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Final, Literal, TypeAlias
 
@@ -51,6 +52,9 @@ SLOW_SYNCS_MAX: Final = 3
 """This many slow syncs in the last `SLOW_WINDOW` commits move commits to the thread."""
 
 SLOW_WINDOW: Final = 256
+
+STALLED_SYNC_S: Final = 0.5
+"""One sync of this length moves commits to the thread: a blocked event loop can neither step down nor report why."""
 
 SWITCH_INTERVAL_S: Final = 0.0005
 """The recommended GIL switch interval for a process that uses the writer thread."""
@@ -156,6 +160,9 @@ class GroupWriter:
         self.sync_delay_s = 0.0
         """Every sync takes this much longer, for experiments."""
         self.failure: BaseException | None = None
+        self.last_sync_s = 0.0
+        """The duration of the last commit."""
+        self._syncing_since = inf
         self._submitted = 0
         self._completed_count = 0
         self._slow_commits: list[int] = []
@@ -167,6 +174,16 @@ class GroupWriter:
     def in_flight(self) -> int:
         """Groups that were submitted and not yet reported."""
         return self._submitted - self._completed_count
+
+    @property
+    def stall_s(self) -> float:
+        """The age of the commit in progress or the duration of the last one, whichever is longer."""
+        return max(self.last_sync_s, time.perf_counter() - self._syncing_since)
+
+    @property
+    def pending_s(self) -> float:
+        """The age of the commit in progress; 0 if there is none. Any thread may read it."""
+        return max(0.0, time.perf_counter() - self._syncing_since)
 
     def submit(self, group: int, writes: Sequence[Write], notify: Callable[[], None] | None = None) -> int:
         """Commit ``writes`` after everything submitted earlier. Return ``group`` if it is already durable, else 0.
@@ -180,7 +197,7 @@ class GroupWriter:
             raise self.failure
         self._submitted += 1
         if self.mode == "inline":  # the mode never returns to inline, so nothing is in flight
-            began = time.perf_counter()
+            self._syncing_since = began = time.perf_counter()
             try:
                 size = self._log.commit((writes,))
             except BaseException as error:
@@ -188,8 +205,10 @@ class GroupWriter:
                 raise
             if self.sync_delay_s > 0.0:
                 time.sleep(self.sync_delay_s)
+            self._syncing_since = inf
             self._completed_count = self._submitted
-            self._account(time.perf_counter() - began, 1, size)
+            self.last_sync_s = time.perf_counter() - began
+            self._account(self.last_sync_s, 1, size)
             if notify is not None:
                 notify()
             return group
@@ -234,7 +253,8 @@ class GroupWriter:
                 numbers.append(item[0])
                 groups.append(item[1])
                 merged.append(item[2])
-            began = time.perf_counter()
+            # Timed on this thread, so that a busy event loop is not mistaken for a slow disk.
+            self._syncing_since = began = time.perf_counter()
             try:
                 size = self._log.commit(merged)
             except BaseException as error:  # noqa: BLE001 - any error is fatal, and the owner handles it
@@ -242,7 +262,8 @@ class GroupWriter:
                 return
             if self.sync_delay_s > 0.0:
                 time.sleep(self.sync_delay_s)
-            seconds = time.perf_counter() - began
+            self.last_sync_s = seconds = time.perf_counter() - began
+            self._syncing_since = inf
             self._deliver(partial(self._completed, numbers[-1], max(groups), seconds, len(merged), size))
 
     def _completed(self, number: int, group: int, seconds: float, groups: int, size: int) -> None:
@@ -278,5 +299,5 @@ class GroupWriter:
             slow = [commit for commit in self._slow_commits if statistics.commits - commit < SLOW_WINDOW]
             slow.append(statistics.commits)
             self._slow_commits = slow
-            if len(slow) >= SLOW_SYNCS_MAX:
+            if len(slow) >= SLOW_SYNCS_MAX or seconds > STALLED_SYNC_S:
                 self.mode = "thread"

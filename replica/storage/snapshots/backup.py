@@ -1,8 +1,8 @@
 """The backup file format: all keys of a store at one revision, independent of protocol and storage layout.
 
-A snapshot belongs to a replica and includes sessions, history and a log position. A backup holds only the keys as a
-client reads them, with their revisions, versions and leases. It is a framed file (`replica.storage.snapshots.frames`)
-with the magic ``SYNODBAK``:
+A snapshot belongs to a replica and includes sessions, history and a log position. A backup holds the keys as a client
+reads them, with their revisions, versions and leases, and the replicated settings. It is a framed file
+(`replica.storage.snapshots.frames`) with the magic ``SYNODBAK``:
 
     kind 1    the header, first: `BackupHeader` as MessagePack
     kind 2    keys, ascending: MessagePack array of `KeyValue`
@@ -15,23 +15,29 @@ renamed, so a file with the final name is complete.
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
+import os
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import msgspec
 
 from replica.kv.batches import array_header
 from replica.kv.operations import KeyValue
 from replica.platforms import flush
-from replica.storage.disk.files import sync_directory
+from replica.storage.disk.files import FILE_MODE, sync_directory
 from replica.storage.errors import StorageError
 
 from .frames import FrameReader, frame, open_private
 
-BACKUP_VERSION: Final = 1
+BACKUP_VERSION: Final = 2
+"""Format 2 adds `BackupHeader.records` and `BackupHeader.per_key`. A backup without them has format 1, which earlier
+releases restore.
+"""
 
 FRAME_BYTES: Final = 256 << 10
 """The target size of a frame."""
@@ -40,6 +46,8 @@ FRAME_KEYS_MAX: Final = 1024
 """Keys that are encoded at once."""
 
 MAGIC: Final = b"SYNODBAK"
+_BOLT_MAGIC: Final = bytes.fromhex("edda0ced")
+"""At byte 16 of etcd's database files."""
 _HEADER_KIND: Final = 1
 _KEYS_KIND: Final = 2
 _FOOTER_KIND: Final = 3
@@ -61,6 +69,18 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     """In ISO 8601, UTC."""
     leases: tuple[tuple[int, int], ...] = ()
     """The ID and TTL in milliseconds of every lease."""
+    records: tuple[tuple[str, bytes, bytes], ...] = ()
+    """The users, roles and tokens, as records of the state (`replica.kv.export`)."""
+    behind: str = ""
+    """Why acknowledged writes may be missing; empty if none is."""
+    keys_only: str = ""
+    """Why ``records`` and ``system_keys`` could not be read; empty if they were."""
+    per_key: bool = False
+    """The source had no total order: ``revision`` is 0, and each key has revisions of its own."""
+    hashed_keys: bool = False
+    """The source stored only the digests of long keys (`replica.consensus.interface.bounded_key`)."""
+    system_keys: tuple[KeyValue, ...] = ()
+    """The retention policy, if one was in force."""
 
 
 class BackupFooter(msgspec.Struct, frozen=True, array_like=True):
@@ -80,11 +100,11 @@ _decode_footer = msgspec.msgpack.Decoder(BackupFooter).decode
 class BackupWriter:
     """Writes one backup. The file appears under its name only when `finish` succeeds."""
 
-    def __init__(self, path: Path, header: BackupHeader) -> None:
-        """Raises `BackupError`, also if the file exists."""
-        self.path = path
-        self._staged = path.with_name(f".{path.name}.partial")
-        if path.exists():
+    def __init__(self, path: Path | BinaryIO, header: BackupHeader) -> None:
+        """``path`` may be a stream, which stays open. Raises `BackupError`, also if the file exists."""
+        self.path = path if isinstance(path, Path) else Path("-")
+        self._staged = path.with_name(f".{path.name}.partial") if isinstance(path, Path) else None
+        if isinstance(path, Path) and path.exists():
             raise BackupError(f"{path}: exists already; choose another name, nothing was written")
         self._digest = hashlib.sha256()
         self._frames = 0
@@ -92,7 +112,10 @@ class BackupWriter:
         self._chunk: list[memoryview] = []
         self._chunk_bytes = self._chunk_keys = 0
         try:
-            self._file = open(self._staged, "wb", opener=open_private)  # noqa: SIM115 - closed by `finish`, `abandon`
+            # A file is closed by `finish` or `abandon`.
+            self._file = open(str(self._staged), "wb", opener=_open_locked) if isinstance(path, Path) else path  # noqa: SIM115
+        except BlockingIOError:
+            raise BackupError(f"{path}: another backup is being written to it; nothing was written") from None
         except OSError as error:
             raise BackupError(f"{path}: cannot be written: {error.strerror or error}") from None
         self._put(MAGIC)
@@ -120,9 +143,12 @@ class BackupWriter:
         self._frame(_FOOTER_KIND, _encode(footer))
         try:
             self._file.flush()
+            if self._staged is None:
+                return footer
             flush(self._file.fileno())
-            self._file.close()
             self._staged.rename(self.path)
+            self._staged = None
+            self._file.close()  # releases the lock
             sync_directory(self.path.absolute().parent)
         except OSError as error:
             raise BackupError(f"{self.path}: cannot be written: {error.strerror or error}") from None
@@ -130,9 +156,10 @@ class BackupWriter:
 
     def abandon(self) -> None:
         """Remove the partial file. Does nothing after `finish`."""
-        if not self._file.closed:
-            self._file.close()
+        if self._staged is not None:
             self._staged.unlink(missing_ok=True)
+            with suppress(OSError):  # on a full disk, closing fails like the write before it
+                self._file.close()
 
     def _end_chunk(self) -> None:
         self._frame(_KEYS_KIND, b"".join((array_header(self._chunk_keys), *self._chunk)))
@@ -149,6 +176,26 @@ class BackupWriter:
             raise BackupError(f"{self.path}: cannot be written: {error.strerror or error}") from None
 
 
+def _open_locked(path: str, flags: int) -> int:
+    """Like `open_private`, also for a file that a killed writer left. Raises `BlockingIOError` if it is in use."""
+    descriptor = open_private(path, flags & ~os.O_TRUNC | os.O_NOFOLLOW)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.fchmod(descriptor, FILE_MODE)
+        except BlockingIOError:
+            raise
+        except OSError:
+            pass  # a file system without locks or modes
+        if not os.path.samestat(os.fstat(descriptor), os.stat(path)):
+            raise BlockingIOError  # its writer has finished and renamed it meanwhile
+        os.ftruncate(descriptor, 0)
+    except BaseException:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
 class BackupReader(FrameReader):
     """Reads a backup."""
 
@@ -157,7 +204,15 @@ class BackupReader(FrameReader):
 
     def __init__(self, path: Path) -> None:
         """Open the file and read its header. Raises `BackupError`."""
-        super().__init__(path, MAGIC, "backup")
+        try:
+            super().__init__(path, MAGIC, "backup")
+        except BackupError:
+            if _is_etcd_snapshot(path):
+                raise BackupError(
+                    f"{path}: is an etcd snapshot, not a Synod backup: start an empty cluster, and load it with "
+                    "`synod migrate etcd FILE`"
+                ) from None
+            raise
         try:
             kind, payload, _ = self.frame()
             if kind != _HEADER_KIND:
@@ -203,13 +258,21 @@ class BackupReader(FrameReader):
         return self.footer
 
 
+def _is_etcd_snapshot(path: Path) -> bool:
+    with suppress(OSError):
+        if path.is_file():
+            with path.open("rb") as file:
+                return file.read(20)[16:] == _BOLT_MAGIC
+    return False
+
+
 def write_backup(path: Path, header: BackupHeader, items: Iterable[KeyValue]) -> BackupFooter:
     """Write a whole backup. Raises `BackupError` or what ``items`` raises, and then leaves no file."""
     left = iter(items)
     return write_pages(path, header, iter(lambda: tuple(islice(left, FRAME_KEYS_MAX)), ()))
 
 
-def write_pages(path: Path, header: BackupHeader, pages: Iterable[Sequence[KeyValue]]) -> BackupFooter:
+def write_pages(path: Path | BinaryIO, header: BackupHeader, pages: Iterable[Sequence[KeyValue]]) -> BackupFooter:
     """Like `write_backup`, but faster for keys that arrive in pages."""
     writer = BackupWriter(path, header)
     try:

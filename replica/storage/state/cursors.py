@@ -11,19 +11,25 @@ from replica.kv.layout import CorruptState
 from replica.storage.disk.environment import DAMAGE
 
 from .checksums import AT_ONCE_MAX, AT_ONCE_MIN, CHECKSUM_BYTES, first_corrupt, is_intact, strip_checksums
+from .masked import MaskedRanges
 
 TOMBSTONE_PREFIX: Final = "hidden/"
 """Prefixed to a table's name, it names the table of its tombstones (`replica.storage.state.stack`)."""
 
 FEW_STARTS: Final = 8
 
+MASKED_ROW_BYTES: Final = 256
+"""What a skipped row counts towards `READ_CHUNK_BYTES`, so that a long walk ends a batch of seeks."""
+
 SHORT_RANGE_ITEMS_MAX: Final = 32
 SHORT_RANGE_BYTES_MAX: Final = 16 << 10
 """For a range within both limits, setting up a scan would cost more than reading it all."""
 
 
-Source: TypeAlias = tuple[Any, bool, tuple[Any, ...]]
-"""A part's cursor on a table, whether its records carry checksums, and cursors on the tombstones of the parts above."""
+Source: TypeAlias = tuple[Any, bool, tuple[Any, ...], MaskedRanges | None]
+"""A part's cursor on a table, whether its records carry checksums, cursors on the tombstones of the parts above and, if
+there are any, the ranges that they are known to mask.
+"""
 
 
 def tables_with_tombstones(tables: Iterable[str]) -> set[str]:
@@ -136,22 +142,25 @@ def seek_in_sources(
             owner = None
             for source in sources:
                 cursor = source[0]
-                more = cursor.set_range(start)
-                while more and (key := cursor.key())[:-suffix_bytes] == prefix and (owner is None or key < nearest):
-                    if not (source[2] and any([tombstones.set_key(key) for tombstones in source[2]])):  # noqa: C419
-                        nearest, owner = key, source
-                        break
-                    more = cursor.next()
+                if not cursor.set_range(start) or (key := cursor.key())[:-suffix_bytes] != prefix:
+                    continue
+                if (masked := source[3]) is not None:
+                    key = masked.skip(cursor, source[2], nearest or prefix + b"\xff" * suffix_bytes)
+                    size += masked.walked * MASKED_ROW_BYTES
+                    if key is None or key[:-suffix_bytes] != prefix:
+                        continue
+                if owner is None or key < nearest:
+                    nearest, owner = key, source
             if owner is None:
                 found.append(None)
-                continue
-            value = owner[0].value()
-            if owner[1]:
-                if crc32(value, crc32(nearest)):
-                    raise checksum_error(table, nearest)
-                value = value[:-CHECKSUM_BYTES]
-            found.append((nearest, value))
-            size += len(value)
+            else:
+                value = owner[0].value()
+                if owner[1]:
+                    if crc32(value, crc32(nearest)):
+                        raise checksum_error(table, nearest)
+                    value = value[:-CHECKSUM_BYTES]
+                found.append((nearest, value))
+                size += len(value)
             if size >= READ_CHUNK_BYTES:
                 break
     except DAMAGE as error:
@@ -159,12 +168,42 @@ def seek_in_sources(
     return found
 
 
+def nearest_in_sources(
+    table: str, sources: Sequence[Source], key: bytes, bound: bytes = b"", *, reverse: bool = False
+) -> tuple[bytes, bytes] | None:
+    """Return the first live item of ``[key, bound)`` or, with ``reverse``, the last of ``[bound, key)``.
+
+    An empty key or bound is that end of the table. Raises `CorruptState`.
+    """
+    owner = None
+    try:
+        for source in sources:
+            cursor, _, tombstones, masked = source
+            if reverse:
+                positioned = cursor.prev() if key and cursor.set_range(key) else cursor.last()
+            else:
+                positioned = cursor.set_range(key)
+            if not positioned:
+                continue
+            row = cursor.key() if masked is None else masked.skip(cursor, tombstones, bound, reverse=reverse)
+            if row is None:
+                continue
+            if (row > bound or (row == bound and owner is None)) if reverse else (not bound or row < bound):
+                bound, owner = row, source
+        if owner is None:
+            return None
+        record = owner[0].value()
+    except DAMAGE as error:
+        raise page_error(table, key, error) from error
+    return bound, verify_record(table, bound, record) if owner[1] else record
+
+
 def _read_adjacent(source: Source, starts: list[bytes], suffix_bytes: int) -> list[tuple[bytes, bytes] | None]:
     """Read the items sequentially, which saves a seek for each. Return an empty list if they are not adjacent.
 
     They are adjacent where each key has one record, as after a compaction. Corruption is left for the seeks to report.
     """
-    cursor, checksummed, _ = source
+    cursor, checksummed, _, _ = source
     found: list[tuple[bytes, bytes] | None] = []
     size, end, previous = 0, -CHECKSUM_BYTES if checksummed else None, b""
     if not cursor.set_range(starts[0]):

@@ -18,9 +18,11 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from replica.kv.chunks import take_chunk
+from replica.kv.steps import CostMeter
 from replica.storage.disk.space import Usage
 
-from .cursors import TOMBSTONE_PREFIX, Source, seek_in_sources
+from .cursors import TOMBSTONE_PREFIX, Source, nearest_in_sources, seek_in_sources
+from .masked import ROWS_PER_COST, MaskedRanges
 from .store import LmdbStore
 from .view import LmdbReader, StoreView
 
@@ -54,49 +56,59 @@ def _has_tombstone(parts: Sequence[LmdbReader], table: str, key: bytes) -> bool:
     )
 
 
-def seek(parts: Sequence[LmdbReader], table: str, key: bytes) -> Item | None:
-    """Return the first item at or after ``key``."""
-    while True:
-        nearest: Item | None = None
-        owner: LmdbReader | None = None
-        for part in parts:
-            found = part.seek_raw(table, key)
-            if found is not None and (nearest is None or found[0] < nearest[0]):
-                nearest, owner = found, part
-        if nearest is None:
-            return None
-        for part in parts:
-            if part is owner:
-                return part.verify_item(table, nearest)
-            if table in part.tombstoned_tables and part.get(TOMBSTONE_PREFIX + table, nearest[0]) is not None:
-                break
-        key = nearest[0] + b"\x00"
+class _Cursors:
+    """The cursors on a stack's parts, with what they have learned about masked rows."""
 
+    def __init__(self, parts: Sequence[LmdbReader], meter: CostMeter) -> None:
+        self.parts = parts
+        self.meter = meter
+        self.sources: dict[str, list[Source]] = {}
+        """By table. Those of the top are valid until its next commit."""
+        self._masked: dict[tuple[int, str], MaskedRanges] = {}
 
-def _sources(parts: Sequence[LmdbReader], table: str) -> list[Source]:
-    """Return the cursors for `seek_in_sources`. Those of the top are valid until its next commit."""
-    sources: list[Source] = []
-    tombstones: tuple[Any, ...] = ()
-    for part in parts:
-        if (cursor := part.cursor(table)) is not None:
-            sources.append((cursor, part.checksummed, tombstones))
-        if table in part.tombstoned_tables:
-            tombstones += (part.cursor(TOMBSTONE_PREFIX + table),)
-    return sources
+    def set_parts(self, parts: Sequence[LmdbReader]) -> None:
+        """Continue on other parts with the same contents."""
+        kept = {part.identity for part in parts}
+        self._masked = {key: ranges for key, ranges in self._masked.items() if key[0] in kept}
+        self.parts = parts
+        self.sources.clear()
 
+    def of(self, table: str) -> list[Source]:
+        """Return the sources of a table, newest first."""
+        if (sources := self.sources.get(table)) is not None:
+            return sources
+        sources = []
+        tombstones: tuple[Any, ...] = ()
+        for part in self.parts:
+            if (cursor := part.cursor(table)) is not None:
+                masked = self._masked.setdefault((part.identity, table), MaskedRanges(self.meter))
+                sources.append((cursor, part.checksummed, tombstones, masked if tombstones else None))
+            if table in part.tombstoned_tables:
+                tombstones += (part.cursor(TOMBSTONE_PREFIX + table),)
+        self.sources[table] = sources
+        return sources
 
-def seek_before(parts: Sequence[LmdbReader], table: str, key: bytes) -> Item | None:
-    """Return the last item before ``key``; an empty key means the last of the table."""
-    while True:
-        nearest: Item | None = None
-        depth = 0
-        for index, part in enumerate(parts):
-            found = part.seek_before(table, key)
-            if found is not None and (nearest is None or found[0] > nearest[0]):
-                nearest, depth = found, index
-        if nearest is None or not _has_tombstone(parts[:depth], table, nearest[0]):
-            return nearest
-        key = nearest[0]
+    def scan(self, table: str, first: bytes, last: bytes, *, reverse: bool) -> Iterator[Item]:
+        """Iterate over the merged items of ``[first, last)``. After a chunk without a live item, seek the next one."""
+        if last and (short := _read_short_range(self.parts, table, first, last)) is not None:
+            yield from sorted(short.items(), reverse=reverse)
+            return
+        while True:
+            for items, tombstones in _merge_chunks(self.parts, table, first, last, reverse=reverse):
+                self.meter.records += len(tombstones) // ROWS_PER_COST
+                if not items:
+                    break
+                yield from items
+            else:
+                return
+            start, bound = (min(tombstones), first) if reverse else (max(tombstones), last)
+            if (item := nearest_in_sources(table, self.of(table), start, bound, reverse=reverse)) is None:
+                return
+            if reverse:
+                yield item
+                last = item[0]
+            else:
+                first = item[0]
 
 
 class _Stream:
@@ -140,6 +152,13 @@ def merge_scan(
     With ``stored``, records keep their checksums and are not verified. Merging hundreds at a time in a dict keeps the
     cost per item low.
     """
+    return (items for items, _ in _merge_chunks(parts, table, first, last, reverse=reverse, stored=stored) if items)
+
+
+def _merge_chunks(
+    parts: Sequence[LmdbReader], table: str, first: bytes, last: bytes, *, reverse: bool, stored: bool = False
+) -> Iterator[tuple[list[Item], list[bytes]]]:
+    """Yield the live items and the tombstones of each chunk. One of the two may be empty."""
     streams: list[_Stream] = []  # newest part first, and a part's items before its tombstones
     for part in parts:
         scan = part.scan_raw if stored else part.scan
@@ -163,32 +182,22 @@ def merge_scan(
                 if bound is None or (key > bound if reverse else key < bound):
                     bound = key
         found: dict[bytes, bytes] = {}
+        tombstones: list[bytes] = []
         for stream in reversed(streams):
             taken = stream.take(bound, reverse=reverse)
             if stream.is_tombstones:
+                tombstones += map(_key_of, taken)
                 for key, _ in taken:
                     found.pop(key, None)
             else:
                 found.update(taken)
-        if found:
-            yield sorted(found.items(), key=_key_of, reverse=reverse)
+        yield sorted(found.items(), key=_key_of, reverse=reverse), tombstones
         size = min(2 * size, ITEMS_AT_ONCE_MAX)
     if streams and not streams[0].is_tombstones:
-        yield streams[0].items
+        yield streams[0].items, []
         while items := take_chunk(streams[0].source, size):
-            yield items
+            yield items, []
             size = min(2 * size, ITEMS_AT_ONCE_MAX)
-
-
-def scan(
-    parts: Sequence[LmdbReader], table: str, first: bytes, last: bytes, *, reverse: bool = False
-) -> Iterator[Item]:
-    """Iterate over the merged items of ``[first, last)``."""
-    if last and (found := _read_short_range(parts, table, first, last)) is not None:
-        yield from sorted(found.items(), reverse=reverse)
-        return
-    for items in merge_scan(parts, table, first, last, reverse=reverse):
-        yield from items
 
 
 def _read_short_range(parts: Sequence[LmdbReader], table: str, first: bytes, last: bytes) -> dict[bytes, bytes] | None:
@@ -218,6 +227,7 @@ class StackView:
     def __init__(self, parts: Sequence[StoreView]) -> None:
         """``parts`` are newest first, and are closed with this view."""
         self.parts = tuple(parts)
+        self._cursors = _Cursors(self.parts, CostMeter())
 
     def tables(self) -> list[str]:
         """Return the names of the tables."""
@@ -233,19 +243,19 @@ class StackView:
 
     def seek(self, table: str, key: bytes) -> Item | None:
         """Return the first item at or after ``key``."""
-        return seek(self.parts, table, key)
+        return nearest_in_sources(table, self._cursors.of(table), key)
 
     def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
         """See `replica.kv.store.Reader.seek_many`."""
-        return seek_in_sources(table, _sources(self.parts, table), starts, suffix_bytes)
+        return seek_in_sources(table, self._cursors.of(table), starts, suffix_bytes)
 
     def seek_before(self, table: str, key: bytes) -> Item | None:
         """Return the last item before ``key``; an empty key means the last of the table."""
-        return seek_before(self.parts, table, key)
+        return nearest_in_sources(table, self._cursors.of(table), key, reverse=True)
 
     def scan(self, table: str, first: bytes, last: bytes, *, reverse: bool = False) -> Iterator[Item]:
         """Iterate over ``[first, last)`` (empty ``last``: to the end)."""
-        return scan(self.parts, table, first, last, reverse=reverse)
+        return self._cursors.scan(table, first, last, reverse=reverse)
 
     def count(self, table: str) -> int:
         """Return the number of items in the table."""
@@ -253,6 +263,7 @@ class StackView:
 
     def close(self) -> None:
         """Close the read transactions."""
+        self._cursors.sources.clear()
         for part in self.parts:
             part.close()
 
@@ -277,16 +288,21 @@ class StackedStore:
         self._below: tuple[StoreView, ...] = ()
         self.tombstones = 0
         """The tombstones written since the store was opened or last frozen."""
+        self._cursors = _Cursors((), CostMeter())
         self._set_below((*(each.view() for each in frozen), *below))
 
     def _set_below(self, below: Sequence[StoreView]) -> None:
         self._below = tuple(below)
-        self._sources: dict[str, list[Source]] = {}
         self.tombstones_below = sum(
             part.count(TOMBSTONE_PREFIX + table) for part in below for table in part.tombstoned_tables
         )
         """The tombstones in the parts below the top."""
         self._parts = (self._top, *below)
+        self._cursors.set_parts(self._parts)
+
+    def charge_to(self, meter: CostMeter) -> None:
+        """See `replica.kv.store.MeteredStore`."""
+        self._cursors = _Cursors(self._parts, meter)
 
     @property
     def path(self) -> Path:
@@ -321,23 +337,21 @@ class StackedStore:
 
     def seek(self, table: str, key: bytes) -> Item | None:
         """Return the first item at or after ``key``."""
-        return seek(self._parts, table, key) if self._below else self._top.seek(table, key)
+        return nearest_in_sources(table, self._cursors.of(table), key) if self._below else self._top.seek(table, key)
 
     def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
         """See `replica.kv.store.Reader.seek_many`."""
-        sources = self._sources.get(table)
-        if sources is None:
-            sources = self._sources[table] = _sources(self._parts, table)
+        sources = self._cursors.sources.get(table) or self._cursors.of(table)
         return seek_in_sources(table, sources, starts, suffix_bytes)
 
     def seek_before(self, table: str, key: bytes) -> Item | None:
         """Return the last item before ``key``; an empty key means the last of the table."""
-        return seek_before(self._parts, table, key) if self._below else self._top.seek_before(table, key)
+        return nearest_in_sources(table, self._cursors.of(table), key, reverse=True)
 
     def scan(self, table: str, first: bytes, last: bytes, *, reverse: bool = False) -> Iterator[Item]:
         """Iterate over ``[first, last)`` (empty ``last``: to the end). The table must not be written meanwhile."""
         if self._below:
-            return scan(self._parts, table, first, last, reverse=reverse)
+            return self._cursors.scan(table, first, last, reverse=reverse)
         return self._top.scan(table, first, last, reverse=reverse)
 
     def count(self, table: str) -> int:
@@ -369,7 +383,7 @@ class StackedStore:
         if get(self._below, table, key) is None or _has_tombstone((self._top,), table, key):
             return removed
         if table not in self._top.tombstoned_tables:
-            self._sources.clear()
+            self._cursors.sources.clear()
         self._top.put_tombstone(table, key)
         self.tombstones += 1
         return True
@@ -392,12 +406,12 @@ class StackedStore:
 
     def commit(self) -> None:
         """Commit the open transaction, so that it survives the process. Raises `StorageFull` or `SyncFailed`; fatal."""
-        self._sources.clear()
+        self._cursors.sources.clear()
         self._top.commit()
 
     def abort(self) -> None:
         """Roll back the open transaction. The store must be closed next."""
-        self._sources.clear()
+        self._cursors.sources.clear()
         self._top.abort()
 
     def sync(self) -> None:
@@ -407,12 +421,13 @@ class StackedStore:
 
     def close(self) -> None:
         """Close without committing. All views must have been closed."""
-        self._sources.clear()
+        self._cursors.sources.clear()
         for view in self._below:
             view.close()
         for part in (self._top, *self._frozen):
             part.close()
         self._below, self._parts = (), (self._top,)
+        self._cursors.set_parts(self._parts)
 
     # -------------------------------------------------------------------------------------------------- views and usage
 

@@ -34,6 +34,12 @@ class LmdbReader(ABC):
     """The tables in which it masks keys of lower parts."""
     _tables: dict[str, Any]
     _cursors: dict[str, Any]
+    _environment: Any
+
+    @property
+    def identity(self) -> int:
+        """Equal for the readers of one open environment."""
+        return id(self._environment)
 
     @abstractmethod
     def cursor(self, table: str) -> Any:
@@ -54,10 +60,11 @@ class LmdbReader(ABC):
     def seek_many(self, table: str, starts: list[bytes], suffix_bytes: int) -> list[Item | None]:
         """See `replica.kv.store.Reader.seek_many`."""
         cursor = self.cursor(table)
-        return seek_in_sources(table, [] if cursor is None else [(cursor, self.checksummed, ())], starts, suffix_bytes)
+        sources = [] if cursor is None else [(cursor, self.checksummed, (), None)]
+        return seek_in_sources(table, sources, starts, suffix_bytes)
 
     def seek_raw(self, table: str, key: bytes) -> Item | None:
-        """Return the first item at or after ``key``, unverified: a stack verifies only the nearest of its parts'."""
+        """Return the first item at or after ``key``, unverified."""
         cursor = self._cursors.get(table) or self.cursor(table)
         try:
             found: Item | None = cursor.item() if cursor is not None and cursor.set_range(key) else None

@@ -6,11 +6,13 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class StatusRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("measure_space",)
+    MEASURE_SPACE_FIELD_NUMBER: _ClassVar[int]
+    measure_space: bool
+    def __init__(self, measure_space: bool = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("cluster", "replica", "epoch", "protocol", "role", "leader", "leader_address", "ballot", "ready", "accepting", "decided", "applied", "revision", "compacted", "durability", "sync_mode", "incarnation", "version", "members", "log_first", "log_bytes", "state_bytes", "snapshot_frontier", "sessions", "disk", "uptime_s", "problem", "options", "drained", "feature_level", "supported_feature_level", "read_modes", "switched")
+    __slots__ = ("cluster", "replica", "epoch", "protocol", "role", "leader", "leader_address", "ballot", "ready", "accepting", "decided", "applied", "revision", "compacted", "durability", "sync_mode", "incarnation", "version", "members", "log_first", "log_bytes", "state_bytes", "snapshot_frontier", "sessions", "disk", "uptime_s", "problem", "options", "drained", "feature_level", "supported_feature_level", "read_modes", "switched", "advertised_feature_level", "held_feature_level", "keep_s", "keep_revisions", "reclaimable_bytes", "health")
     class OptionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -51,6 +53,12 @@ class StatusReply(_message.Message):
     SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     READ_MODES_FIELD_NUMBER: _ClassVar[int]
     SWITCHED_FIELD_NUMBER: _ClassVar[int]
+    ADVERTISED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    HELD_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    KEEP_S_FIELD_NUMBER: _ClassVar[int]
+    KEEP_REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    RECLAIMABLE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    HEALTH_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     replica: int
     epoch: int
@@ -84,7 +92,23 @@ class StatusReply(_message.Message):
     supported_feature_level: int
     read_modes: _containers.RepeatedScalarFieldContainer[str]
     switched: bool
-    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., ballot: _Optional[str] = ..., ready: bool = ..., accepting: bool = ..., decided: _Optional[int] = ..., applied: _Optional[int] = ..., revision: _Optional[int] = ..., compacted: _Optional[int] = ..., durability: _Optional[str] = ..., sync_mode: _Optional[str] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., log_first: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., snapshot_frontier: _Optional[int] = ..., sessions: _Optional[int] = ..., disk: _Optional[str] = ..., uptime_s: _Optional[float] = ..., problem: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., drained: bool = ..., feature_level: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., read_modes: _Optional[_Iterable[str]] = ..., switched: bool = ...) -> None: ...
+    advertised_feature_level: int
+    held_feature_level: int
+    keep_s: float
+    keep_revisions: int
+    reclaimable_bytes: int
+    health: _containers.RepeatedCompositeFieldContainer[HealthProblem]
+    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., ballot: _Optional[str] = ..., ready: bool = ..., accepting: bool = ..., decided: _Optional[int] = ..., applied: _Optional[int] = ..., revision: _Optional[int] = ..., compacted: _Optional[int] = ..., durability: _Optional[str] = ..., sync_mode: _Optional[str] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., log_first: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., snapshot_frontier: _Optional[int] = ..., sessions: _Optional[int] = ..., disk: _Optional[str] = ..., uptime_s: _Optional[float] = ..., problem: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., drained: bool = ..., feature_level: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., read_modes: _Optional[_Iterable[str]] = ..., switched: bool = ..., advertised_feature_level: _Optional[int] = ..., held_feature_level: _Optional[int] = ..., keep_s: _Optional[float] = ..., keep_revisions: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., health: _Optional[_Iterable[_Union[HealthProblem, _Mapping]]] = ...) -> None: ...
+
+class HealthProblem(_message.Message):
+    __slots__ = ("check", "message", "blocking")
+    CHECK_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    BLOCKING_FIELD_NUMBER: _ClassVar[int]
+    check: str
+    message: str
+    blocking: bool
+    def __init__(self, check: _Optional[str] = ..., message: _Optional[str] = ..., blocking: bool = ...) -> None: ...
 
 class MemberStatus(_message.Message):
     __slots__ = ("replica", "peer_address", "client_address", "region", "zone", "connected", "round_trip_ms", "alarm", "supported_feature_level", "protocols")
@@ -184,8 +208,61 @@ class TakeSnapshotReply(_message.Message):
     freed_bytes: int
     def __init__(self, frontier: _Optional[int] = ..., bytes: _Optional[int] = ..., log_first: _Optional[int] = ..., freed_bytes: _Optional[int] = ...) -> None: ...
 
+class SetRetentionRequest(_message.Message):
+    __slots__ = ("keep_s", "keep_revisions")
+    KEEP_S_FIELD_NUMBER: _ClassVar[int]
+    KEEP_REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    keep_s: float
+    keep_revisions: int
+    def __init__(self, keep_s: _Optional[float] = ..., keep_revisions: _Optional[int] = ...) -> None: ...
+
+class SetRetentionReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class BackupRequest(_message.Message):
+    __slots__ = ("at_least",)
+    AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+    at_least: int
+    def __init__(self, at_least: _Optional[int] = ...) -> None: ...
+
+class BackupChunk(_message.Message):
+    __slots__ = ("header", "entries")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    header: bytes
+    entries: bytes
+    def __init__(self, header: _Optional[bytes] = ..., entries: _Optional[bytes] = ...) -> None: ...
+
+class RecordBackupRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class RecordBackupReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SettingsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SettingsReply(_message.Message):
+    __slots__ = ("settings", "unused_replica")
+    class SettingsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    UNUSED_REPLICA_FIELD_NUMBER: _ClassVar[int]
+    settings: _containers.ScalarMap[str, str]
+    unused_replica: int
+    def __init__(self, settings: _Optional[_Mapping[str, str]] = ..., unused_replica: _Optional[int] = ...) -> None: ...
+
 class ReplaceMemberRequest(_message.Message):
-    __slots__ = ("remove", "add", "peer_address", "client_address", "region", "zone", "catch_up_s", "options", "in_steps")
+    __slots__ = ("remove", "add", "peer_address", "client_address", "region", "zone", "catch_up_s", "options", "in_steps", "force")
     class OptionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -202,6 +279,7 @@ class ReplaceMemberRequest(_message.Message):
     CATCH_UP_S_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     IN_STEPS_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     remove: int
     add: int
     peer_address: str
@@ -211,7 +289,8 @@ class ReplaceMemberRequest(_message.Message):
     catch_up_s: float
     options: _containers.ScalarMap[str, str]
     in_steps: bool
-    def __init__(self, remove: _Optional[int] = ..., add: _Optional[int] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., catch_up_s: _Optional[float] = ..., options: _Optional[_Mapping[str, str]] = ..., in_steps: bool = ...) -> None: ...
+    force: bool
+    def __init__(self, remove: _Optional[int] = ..., add: _Optional[int] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., catch_up_s: _Optional[float] = ..., options: _Optional[_Mapping[str, str]] = ..., in_steps: bool = ..., force: bool = ...) -> None: ...
 
 class ReplaceMemberReply(_message.Message):
     __slots__ = ("epoch", "unfinished")
@@ -222,7 +301,7 @@ class ReplaceMemberReply(_message.Message):
     def __init__(self, epoch: _Optional[int] = ..., unfinished: bool = ...) -> None: ...
 
 class SwitchProtocolRequest(_message.Message):
-    __slots__ = ("protocol", "options", "reset_options", "dry_run")
+    __slots__ = ("protocol", "options", "reset_options", "dry_run", "force")
     class OptionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -234,11 +313,13 @@ class SwitchProtocolRequest(_message.Message):
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     RESET_OPTIONS_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     protocol: str
     options: _containers.ScalarMap[str, str]
     reset_options: bool
     dry_run: bool
-    def __init__(self, protocol: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., reset_options: bool = ..., dry_run: bool = ...) -> None: ...
+    force: bool
+    def __init__(self, protocol: _Optional[str] = ..., options: _Optional[_Mapping[str, str]] = ..., reset_options: bool = ..., dry_run: bool = ..., force: bool = ...) -> None: ...
 
 class SwitchProtocolReply(_message.Message):
     __slots__ = ("epoch", "protocol", "options", "previous_protocol", "changed", "pause_s")
@@ -272,6 +353,24 @@ class YieldRequest(_message.Message):
 class YieldReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class HoldFeatureLevelRequest(_message.Message):
+    __slots__ = ("release",)
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
+    release: bool
+    def __init__(self, release: bool = ...) -> None: ...
+
+class HoldFeatureLevelReply(_message.Message):
+    __slots__ = ("level", "stored", "unreachable", "too_late")
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    STORED_FIELD_NUMBER: _ClassVar[int]
+    UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
+    TOO_LATE_FIELD_NUMBER: _ClassVar[int]
+    level: int
+    stored: _containers.RepeatedScalarFieldContainer[int]
+    unreachable: _containers.RepeatedScalarFieldContainer[int]
+    too_late: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, level: _Optional[int] = ..., stored: _Optional[_Iterable[int]] = ..., unreachable: _Optional[_Iterable[int]] = ..., too_late: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class DrainRequest(_message.Message):
     __slots__ = ("undo",)

@@ -34,6 +34,26 @@ class AdminStub(object):
                 request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.TakeSnapshotRequest.SerializeToString,
                 response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.TakeSnapshotReply.FromString,
                 )
+        self.SetRetention = channel.unary_unary(
+                '/synod.v1.Admin/SetRetention',
+                request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionRequest.SerializeToString,
+                response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionReply.FromString,
+                )
+        self.Backup = channel.unary_stream(
+                '/synod.v1.Admin/Backup',
+                request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.BackupRequest.SerializeToString,
+                response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.BackupChunk.FromString,
+                )
+        self.RecordBackup = channel.unary_unary(
+                '/synod.v1.Admin/RecordBackup',
+                request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupRequest.SerializeToString,
+                response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupReply.FromString,
+                )
+        self.Settings = channel.unary_unary(
+                '/synod.v1.Admin/Settings',
+                request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SettingsRequest.SerializeToString,
+                response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.SettingsReply.FromString,
+                )
         self.ReplaceMember = channel.unary_unary(
                 '/synod.v1.Admin/ReplaceMember',
                 request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.ReplaceMemberRequest.SerializeToString,
@@ -53,6 +73,11 @@ class AdminStub(object):
                 '/synod.v1.Admin/Drain',
                 request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.DrainRequest.SerializeToString,
                 response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.DrainReply.FromString,
+                )
+        self.HoldFeatureLevel = channel.unary_unary(
+                '/synod.v1.Admin/HoldFeatureLevel',
+                request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.HoldFeatureLevelRequest.SerializeToString,
+                response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.HoldFeatureLevelReply.FromString,
                 )
         self.InjectFaults = channel.unary_unary(
                 '/synod.v1.Admin/InjectFaults',
@@ -101,6 +126,34 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetRetention(self, request, context):
+        """Record how long old revisions stay readable. Send it to the leader, if there is one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Backup(self, request, context):
+        """This replica's keys, leases and replicated settings. It needs no quorum, so they may be behind the cluster's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecordBackup(self, request, context):
+        """Note that a backup was stored just now, for the metric synod_backup_timestamp_seconds.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Settings(self, request, context):
+        """The settings of this replica that a new member should have too.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReplaceMember(self, request, context):
         """Add, remove or replace one member. Send it to the leader.
         """
@@ -125,6 +178,13 @@ class AdminServicer(object):
 
     def Drain(self, request, context):
         """Stay a member, but stop leading and redirect clients, until undone or restarted.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def HoldFeatureLevel(self, request, context):
+        """Keep the feature level from rising, so that replicas can be downgraded, or release it. Send it to any member.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -174,6 +234,26 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.TakeSnapshotRequest.FromString,
                     response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.TakeSnapshotReply.SerializeToString,
             ),
+            'SetRetention': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetRetention,
+                    request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionRequest.FromString,
+                    response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionReply.SerializeToString,
+            ),
+            'Backup': grpc.unary_stream_rpc_method_handler(
+                    servicer.Backup,
+                    request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.BackupRequest.FromString,
+                    response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.BackupChunk.SerializeToString,
+            ),
+            'RecordBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordBackup,
+                    request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupRequest.FromString,
+                    response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupReply.SerializeToString,
+            ),
+            'Settings': grpc.unary_unary_rpc_method_handler(
+                    servicer.Settings,
+                    request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.SettingsRequest.FromString,
+                    response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SettingsReply.SerializeToString,
+            ),
             'ReplaceMember': grpc.unary_unary_rpc_method_handler(
                     servicer.ReplaceMember,
                     request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.ReplaceMemberRequest.FromString,
@@ -193,6 +273,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.Drain,
                     request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.DrainRequest.FromString,
                     response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.DrainReply.SerializeToString,
+            ),
+            'HoldFeatureLevel': grpc.unary_unary_rpc_method_handler(
+                    servicer.HoldFeatureLevel,
+                    request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.HoldFeatureLevelRequest.FromString,
+                    response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.HoldFeatureLevelReply.SerializeToString,
             ),
             'InjectFaults': grpc.unary_unary_rpc_method_handler(
                     servicer.InjectFaults,
@@ -288,6 +373,74 @@ class Admin(object):
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
     @staticmethod
+    def SetRetention(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/SetRetention',
+            replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionRequest.SerializeToString,
+            replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def Backup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(request, target, '/synod.v1.Admin/Backup',
+            replica_dot_wire_dot_v1_dot_admin__pb2.BackupRequest.SerializeToString,
+            replica_dot_wire_dot_v1_dot_admin__pb2.BackupChunk.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RecordBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/RecordBackup',
+            replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupRequest.SerializeToString,
+            replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def Settings(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/Settings',
+            replica_dot_wire_dot_v1_dot_admin__pb2.SettingsRequest.SerializeToString,
+            replica_dot_wire_dot_v1_dot_admin__pb2.SettingsReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
     def ReplaceMember(request,
             target,
             options=(),
@@ -352,6 +505,23 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/Drain',
             replica_dot_wire_dot_v1_dot_admin__pb2.DrainRequest.SerializeToString,
             replica_dot_wire_dot_v1_dot_admin__pb2.DrainReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def HoldFeatureLevel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/HoldFeatureLevel',
+            replica_dot_wire_dot_v1_dot_admin__pb2.HoldFeatureLevelRequest.SerializeToString,
+            replica_dot_wire_dot_v1_dot_admin__pb2.HoldFeatureLevelReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -42,6 +42,30 @@ class AdminStub:
     ]
     """Take a snapshot now and truncate the log behind it."""
 
+    SetRetention: grpc.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.SetRetentionRequest,
+        replica.wire.v1.admin_pb2.SetRetentionReply,
+    ]
+    """Record how long old revisions stay readable. Send it to the leader, if there is one."""
+
+    Backup: grpc.UnaryStreamMultiCallable[
+        replica.wire.v1.admin_pb2.BackupRequest,
+        replica.wire.v1.admin_pb2.BackupChunk,
+    ]
+    """This replica's keys, leases and replicated settings. It needs no quorum, so they may be behind the cluster's."""
+
+    RecordBackup: grpc.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.RecordBackupRequest,
+        replica.wire.v1.admin_pb2.RecordBackupReply,
+    ]
+    """Note that a backup was stored just now, for the metric synod_backup_timestamp_seconds."""
+
+    Settings: grpc.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.SettingsRequest,
+        replica.wire.v1.admin_pb2.SettingsReply,
+    ]
+    """The settings of this replica that a new member should have too."""
+
     ReplaceMember: grpc.UnaryUnaryMultiCallable[
         replica.wire.v1.admin_pb2.ReplaceMemberRequest,
         replica.wire.v1.admin_pb2.ReplaceMemberReply,
@@ -67,6 +91,12 @@ class AdminStub:
         replica.wire.v1.admin_pb2.DrainReply,
     ]
     """Stay a member, but stop leading and redirect clients, until undone or restarted."""
+
+    HoldFeatureLevel: grpc.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.HoldFeatureLevelRequest,
+        replica.wire.v1.admin_pb2.HoldFeatureLevelReply,
+    ]
+    """Keep the feature level from rising, so that replicas can be downgraded, or release it. Send it to any member."""
 
     InjectFaults: grpc.UnaryUnaryMultiCallable[
         replica.wire.v1.admin_pb2.InjectFaultsRequest,
@@ -110,6 +140,30 @@ class AdminAsyncStub:
     ]
     """Take a snapshot now and truncate the log behind it."""
 
+    SetRetention: grpc.aio.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.SetRetentionRequest,
+        replica.wire.v1.admin_pb2.SetRetentionReply,
+    ]
+    """Record how long old revisions stay readable. Send it to the leader, if there is one."""
+
+    Backup: grpc.aio.UnaryStreamMultiCallable[
+        replica.wire.v1.admin_pb2.BackupRequest,
+        replica.wire.v1.admin_pb2.BackupChunk,
+    ]
+    """This replica's keys, leases and replicated settings. It needs no quorum, so they may be behind the cluster's."""
+
+    RecordBackup: grpc.aio.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.RecordBackupRequest,
+        replica.wire.v1.admin_pb2.RecordBackupReply,
+    ]
+    """Note that a backup was stored just now, for the metric synod_backup_timestamp_seconds."""
+
+    Settings: grpc.aio.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.SettingsRequest,
+        replica.wire.v1.admin_pb2.SettingsReply,
+    ]
+    """The settings of this replica that a new member should have too."""
+
     ReplaceMember: grpc.aio.UnaryUnaryMultiCallable[
         replica.wire.v1.admin_pb2.ReplaceMemberRequest,
         replica.wire.v1.admin_pb2.ReplaceMemberReply,
@@ -135,6 +189,12 @@ class AdminAsyncStub:
         replica.wire.v1.admin_pb2.DrainReply,
     ]
     """Stay a member, but stop leading and redirect clients, until undone or restarted."""
+
+    HoldFeatureLevel: grpc.aio.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.HoldFeatureLevelRequest,
+        replica.wire.v1.admin_pb2.HoldFeatureLevelReply,
+    ]
+    """Keep the feature level from rising, so that replicas can be downgraded, or release it. Send it to any member."""
 
     InjectFaults: grpc.aio.UnaryUnaryMultiCallable[
         replica.wire.v1.admin_pb2.InjectFaultsRequest,
@@ -187,6 +247,38 @@ class AdminServicer(metaclass=abc.ABCMeta):
         """Take a snapshot now and truncate the log behind it."""
 
     @abc.abstractmethod
+    def SetRetention(
+        self,
+        request: replica.wire.v1.admin_pb2.SetRetentionRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[replica.wire.v1.admin_pb2.SetRetentionReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.SetRetentionReply]]:
+        """Record how long old revisions stay readable. Send it to the leader, if there is one."""
+
+    @abc.abstractmethod
+    def Backup(
+        self,
+        request: replica.wire.v1.admin_pb2.BackupRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[collections.abc.Iterator[replica.wire.v1.admin_pb2.BackupChunk], collections.abc.AsyncIterator[replica.wire.v1.admin_pb2.BackupChunk]]:
+        """This replica's keys, leases and replicated settings. It needs no quorum, so they may be behind the cluster's."""
+
+    @abc.abstractmethod
+    def RecordBackup(
+        self,
+        request: replica.wire.v1.admin_pb2.RecordBackupRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[replica.wire.v1.admin_pb2.RecordBackupReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.RecordBackupReply]]:
+        """Note that a backup was stored just now, for the metric synod_backup_timestamp_seconds."""
+
+    @abc.abstractmethod
+    def Settings(
+        self,
+        request: replica.wire.v1.admin_pb2.SettingsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[replica.wire.v1.admin_pb2.SettingsReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.SettingsReply]]:
+        """The settings of this replica that a new member should have too."""
+
+    @abc.abstractmethod
     def ReplaceMember(
         self,
         request: replica.wire.v1.admin_pb2.ReplaceMemberRequest,
@@ -219,6 +311,14 @@ class AdminServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[replica.wire.v1.admin_pb2.DrainReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.DrainReply]]:
         """Stay a member, but stop leading and redirect clients, until undone or restarted."""
+
+    @abc.abstractmethod
+    def HoldFeatureLevel(
+        self,
+        request: replica.wire.v1.admin_pb2.HoldFeatureLevelRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[replica.wire.v1.admin_pb2.HoldFeatureLevelReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.HoldFeatureLevelReply]]:
+        """Keep the feature level from rising, so that replicas can be downgraded, or release it. Send it to any member."""
 
     @abc.abstractmethod
     def InjectFaults(

@@ -57,23 +57,25 @@ UNAUTHENTICATED: Code
 PERMISSION_DENIED: Code
 
 class ClientFrame(_message.Message):
-    __slots__ = ("hello", "runs", "reads", "goodbye", "watches", "unwatch")
+    __slots__ = ("hello", "runs", "reads", "goodbye", "watches", "unwatch", "ping")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     RUNS_FIELD_NUMBER: _ClassVar[int]
     READS_FIELD_NUMBER: _ClassVar[int]
     GOODBYE_FIELD_NUMBER: _ClassVar[int]
     WATCHES_FIELD_NUMBER: _ClassVar[int]
     UNWATCH_FIELD_NUMBER: _ClassVar[int]
+    PING_FIELD_NUMBER: _ClassVar[int]
     hello: Hello
     runs: _containers.RepeatedCompositeFieldContainer[Run]
     reads: _containers.RepeatedCompositeFieldContainer[Read]
     goodbye: bool
     watches: _containers.RepeatedCompositeFieldContainer[Watch]
     unwatch: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, hello: _Optional[_Union[Hello, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., reads: _Optional[_Iterable[_Union[Read, _Mapping]]] = ..., goodbye: bool = ..., watches: _Optional[_Iterable[_Union[Watch, _Mapping]]] = ..., unwatch: _Optional[_Iterable[int]] = ...) -> None: ...
+    ping: bool
+    def __init__(self, hello: _Optional[_Union[Hello, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., reads: _Optional[_Iterable[_Union[Read, _Mapping]]] = ..., goodbye: bool = ..., watches: _Optional[_Iterable[_Union[Watch, _Mapping]]] = ..., unwatch: _Optional[_Iterable[int]] = ..., ping: bool = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("wire_version", "cluster", "session", "nonce", "client", "region", "zone", "long_keys", "unreachable")
+    __slots__ = ("wire_version", "cluster", "session", "nonce", "client", "region", "zone", "long_keys", "unreachable", "follower_reads")
     WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
@@ -83,6 +85,7 @@ class Hello(_message.Message):
     ZONE_FIELD_NUMBER: _ClassVar[int]
     LONG_KEYS_FIELD_NUMBER: _ClassVar[int]
     UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
+    FOLLOWER_READS_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster: str
     session: int
@@ -92,7 +95,8 @@ class Hello(_message.Message):
     zone: str
     long_keys: bool
     unreachable: str
-    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., session: _Optional[int] = ..., nonce: _Optional[bytes] = ..., client: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., long_keys: bool = ..., unreachable: _Optional[str] = ...) -> None: ...
+    follower_reads: bool
+    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., session: _Optional[int] = ..., nonce: _Optional[bytes] = ..., client: _Optional[str] = ..., region: _Optional[str] = ..., zone: _Optional[str] = ..., long_keys: bool = ..., unreachable: _Optional[str] = ..., follower_reads: bool = ...) -> None: ...
 
 class Run(_message.Message):
     __slots__ = ("first_sequence", "count", "acknowledged", "operations")
@@ -125,21 +129,34 @@ class Watch(_message.Message):
     def __init__(self, id: _Optional[int] = ..., first: _Optional[bytes] = ..., last: _Optional[bytes] = ..., revision: _Optional[int] = ..., no_puts: bool = ..., no_deletes: bool = ..., previous: bool = ...) -> None: ...
 
 class Read(_message.Message):
-    __slots__ = ("id", "consistency", "count", "operations")
+    __slots__ = ("id", "consistency", "count", "operations", "local", "min_revision")
     ID_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     OPERATIONS_FIELD_NUMBER: _ClassVar[int]
+    LOCAL_FIELD_NUMBER: _ClassVar[int]
+    MIN_REVISION_FIELD_NUMBER: _ClassVar[int]
     id: int
     consistency: Consistency
     count: int
     operations: bytes
-    def __init__(self, id: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., count: _Optional[int] = ..., operations: _Optional[bytes] = ...) -> None: ...
+    local: bool
+    min_revision: int
+    def __init__(self, id: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., count: _Optional[int] = ..., operations: _Optional[bytes] = ..., local: bool = ..., min_revision: _Optional[int] = ...) -> None: ...
 
 class ServerFrame(_message.Message):
-    __slots__ = ("welcome", "results", "read_results", "rejections", "closing", "watch_news", "endpoints", "read_modes")
+    __slots__ = ("welcome", "results", "read_results", "rejections", "closing", "watch_news", "endpoints", "read_modes", "pong")
+    class Pong(_message.Message):
+        __slots__ = ("local_reads", "follower_reads", "quorum_free")
+        LOCAL_READS_FIELD_NUMBER: _ClassVar[int]
+        FOLLOWER_READS_FIELD_NUMBER: _ClassVar[int]
+        QUORUM_FREE_FIELD_NUMBER: _ClassVar[int]
+        local_reads: bool
+        follower_reads: bool
+        quorum_free: bool
+        def __init__(self, local_reads: bool = ..., follower_reads: bool = ..., quorum_free: bool = ...) -> None: ...
     class Welcome(_message.Message):
-        __slots__ = ("wire_version", "cluster", "replica", "session", "epoch", "protocol", "limits", "exactly_once", "leader", "leader_address", "endpoints", "routing", "read_modes")
+        __slots__ = ("wire_version", "cluster", "replica", "session", "epoch", "protocol", "limits", "exactly_once", "leader", "leader_address", "endpoints", "routing", "read_modes", "local_reads")
         WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
         CLUSTER_FIELD_NUMBER: _ClassVar[int]
         REPLICA_FIELD_NUMBER: _ClassVar[int]
@@ -153,6 +170,7 @@ class ServerFrame(_message.Message):
         ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
         ROUTING_FIELD_NUMBER: _ClassVar[int]
         READ_MODES_FIELD_NUMBER: _ClassVar[int]
+        LOCAL_READS_FIELD_NUMBER: _ClassVar[int]
         wire_version: int
         cluster: str
         replica: int
@@ -166,7 +184,8 @@ class ServerFrame(_message.Message):
         endpoints: _containers.RepeatedCompositeFieldContainer[Endpoint]
         routing: str
         read_modes: _containers.RepeatedScalarFieldContainer[str]
-        def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., session: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., exactly_once: bool = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., routing: _Optional[str] = ..., read_modes: _Optional[_Iterable[str]] = ...) -> None: ...
+        local_reads: bool
+        def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., session: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., exactly_once: bool = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., routing: _Optional[str] = ..., read_modes: _Optional[_Iterable[str]] = ..., local_reads: bool = ...) -> None: ...
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     READ_RESULTS_FIELD_NUMBER: _ClassVar[int]
@@ -175,6 +194,7 @@ class ServerFrame(_message.Message):
     WATCH_NEWS_FIELD_NUMBER: _ClassVar[int]
     ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
     READ_MODES_FIELD_NUMBER: _ClassVar[int]
+    PONG_FIELD_NUMBER: _ClassVar[int]
     welcome: ServerFrame.Welcome
     results: _containers.RepeatedCompositeFieldContainer[RunResult]
     read_results: _containers.RepeatedCompositeFieldContainer[ReadResult]
@@ -183,7 +203,8 @@ class ServerFrame(_message.Message):
     watch_news: _containers.RepeatedCompositeFieldContainer[WatchNews]
     endpoints: _containers.RepeatedCompositeFieldContainer[Endpoint]
     read_modes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, welcome: _Optional[_Union[ServerFrame.Welcome, _Mapping]] = ..., results: _Optional[_Iterable[_Union[RunResult, _Mapping]]] = ..., read_results: _Optional[_Iterable[_Union[ReadResult, _Mapping]]] = ..., rejections: _Optional[_Iterable[_Union[Rejection, _Mapping]]] = ..., closing: _Optional[_Union[Closing, _Mapping]] = ..., watch_news: _Optional[_Iterable[_Union[WatchNews, _Mapping]]] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., read_modes: _Optional[_Iterable[str]] = ...) -> None: ...
+    pong: ServerFrame.Pong
+    def __init__(self, welcome: _Optional[_Union[ServerFrame.Welcome, _Mapping]] = ..., results: _Optional[_Iterable[_Union[RunResult, _Mapping]]] = ..., read_results: _Optional[_Iterable[_Union[ReadResult, _Mapping]]] = ..., rejections: _Optional[_Iterable[_Union[Rejection, _Mapping]]] = ..., closing: _Optional[_Union[Closing, _Mapping]] = ..., watch_news: _Optional[_Iterable[_Union[WatchNews, _Mapping]]] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., read_modes: _Optional[_Iterable[str]] = ..., pong: _Optional[_Union[ServerFrame.Pong, _Mapping]] = ...) -> None: ...
 
 class Endpoint(_message.Message):
     __slots__ = ("replica", "address", "region", "zone")

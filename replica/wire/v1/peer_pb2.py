@@ -14,45 +14,49 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1areplica/wire/v1/peer.proto\x12\x08synod.v1\"\xbc\x02\n\x08Greeting\x12\x14\n\x0cwire_version\x18\x01 \x01(\r\x12\x0f\n\x07\x63luster\x18\x02 \x01(\t\x12\x0f\n\x07replica\x18\x03 \x01(\r\x12\x11\n\trecipient\x18\x04 \x01(\r\x12\x0c\n\x04\x64isk\x18\x05 \x01(\t\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x12\n\nconnection\x18\x07 \x01(\x04\x12\r\n\x05\x65poch\x18\x08 \x01(\x04\x12\x10\n\x08protocol\x18\t \x01(\t\x12\x10\n\x08\x61\x64mitted\x18\n \x01(\x08\x12\x1f\n\x06starts\x18\x0b \x03(\x0b\x32\x0f.synod.v1.Start\x12\x0f\n\x07\x63ommits\x18\x0c \x01(\x04\x12\x1f\n\x17supported_feature_level\x18\r \x01(\r\x12\x15\n\rfeature_level\x18\x0e \x01(\r\x12\x11\n\tprotocols\x18\x0f \x03(\t\"7\n\x05Start\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\r\n\x05token\x18\x02 \x01(\x0c\x12\x0f\n\x07\x63ommits\x18\x03 \x01(\x04\"f\n\tPeerFrame\x12&\n\x08greeting\x18\x01 \x01(\x0b\x32\x12.synod.v1.GreetingH\x00\x12&\n\x08messages\x18\x02 \x01(\x0b\x32\x12.synod.v1.MessagesH\x00\x42\t\n\x07\x63ontent\"M\n\x08Messages\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12\x10\n\x08messages\x18\x02 \x03(\x0c\x12\x0f\n\x07sent_us\x18\x03 \x01(\x04\x12\x0f\n\x07\x63ommits\x18\x04 \x01(\x04\"\xb1\x01\n\tPeerReply\x12$\n\x07welcome\x18\x01 \x01(\x0b\x32\x11.synod.v1.WelcomeH\x00\x12$\n\x07refusal\x18\x02 \x01(\x0b\x32\x11.synod.v1.RefusalH\x00\x12-\n\x0c\x65poch_notice\x18\x03 \x01(\x0b\x32\x15.synod.v1.EpochNoticeH\x00\x12\x1e\n\x04\x65\x63ho\x18\x04 \x01(\x0b\x32\x0e.synod.v1.EchoH\x00\x42\t\n\x07\x63ontent\"\x85\x01\n\x07Welcome\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12\x0c\n\x04\x64isk\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\x10\n\x08\x61\x64mitted\x18\x04 \x01(\x08\x12\x1f\n\x17supported_feature_level\x18\x05 \x01(\r\x12\x15\n\rfeature_level\x18\x06 \x01(\r\"\x87\x02\n\x07Refusal\x12$\n\x04\x63ode\x18\x01 \x01(\x0e\x32\x16.synod.v1.Refusal.Code\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0c\n\x04\x64isk\x18\x03 \x01(\t\"\xb6\x01\n\x04\x43ode\x12\x0f\n\x0bUNSPECIFIED\x10\x00\x12\x11\n\rWRONG_CLUSTER\x10\x01\x12\x13\n\x0fWRONG_RECIPIENT\x10\x02\x12\x10\n\x0cNOT_A_MEMBER\x10\x03\x12\x12\n\x0e\x44IFFERENT_DISK\x10\x04\x12\x0b\n\x07VERSION\x10\x05\x12\x14\n\x10STALE_CONNECTION\x10\x06\x12\x0c\n\x08PROTOCOL\x10\x07\x12\x0f\n\x0b\x43\x45RTIFICATE\x10\x08\x12\r\n\tWENT_BACK\x10\t\"\x1c\n\x0b\x45pochNotice\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\"\x17\n\x04\x45\x63ho\x12\x0f\n\x07sent_us\x18\x01 \x01(\x04\"\xa6\x01\n\x0fSnapshotRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0f\n\x07replica\x18\x02 \x01(\r\x12\x0c\n\x04\x64isk\x18\x03 \x01(\t\x12\x10\n\x08\x66rontier\x18\x04 \x01(\x0c\x12\r\n\x05\x65poch\x18\x05 \x01(\x04\x12\x0e\n\x06layers\x18\x06 \x01(\t\x12\x1f\n\x17supported_feature_level\x18\x07 \x01(\r\x12\x11\n\tprotocols\x18\x08 \x03(\t\"P\n\rSnapshotChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x13\n\x0btotal_bytes\x18\x03 \x01(\x04\x12\x0c\n\x04last\x18\x04 \x01(\x08\"R\n\x0e\x43ompareRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0f\n\x07replica\x18\x02 \x01(\r\x12\x0c\n\x04\x64isk\x18\x03 \x01(\t\x12\x10\n\x08question\x18\x04 \x01(\x0c\"\x1e\n\x0c\x43ompareReply\x12\x0e\n\x06\x61nswer\x18\x01 \x01(\x0c\"K\n\x0cLearnRequest\x12*\n\x07request\x18\x01 \x01(\x0b\x32\x19.synod.v1.SnapshotRequest\x12\x0f\n\x07\x61pplied\x18\x02 \x01(\x04\"T\n\nLearnChunk\x12+\n\x08snapshot\x18\x01 \x01(\x0b\x32\x17.synod.v1.SnapshotChunkH\x00\x12\x0e\n\x04news\x18\x02 \x01(\x0cH\x00\x42\t\n\x07\x63ontent2\xfe\x01\n\x04Peer\x12\x37\n\x07\x43onnect\x12\x13.synod.v1.PeerFrame\x1a\x13.synod.v1.PeerReply(\x01\x30\x01\x12\x45\n\rFetchSnapshot\x12\x19.synod.v1.SnapshotRequest\x1a\x17.synod.v1.SnapshotChunk0\x01\x12\x39\n\x05Learn\x12\x16.synod.v1.LearnRequest\x1a\x14.synod.v1.LearnChunk(\x01\x30\x01\x12;\n\x07\x43ompare\x12\x18.synod.v1.CompareRequest\x1a\x16.synod.v1.CompareReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1areplica/wire/v1/peer.proto\x12\x08synod.v1\"\xd6\x03\n\x08Greeting\x12\x14\n\x0cwire_version\x18\x01 \x01(\r\x12\x0f\n\x07\x63luster\x18\x02 \x01(\t\x12\x0f\n\x07replica\x18\x03 \x01(\r\x12\x11\n\trecipient\x18\x04 \x01(\r\x12\x0c\n\x04\x64isk\x18\x05 \x01(\t\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x12\n\nconnection\x18\x07 \x01(\x04\x12\r\n\x05\x65poch\x18\x08 \x01(\x04\x12\x10\n\x08protocol\x18\t \x01(\t\x12\x10\n\x08\x61\x64mitted\x18\n \x01(\x08\x12\x1f\n\x06starts\x18\x0b \x03(\x0b\x32\x0f.synod.v1.Start\x12\x0f\n\x07\x63ommits\x18\x0c \x01(\x04\x12\x1f\n\x17supported_feature_level\x18\r \x01(\r\x12\x15\n\rfeature_level\x18\x0e \x01(\r\x12\x11\n\tprotocols\x18\x0f \x03(\t\x12\x1d\n\x15release_feature_level\x18\x10 \x01(\r\x12\x41\n\x10\x66ounding_options\x18\x11 \x03(\x0b\x32\'.synod.v1.Greeting.FoundingOptionsEntry\x1a\x36\n\x14\x46oundingOptionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"7\n\x05Start\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\r\n\x05token\x18\x02 \x01(\x0c\x12\x0f\n\x07\x63ommits\x18\x03 \x01(\x04\"f\n\tPeerFrame\x12&\n\x08greeting\x18\x01 \x01(\x0b\x32\x12.synod.v1.GreetingH\x00\x12&\n\x08messages\x18\x02 \x01(\x0b\x32\x12.synod.v1.MessagesH\x00\x42\t\n\x07\x63ontent\"M\n\x08Messages\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12\x10\n\x08messages\x18\x02 \x03(\x0c\x12\x0f\n\x07sent_us\x18\x03 \x01(\x04\x12\x0f\n\x07\x63ommits\x18\x04 \x01(\x04\"\xb1\x01\n\tPeerReply\x12$\n\x07welcome\x18\x01 \x01(\x0b\x32\x11.synod.v1.WelcomeH\x00\x12$\n\x07refusal\x18\x02 \x01(\x0b\x32\x11.synod.v1.RefusalH\x00\x12-\n\x0c\x65poch_notice\x18\x03 \x01(\x0b\x32\x15.synod.v1.EpochNoticeH\x00\x12\x1e\n\x04\x65\x63ho\x18\x04 \x01(\x0b\x32\x0e.synod.v1.EchoH\x00\x42\t\n\x07\x63ontent\"\x85\x01\n\x07Welcome\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12\x0c\n\x04\x64isk\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\x10\n\x08\x61\x64mitted\x18\x04 \x01(\x08\x12\x1f\n\x17supported_feature_level\x18\x05 \x01(\r\x12\x15\n\rfeature_level\x18\x06 \x01(\r\"\x9e\x02\n\x07Refusal\x12$\n\x04\x63ode\x18\x01 \x01(\x0e\x32\x16.synod.v1.Refusal.Code\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0c\n\x04\x64isk\x18\x03 \x01(\t\x12\x15\n\rfeature_level\x18\x04 \x01(\r\"\xb6\x01\n\x04\x43ode\x12\x0f\n\x0bUNSPECIFIED\x10\x00\x12\x11\n\rWRONG_CLUSTER\x10\x01\x12\x13\n\x0fWRONG_RECIPIENT\x10\x02\x12\x10\n\x0cNOT_A_MEMBER\x10\x03\x12\x12\n\x0e\x44IFFERENT_DISK\x10\x04\x12\x0b\n\x07VERSION\x10\x05\x12\x14\n\x10STALE_CONNECTION\x10\x06\x12\x0c\n\x08PROTOCOL\x10\x07\x12\x0f\n\x0b\x43\x45RTIFICATE\x10\x08\x12\r\n\tWENT_BACK\x10\t\"\x1c\n\x0b\x45pochNotice\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\"\x17\n\x04\x45\x63ho\x12\x0f\n\x07sent_us\x18\x01 \x01(\x04\"\xda\x01\n\x0fSnapshotRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0f\n\x07replica\x18\x02 \x01(\r\x12\x0c\n\x04\x64isk\x18\x03 \x01(\t\x12\x10\n\x08\x66rontier\x18\x04 \x01(\x0c\x12\r\n\x05\x65poch\x18\x05 \x01(\x04\x12\x0e\n\x06layers\x18\x06 \x01(\t\x12\x1f\n\x17supported_feature_level\x18\x07 \x01(\r\x12\x11\n\tprotocols\x18\x08 \x03(\t\x12\x1d\n\x15release_feature_level\x18\t \x01(\r\x12\x13\n\x0bprotections\x18\n \x03(\t\"P\n\rSnapshotChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x13\n\x0btotal_bytes\x18\x03 \x01(\x04\x12\x0c\n\x04last\x18\x04 \x01(\x08\"R\n\x0e\x43ompareRequest\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x0f\n\x07replica\x18\x02 \x01(\r\x12\x0c\n\x04\x64isk\x18\x03 \x01(\t\x12\x10\n\x08question\x18\x04 \x01(\x0c\"\x1e\n\x0c\x43ompareReply\x12\x0e\n\x06\x61nswer\x18\x01 \x01(\x0c\"K\n\x0cLearnRequest\x12*\n\x07request\x18\x01 \x01(\x0b\x32\x19.synod.v1.SnapshotRequest\x12\x0f\n\x07\x61pplied\x18\x02 \x01(\x04\"T\n\nLearnChunk\x12+\n\x08snapshot\x18\x01 \x01(\x0b\x32\x17.synod.v1.SnapshotChunkH\x00\x12\x0e\n\x04news\x18\x02 \x01(\x0cH\x00\x42\t\n\x07\x63ontent2\xfe\x01\n\x04Peer\x12\x37\n\x07\x43onnect\x12\x13.synod.v1.PeerFrame\x1a\x13.synod.v1.PeerReply(\x01\x30\x01\x12\x45\n\rFetchSnapshot\x12\x19.synod.v1.SnapshotRequest\x1a\x17.synod.v1.SnapshotChunk0\x01\x12\x39\n\x05Learn\x12\x16.synod.v1.LearnRequest\x1a\x14.synod.v1.LearnChunk(\x01\x30\x01\x12;\n\x07\x43ompare\x12\x18.synod.v1.CompareRequest\x1a\x16.synod.v1.CompareReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'replica.wire.v1.peer_pb2', _globals)
 if _descriptor._USE_C_DESCRIPTORS == False:
   DESCRIPTOR._options = None
+  _globals['_GREETING_FOUNDINGOPTIONSENTRY']._options = None
+  _globals['_GREETING_FOUNDINGOPTIONSENTRY']._serialized_options = b'8\001'
   _globals['_GREETING']._serialized_start=41
-  _globals['_GREETING']._serialized_end=357
-  _globals['_START']._serialized_start=359
-  _globals['_START']._serialized_end=414
-  _globals['_PEERFRAME']._serialized_start=416
-  _globals['_PEERFRAME']._serialized_end=518
-  _globals['_MESSAGES']._serialized_start=520
-  _globals['_MESSAGES']._serialized_end=597
-  _globals['_PEERREPLY']._serialized_start=600
-  _globals['_PEERREPLY']._serialized_end=777
-  _globals['_WELCOME']._serialized_start=780
-  _globals['_WELCOME']._serialized_end=913
-  _globals['_REFUSAL']._serialized_start=916
-  _globals['_REFUSAL']._serialized_end=1179
-  _globals['_REFUSAL_CODE']._serialized_start=997
-  _globals['_REFUSAL_CODE']._serialized_end=1179
-  _globals['_EPOCHNOTICE']._serialized_start=1181
-  _globals['_EPOCHNOTICE']._serialized_end=1209
-  _globals['_ECHO']._serialized_start=1211
-  _globals['_ECHO']._serialized_end=1234
-  _globals['_SNAPSHOTREQUEST']._serialized_start=1237
-  _globals['_SNAPSHOTREQUEST']._serialized_end=1403
-  _globals['_SNAPSHOTCHUNK']._serialized_start=1405
-  _globals['_SNAPSHOTCHUNK']._serialized_end=1485
-  _globals['_COMPAREREQUEST']._serialized_start=1487
-  _globals['_COMPAREREQUEST']._serialized_end=1569
-  _globals['_COMPAREREPLY']._serialized_start=1571
-  _globals['_COMPAREREPLY']._serialized_end=1601
-  _globals['_LEARNREQUEST']._serialized_start=1603
-  _globals['_LEARNREQUEST']._serialized_end=1678
-  _globals['_LEARNCHUNK']._serialized_start=1680
-  _globals['_LEARNCHUNK']._serialized_end=1764
-  _globals['_PEER']._serialized_start=1767
-  _globals['_PEER']._serialized_end=2021
+  _globals['_GREETING']._serialized_end=511
+  _globals['_GREETING_FOUNDINGOPTIONSENTRY']._serialized_start=457
+  _globals['_GREETING_FOUNDINGOPTIONSENTRY']._serialized_end=511
+  _globals['_START']._serialized_start=513
+  _globals['_START']._serialized_end=568
+  _globals['_PEERFRAME']._serialized_start=570
+  _globals['_PEERFRAME']._serialized_end=672
+  _globals['_MESSAGES']._serialized_start=674
+  _globals['_MESSAGES']._serialized_end=751
+  _globals['_PEERREPLY']._serialized_start=754
+  _globals['_PEERREPLY']._serialized_end=931
+  _globals['_WELCOME']._serialized_start=934
+  _globals['_WELCOME']._serialized_end=1067
+  _globals['_REFUSAL']._serialized_start=1070
+  _globals['_REFUSAL']._serialized_end=1356
+  _globals['_REFUSAL_CODE']._serialized_start=1174
+  _globals['_REFUSAL_CODE']._serialized_end=1356
+  _globals['_EPOCHNOTICE']._serialized_start=1358
+  _globals['_EPOCHNOTICE']._serialized_end=1386
+  _globals['_ECHO']._serialized_start=1388
+  _globals['_ECHO']._serialized_end=1411
+  _globals['_SNAPSHOTREQUEST']._serialized_start=1414
+  _globals['_SNAPSHOTREQUEST']._serialized_end=1632
+  _globals['_SNAPSHOTCHUNK']._serialized_start=1634
+  _globals['_SNAPSHOTCHUNK']._serialized_end=1714
+  _globals['_COMPAREREQUEST']._serialized_start=1716
+  _globals['_COMPAREREQUEST']._serialized_end=1798
+  _globals['_COMPAREREPLY']._serialized_start=1800
+  _globals['_COMPAREREPLY']._serialized_end=1830
+  _globals['_LEARNREQUEST']._serialized_start=1832
+  _globals['_LEARNREQUEST']._serialized_end=1907
+  _globals['_LEARNCHUNK']._serialized_start=1909
+  _globals['_LEARNCHUNK']._serialized_end=1993
+  _globals['_PEER']._serialized_start=1996
+  _globals['_PEER']._serialized_end=2250
 # @@protoc_insertion_point(module_scope)

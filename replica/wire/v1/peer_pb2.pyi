@@ -7,7 +7,14 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Greeting(_message.Message):
-    __slots__ = ("wire_version", "cluster", "replica", "recipient", "disk", "incarnation", "connection", "epoch", "protocol", "admitted", "starts", "commits", "supported_feature_level", "feature_level", "protocols")
+    __slots__ = ("wire_version", "cluster", "replica", "recipient", "disk", "incarnation", "connection", "epoch", "protocol", "admitted", "starts", "commits", "supported_feature_level", "feature_level", "protocols", "release_feature_level", "founding_options")
+    class FoundingOptionsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
@@ -23,6 +30,8 @@ class Greeting(_message.Message):
     SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     PROTOCOLS_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    FOUNDING_OPTIONS_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster: str
     replica: int
@@ -38,7 +47,9 @@ class Greeting(_message.Message):
     supported_feature_level: int
     feature_level: int
     protocols: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., recipient: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., connection: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., admitted: bool = ..., starts: _Optional[_Iterable[_Union[Start, _Mapping]]] = ..., commits: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., feature_level: _Optional[int] = ..., protocols: _Optional[_Iterable[str]] = ...) -> None: ...
+    release_feature_level: int
+    founding_options: _containers.ScalarMap[str, str]
+    def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., recipient: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., connection: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., admitted: bool = ..., starts: _Optional[_Iterable[_Union[Start, _Mapping]]] = ..., commits: _Optional[int] = ..., supported_feature_level: _Optional[int] = ..., feature_level: _Optional[int] = ..., protocols: _Optional[_Iterable[str]] = ..., release_feature_level: _Optional[int] = ..., founding_options: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Start(_message.Message):
     __slots__ = ("number", "token", "commits")
@@ -99,7 +110,7 @@ class Welcome(_message.Message):
     def __init__(self, epoch: _Optional[int] = ..., disk: _Optional[str] = ..., incarnation: _Optional[int] = ..., admitted: bool = ..., supported_feature_level: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...
 
 class Refusal(_message.Message):
-    __slots__ = ("code", "message", "disk")
+    __slots__ = ("code", "message", "disk", "feature_level")
     class Code(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         UNSPECIFIED: _ClassVar[Refusal.Code]
@@ -125,10 +136,12 @@ class Refusal(_message.Message):
     CODE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     code: Refusal.Code
     message: str
     disk: str
-    def __init__(self, code: _Optional[_Union[Refusal.Code, str]] = ..., message: _Optional[str] = ..., disk: _Optional[str] = ...) -> None: ...
+    feature_level: int
+    def __init__(self, code: _Optional[_Union[Refusal.Code, str]] = ..., message: _Optional[str] = ..., disk: _Optional[str] = ..., feature_level: _Optional[int] = ...) -> None: ...
 
 class EpochNotice(_message.Message):
     __slots__ = ("epoch",)
@@ -143,7 +156,7 @@ class Echo(_message.Message):
     def __init__(self, sent_us: _Optional[int] = ...) -> None: ...
 
 class SnapshotRequest(_message.Message):
-    __slots__ = ("cluster", "replica", "disk", "frontier", "epoch", "layers", "supported_feature_level", "protocols")
+    __slots__ = ("cluster", "replica", "disk", "frontier", "epoch", "layers", "supported_feature_level", "protocols", "release_feature_level", "protections")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
@@ -152,6 +165,8 @@ class SnapshotRequest(_message.Message):
     LAYERS_FIELD_NUMBER: _ClassVar[int]
     SUPPORTED_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     PROTOCOLS_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    PROTECTIONS_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     replica: int
     disk: str
@@ -160,7 +175,9 @@ class SnapshotRequest(_message.Message):
     layers: str
     supported_feature_level: int
     protocols: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., disk: _Optional[str] = ..., frontier: _Optional[bytes] = ..., epoch: _Optional[int] = ..., layers: _Optional[str] = ..., supported_feature_level: _Optional[int] = ..., protocols: _Optional[_Iterable[str]] = ...) -> None: ...
+    release_feature_level: int
+    protections: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster: _Optional[str] = ..., replica: _Optional[int] = ..., disk: _Optional[str] = ..., frontier: _Optional[bytes] = ..., epoch: _Optional[int] = ..., layers: _Optional[str] = ..., supported_feature_level: _Optional[int] = ..., protocols: _Optional[_Iterable[str]] = ..., release_feature_level: _Optional[int] = ..., protections: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
     __slots__ = ("data", "offset", "total_bytes", "last")

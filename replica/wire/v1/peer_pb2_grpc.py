@@ -61,7 +61,7 @@ class PeerServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Compare(self, request, context):
-        """A request outside the protocol: compare state to detect divergence, or prepare a protocol switch.
+        """A request outside the protocol: compare state to detect divergence, or prepare a protocol switch or an upgrade.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

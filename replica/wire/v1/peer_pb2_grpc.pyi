@@ -46,7 +46,7 @@ class PeerStub:
         replica.wire.v1.peer_pb2.CompareRequest,
         replica.wire.v1.peer_pb2.CompareReply,
     ]
-    """A request outside the protocol: compare state to detect divergence, or prepare a protocol switch."""
+    """A request outside the protocol: compare state to detect divergence, or prepare a protocol switch or an upgrade."""
 
 class PeerAsyncStub:
     Connect: grpc.aio.StreamStreamMultiCallable[
@@ -71,7 +71,7 @@ class PeerAsyncStub:
         replica.wire.v1.peer_pb2.CompareRequest,
         replica.wire.v1.peer_pb2.CompareReply,
     ]
-    """A request outside the protocol: compare state to detect divergence, or prepare a protocol switch."""
+    """A request outside the protocol: compare state to detect divergence, or prepare a protocol switch or an upgrade."""
 
 class PeerServicer(metaclass=abc.ABCMeta):
     @abc.abstractmethod
@@ -104,6 +104,6 @@ class PeerServicer(metaclass=abc.ABCMeta):
         request: replica.wire.v1.peer_pb2.CompareRequest,
         context: _ServicerContext,
     ) -> typing.Union[replica.wire.v1.peer_pb2.CompareReply, collections.abc.Awaitable[replica.wire.v1.peer_pb2.CompareReply]]:
-        """A request outside the protocol: compare state to detect divergence, or prepare a protocol switch."""
+        """A request outside the protocol: compare state to detect divergence, or prepare a protocol switch or an upgrade."""
 
 def add_PeerServicer_to_server(servicer: PeerServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -15,6 +15,7 @@ import replica.kv.history
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import Compact, Put
+from tests.support.sweeps import sweep
 
 from .scripts import lease_scripts, scripts, session_scripts
 from .support import Command, command
@@ -46,14 +47,14 @@ def replay(commands: Sequence[Command], cuts: Container[int], commits: Container
 cuts = st.sets(st.integers(0, 25))
 
 
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=sweep(80), deadline=None)
 @given(script=scripts | session_scripts | lease_scripts, cuts=cuts, commits=cuts)
 def test_how_commands_are_batched_and_when_they_are_committed_makes_no_difference(script, cuts, commits):
     commands = [step.command() for step in script]
     assert replay(commands, cuts, commits) == replay(commands, range(len(commands)), ())
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=sweep(40), deadline=None)
 @given(script=scripts)
 def test_the_cache_contents_make_no_difference(script):
     commands = [step.command() for step in script]
@@ -65,7 +66,7 @@ def test_the_cache_contents_make_no_difference(script):
         assert replay(commands, (), ()) == expected
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=sweep(40), deadline=None)
 @given(script=scripts | session_scripts | lease_scripts, lost=st.integers(1, 10), committed=st.integers(0, 10))
 def test_reapplying_what_a_crash_lost_gives_the_same_state(script, lost, committed):
     commands = [step.command() for step in script]

@@ -7,6 +7,7 @@ import pytest
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import CHUNK_BYTES, LONG_KEYS, ROW_BYTES, LongKeyReader, LongKeyStore
 from replica.kv.memory import MemoryStore
+from tests.support.sweeps import sweep
 from tests.unit.storage.support import new_storage, opened
 from tests.unit.storage.test_stack import take_snapshot
 
@@ -64,7 +65,8 @@ def assert_reads(reader, model, rng):
             assert reader.get(table, key) == rows.get(key)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(sweep(6)))
+@pytest.mark.heavy
 def test_it_answers_as_a_dict_does_across_snapshots_and_restarts(tmp_path, seed):
     rng = random.Random(seed)
     model = {table: {} for table in TABLES}

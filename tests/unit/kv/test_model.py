@@ -11,6 +11,7 @@ from replica.kv import garbage, history, history_records, index_log, key_index, 
 from replica.kv.batches import decode_results
 from replica.kv.machine import StateMachine
 from replica.kv.operations import AnyResult, DescribeLease, Failed, ListLeases, Range, ReadOperation, Transacted
+from tests.support.sweeps import sweep
 
 from .reference import Reference
 from .scripts import Step, commit_points, history_scripts, lease_scripts, reads, scripts, session_scripts
@@ -67,7 +68,9 @@ on_every_store = pytest.mark.parametrize("kind", sorted(STORES))
 
 
 def examples(count: int) -> settings:
-    return settings(max_examples=count, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+    return settings(
+        max_examples=sweep(count), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+    )
 
 
 def compare(

@@ -22,6 +22,7 @@ from replica.kv.operations import (
     WatchEvent,
 )
 from replica.kv.watch_events import WatchCursor, WatchFilter, WatchPage, read_watch_page
+from tests.support.sweeps import sweep
 
 from .scripts import bounds, commit_points, lease_scripts, scripts
 from .support import STORES, Replica
@@ -160,7 +161,7 @@ def pending(request, monkeypatch):
         monkeypatch.setattr(replica.kv.history, "BATCH_KEYS_MAX", 2)
 
 
-@settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=sweep(60), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     script=scripts | lease_scripts,
     interval=st.tuples(bounds, bounds),

@@ -18,6 +18,7 @@ from replica.storage.log.log import LogEnvironment
 from replica.storage.recovery import Storage, format_storage
 from replica.storage.snapshots.transfer import SnapshotReceiver, send
 from replica.storage.state.layers import LAYOUT
+from tests.support.sweeps import sweep
 
 from .support import abandon, commit_manifest, manifest_of, opened
 
@@ -199,7 +200,7 @@ class Replica:
             self._trusted = False
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sweep(4)))
 def test_after_any_crash_the_state_is_consistent_and_reaches_the_manifest(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

@@ -3,9 +3,12 @@
 The tests mount a small file system. Where they may not, a file size limit causes the same short write.
 """
 
+import errno
 import os
 import subprocess
 import sys
+import threading
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -115,3 +118,29 @@ def test_a_write_that_is_cut_short_fails_the_commit_and_keeps_what_was_acknowled
     found = [int(key) for key, _ in log.reader(SPEC).scan("votes", b"", LAST_KEY)]
     assert found == list(range(acknowledged))
     log.close()
+
+
+def test_no_checkpoint_skips_the_records_of_one_that_failed_during_a_commit(tmp_path: Path, monkeypatch):
+    log = new_log(tmp_path / "log")
+    log._checkpoint_threshold_bytes = 1
+    committing = threading.Event()
+    write_tables = log._write_tables
+
+    def fail_once(*_):
+        committing.wait()
+        monkeypatch.setattr(log, "_write_tables", write_tables)
+        raise OSError(errno.ENOSPC, "full")
+
+    def groups():  # read after the commit has checked for an earlier failure
+        committing.set()
+        log._join_checkpoint()
+        yield [vote(1)]
+
+    monkeypatch.setattr(log, "_write_tables", fail_once)
+    log.commit([[vote(0)]])
+    log.commit(groups())
+    with pytest.raises(StorageFull):
+        log.commit([[vote(2)]])
+    log.close()
+    with closing(reopened(tmp_path / "log")) as log:
+        assert [int(key) for key, _ in log.reader(SPEC).scan("votes", b"", LAST_KEY)] == [0, 1]

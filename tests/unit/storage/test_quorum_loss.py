@@ -11,7 +11,7 @@ from replica.consensus.multipaxos import PROTOCOL
 from replica.consensus.registry import find_protocol
 from replica.driver.manifest import SnapshotManifest
 from replica.storage import quorum_loss
-from replica.storage.data_directory import FORMAT_VERSION, read_identity
+from replica.storage.data_directory import COMPATIBLE_FORMAT, read_identity
 from replica.storage.errors import DirectoryInUse, StorageError, WrongReplica
 from replica.storage.log.log import LogEnvironment
 from replica.storage.log.records import PeerDisk
@@ -73,7 +73,7 @@ def test_an_earlier_format_is_upgraded(directory: Path) -> None:
     identity = msgspec.structs.replace(read_identity(directory), format=1)
     (directory / "FORMAT").write_bytes(msgspec.json.encode(identity))
     quorum_loss.force_new_cluster(directory, "new", PROTOCOL, [4])
-    assert read_identity(directory).format == FORMAT_VERSION
+    assert read_identity(directory).format == COMPATIBLE_FORMAT
 
 
 def test_after_a_crash_before_the_log_was_closed_no_replica_starts_in_the_old_cluster_either(

@@ -525,6 +525,14 @@ def test_a_disk_that_fills_fast_is_checked_again_before_the_reserve_is_touched(t
     assert 98 <= free < 100
 
 
+@pytest.mark.parametrize(("free_mib", "map_percent", "expected"), [(200, 69, True), (199, 0, False), (900, 71, False)])
+def test_headroom_is_twice_the_reserve(tmp_path, monkeypatch, free_mib, map_percent, expected):
+    monkeypatch.setattr("os.statvfs", lambda _path: SimpleNamespace(f_bavail=free_mib * MIB, f_frsize=1))
+    usage = Usage(name="the log", map_bytes=100, used_bytes=map_percent, file_bytes=map_percent)
+    guard = SpaceGuard(tmp_path, [lambda: usage], free_bytes_min=100 * MIB)
+    assert (guard.nearly_full(), guard.has_headroom()) == (None, expected)
+
+
 def test_a_full_disk_can_be_simulated(tmp_path):
     with new_storage(tmp_path / "data") as storage:
         storage.space.pretend_full = True

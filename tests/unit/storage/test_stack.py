@@ -12,6 +12,7 @@ from replica.kv.memory import MemoryStore
 from replica.storage.recovery import Storage
 from replica.storage.state.layers import Layer, layers_to_merge
 from replica.storage.state.stack import StackedStore
+from tests.support.sweeps import sweep
 
 from .support import MIB, commit_manifest, manifest_of, new_storage, opened
 
@@ -94,7 +95,7 @@ def snapshot(storage: Storage, rng: random.Random) -> None:
         storage.snapshot_taken(task.manifest)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(sweep(8)))
 def test_it_matches_the_in_memory_store(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     memory = MemoryStore()

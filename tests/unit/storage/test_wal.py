@@ -242,10 +242,11 @@ def test_a_commit_waits_for_a_checkpoint_that_has_fallen_behind(tmp_path, monkey
     monkeypatch.setattr(log, "_write_tables", held_merge)
     for number in range(SHORT_WAL_BYTES // BLOCK_BYTES):
         log.commit([[vote(number)]])
-    assert begun.is_set()
+    assert begun.wait(timeout=30)
+    assert log.checkpoints.count == 0
     threading.Timer(0.05, released.set).start()
     log.commit([[vote(100)]])
-    assert log.checkpoints.count == 1
+    assert log.checkpoints.count in {1, 2}, "the commit starts the next checkpoint, which may be complete too"
     assert list(held(log)) == [*range(SHORT_WAL_BYTES // BLOCK_BYTES), 100]
     log.close()
 

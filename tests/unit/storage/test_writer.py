@@ -252,6 +252,14 @@ def test_auto_moves_to_the_thread_after_slow_syncs_and_keeps_the_order(log, monk
     assert owner.durable == sorted(owner.durable)
 
 
+def test_one_stalled_sync_moves_commits_to_the_thread(log, monkeypatch):
+    owner = Owner(log, "auto", measured=SyncMeasurement(0.0001, 0.0002, 64))
+    clock = iter(range(10_000))
+    monkeypatch.setattr("replica.storage.log.writer.time.perf_counter", lambda: next(clock) * 2.0)
+    owner.submit(1, [vote(1)])
+    assert (owner.writer.mode, owner.writer.stall_s) == ("thread", 2.0)
+
+
 def test_a_pinned_mode_stays(log, monkeypatch):
     clock = iter(range(10_000))
     monkeypatch.setattr("replica.storage.log.writer.time.perf_counter", lambda: next(clock) * 10.0)

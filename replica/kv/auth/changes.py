@@ -1,0 +1,213 @@
+"""Applies the operations on users, roles and tokens, by etcd's rules. The caller has authorized them."""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from operator import attrgetter
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from replica.kv import operations as kv
+from replica.kv.evaluation import OperationFailed
+from replica.kv.operations import AuthFailure
+
+from .records import ROOT, Login, Permission, Proof, Role, Token, User
+from .state import AuthState, decode_principal
+
+STATE_BYTES_MAX: Final = 5 << 19
+"""Bytes of users, roles, tokens and revocations, so that one result holds them. No revocation is refused for it."""
+
+LOGINS_MAX: Final = 8192
+"""Login tokens in total. Beyond it, the user that has the most loses its oldest."""
+
+_EVICTED_SHARE: Final = 32
+"""An eviction scans all logins, so it removes one in this many of the user's."""
+
+_GROWING: Final = (kv.AddUser, kv.AddRole, kv.GrantRole, kv.GrantPermission, kv.AddToken)
+
+
+def apply_auth(state: AuthState, operation: kv.AuthOperation, revision: int, principal: bytes = b"") -> kv.AnyResult:
+    """Apply an operation of ``principal`` at the store's ``revision``. A failure is returned as a `Failed` result."""
+    try:
+        if isinstance(operation, _GROWING) and state.size + len(msgspec.msgpack.encode(operation)) > STATE_BYTES_MAX:
+            raise OperationFailed(AuthFailure.FULL, f"users, roles and tokens may take {STATE_BYTES_MAX} bytes")
+        match operation:
+            case kv.GetAuthStatus():
+                pass
+            case kv.DescribeAuth():
+                return kv.AuthDescribed(revision, state.describe(secrets=operation.secrets))
+            case kv.WhoAmI() | kv.ListFileTokens():
+                raise OperationFailed(kv.Failure.INVALID, "this read must be alone in its batch")
+            case kv.EnableAuth():
+                _enable(state)
+            case kv.AddLogin():
+                _add_login(state, operation, principal)
+            case _:
+                if not _has_no_effect(state, operation):
+                    _revise(state, operation)
+                    state.record_change(revised=True)
+    except OperationFailed as failure:
+        return kv.Failed(revision, failure.code, failure.message)
+    return kv.AuthStatus(revision, state.enabled, state.revision, state.changes)
+
+
+def _has_no_effect(state: AuthState, operation: kv.AuthOperation) -> bool:
+    match operation:
+        case kv.DisableAuth():
+            return not state.enabled
+        case kv.GrantRole(user, role):
+            return role in _user(state, user).roles
+        case kv.AddToken(token):
+            return state.tokens.get(token.digest) == token
+        case kv.RevokeToken(digest):
+            return digest in state.revoked
+    return False
+
+
+def _revise(state: AuthState, operation: kv.AuthOperation) -> None:
+    match operation:
+        case kv.DisableAuth():
+            state.enabled = False
+            for digest in sorted(state.logins):
+                state.logins.delete(digest)
+        case kv.AddUser(name, password_hash):
+            if name in state.users:
+                raise OperationFailed(AuthFailure.USER_EXISTS, f"the user '{name}' exists already")
+            _set_password(state, User(name), password_hash)
+        case kv.SetPassword(name, password_hash):
+            _set_password(state, _user(state, name), password_hash)
+        case kv.DeleteUser(name):
+            _delete_user(state, name)
+        case kv.GrantRole(name, role):
+            user = _user(state, name)
+            granted = role if role == ROOT else _role(state, role).name
+            state.users.put(name, replace(user, roles=tuple(sorted((*user.roles, granted)))))
+        case kv.RevokeRole(name, role):
+            _protect_root(state, name, role)
+            _revoke_role(state, _user(state, name), role)
+        case kv.AddRole(name):
+            if name in state.roles:
+                raise OperationFailed(AuthFailure.ROLE_EXISTS, f"the role '{name}' exists already")
+            state.roles.put(name, Role(name))
+        case kv.DeleteRole(name):
+            _delete_role(state, name)
+        case kv.GrantPermission(name, permission):
+            _grant_permission(state, name, permission)
+        case kv.RevokePermission(name, key, end):
+            _revoke_permission(state, _role(state, name), key, end)
+        case kv.AddToken(token):
+            _add_token(state, token)
+        case kv.RevokeToken(digest):
+            _revoke_token(state, digest)
+
+
+def _enable(state: AuthState) -> None:
+    if state.enabled:
+        return
+    if ROOT not in state.users:
+        raise OperationFailed(AuthFailure.ROOT_USER_MISSING, "add the user 'root' before enabling authentication")
+    if ROOT not in state.users[ROOT].roles:
+        raise OperationFailed(AuthFailure.ROOT_ROLE_MISSING, "grant the role 'root' to the user 'root' first")
+    state.enabled = True
+    state.record_change(revised=False)
+
+
+def _protect_root(state: AuthState, *names: str) -> None:
+    if state.enabled and set(names) == {ROOT}:
+        message = "the user 'root' must keep the role 'root' while authentication is enabled"
+        raise OperationFailed(AuthFailure.ROOT_REQUIRED, message)
+
+
+def _user(state: AuthState, name: str) -> User:
+    if name not in state.users:
+        raise OperationFailed(AuthFailure.USER_UNKNOWN, f"there is no user '{name}'")
+    return state.users[name]
+
+
+def _role(state: AuthState, name: str) -> Role:
+    if name not in state.roles:
+        raise OperationFailed(AuthFailure.ROLE_UNKNOWN, f"there is no role '{name}'")
+    return state.roles[name]
+
+
+def _set_password(state: AuthState, user: User, password_hash: str) -> None:
+    revision = state.revision + 1 if password_hash else 0
+    state.users.put(user.name, replace(user, password_hash=password_hash, password_revision=revision))
+
+
+def _delete_user(state: AuthState, name: str) -> None:
+    _protect_root(state, name)
+    state.users.delete(_user(state, name).name)
+    for token in state.tokens.records():
+        if token.user == name:  # or it would serve a later user of that name
+            _revoke_token(state, token.digest)
+
+
+def _revoke_role(state: AuthState, user: User, role: str) -> None:
+    if role not in user.roles:
+        raise OperationFailed(AuthFailure.ROLE_NOT_GRANTED, f"the user '{user.name}' does not have the role '{role}'")
+    state.users.put(user.name, replace(user, roles=tuple(held for held in user.roles if held != role)))
+
+
+def _delete_role(state: AuthState, name: str) -> None:
+    _protect_root(state, name)
+    state.roles.delete(_role(state, name).name)
+    for user in state.users.records():
+        if name in user.roles:
+            _revoke_role(state, user, name)
+
+
+def _grant_permission(state: AuthState, name: str, permission: Permission) -> None:
+    first, last = permission.interval
+    if not first or b"" < last <= first:
+        raise OperationFailed(AuthFailure.EMPTY_RANGE, "a permission needs a key, and an end that lies after it")
+    by_range = {(granted.key, granted.end): granted for granted in (*_role(state, name).permissions, permission)}
+    state.roles.put(name, Role(name, tuple(sorted(by_range.values(), key=attrgetter("key")))))
+
+
+def _revoke_permission(state: AuthState, role: Role, key: bytes, end: bytes) -> None:
+    kept = tuple(granted for granted in role.permissions if (granted.key, granted.end) != (key, end))
+    if len(kept) == len(role.permissions):
+        message = f"the role '{role.name}' has no permission for exactly this range"
+        raise OperationFailed(AuthFailure.PERMISSION_NOT_GRANTED, message)
+    state.roles.put(role.name, Role(role.name, kept))
+
+
+def _add_token(state: AuthState, token: Token) -> None:
+    if token.digest in state.revoked:
+        raise OperationFailed(AuthFailure.TOKEN_REVOKED, f"the token '{token.name}' was revoked: create a new one")
+    if token.user:
+        _user(state, token.user)
+    state.tokens.put(token.digest, token)
+
+
+def _revoke_token(state: AuthState, digest: str) -> None:
+    state.tokens.delete(digest)
+    state.logins.delete(digest)
+    state.revoked.put(digest, True)
+
+
+def _add_login(state: AuthState, operation: kv.AddLogin, encoded_principal: bytes) -> None:
+    principal, digest = decode_principal(encoded_principal), operation.digest
+    if principal is None or principal.proof is not Proof.PASSWORD:
+        message = "logging in needs a user's name and password, and a cluster that requires authentication"
+        raise OperationFailed(AuthFailure.PASSWORD_REQUIRED, message)
+    if digest in state.logins or digest in state.tokens:
+        raise OperationFailed(AuthFailure.TOKEN_EXISTS, "this token exists already")
+    if len(state.logins) >= LOGINS_MAX:
+        _evict_logins(state)
+    login = Login(digest, principal.name, principal.password_revision, operation.expires_at, state.changes)
+    state.logins.put(digest, login)
+    state.record_change(revised=False)
+
+
+def _evict_logins(state: AuthState) -> None:
+    logins = state.logins.records()
+    counts = Counter(map(attrgetter("user"), logins))
+    oldest = min(logins, key=lambda login: (-counts[login.user], login.sequence))
+    candidates = [login for login in logins if login.user == oldest.user]
+    for login in heapq.nsmallest(1 + len(candidates) // _EVICTED_SHARE, candidates, key=attrgetter("sequence")):
+        state.logins.delete(login.digest)

@@ -1,0 +1,209 @@
+"""The auth state: its records in the table ``meta``, and the resolution of principals to rights.
+
+    auth/status           ->  enabled, auth revision, changes
+    auth/user/NAME        ->  `User`
+    auth/role/NAME        ->  `Role`
+    auth/token/DIGEST     ->  `Token`
+    auth/login/DIGEST     ->  `Login`
+    auth/revoked/DIGEST   ->  true
+
+A cluster that has never used access control has none of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from hashlib import blake2b
+from typing import Final, TypeVar, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from replica.kv.layout import META, decode_record
+from replica.kv.operations import prefix_end
+from replica.kv.store import Reader, Store
+
+from .records import (
+    FULL_RIGHTS,
+    GATEWAY_PRINCIPAL,
+    AuthRecords,
+    Level,
+    Login,
+    Principal,
+    Proof,
+    Rights,
+    Role,
+    Token,
+    User,
+)
+from .rights import token_rights, user_rights
+
+T = TypeVar("T")
+
+PREFIX: Final = b"auth/"
+LOGIN_PREFIX: Final = PREFIX + b"login/"
+
+ANONYMOUS: Final = "a token is required, or a user's password or certificate, and the client sent none"
+
+RESOLVED_MAX: Final = 32_768
+"""Principals whose rights are cached."""
+
+_STATUS_KEY: Final = PREFIX + b"status"
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_status: Final = msgspec.msgpack.Decoder(tuple[bool, int, int])
+_principal: Final = msgspec.msgpack.Decoder(Principal)
+
+
+class RecordTable(Mapping[str, T]):
+    """The records under one prefix, held in memory and written through to the store's open transaction."""
+
+    def __init__(self, store: Store, prefix: bytes, record_type: type[T]) -> None:
+        self._store = store
+        self._prefix = prefix
+        self._records: dict[str, T] = {}
+        self.size = 0
+        """The bytes of all names and records."""
+        for key, data in store.scan(META, prefix, prefix_end(prefix)):
+            name = key[len(prefix) :].decode(errors="replace")
+            self._records[name] = decode_record(msgspec.msgpack.Decoder(record_type), META, key, data)
+            self.size += len(name) + len(data)
+
+    def __getitem__(self, name: str) -> T:
+        return self._records[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._records)
+
+    def __len__(self) -> int:
+        return len(self._records)
+
+    def records(self) -> list[T]:
+        """Return the records, in an order that may differ between replicas."""
+        return list(self._records.values())
+
+    def put(self, name: str, record: T) -> None:
+        """Insert or replace a record."""
+        data, previous = _encode(record), self._records.get(name)
+        self.size += len(data) + (len(name) if previous is None else -len(_encode(previous)))
+        self._records[name] = record
+        self._store.put(META, self._prefix + name.encode(), data)
+
+    def delete(self, name: str) -> None:
+        """Remove a record, if it exists."""
+        if (record := self._records.pop(name, None)) is not None:
+            self.size -= len(name) + len(_encode(record))
+            self._store.delete(META, self._prefix + name.encode())
+
+
+class AuthState:
+    """The users, roles and tokens of a cluster. `replica.kv.auth.changes` modifies them."""
+
+    def __init__(self, store: Store) -> None:
+        """Raises `CorruptState`."""
+        self._store = store
+        data = store.get(META, _STATUS_KEY)
+        enabled, revision, changes = (False, 1, 0) if data is None else decode_record(_status, META, _STATUS_KEY, data)
+        self.enabled = enabled
+        """Whether anonymous commands are denied."""
+        self.revision = revision
+        """Counts the changes of users, roles and named tokens, like etcd's auth revision."""
+        self.changes = changes
+        """Counts every change, logins too, and so tells whether a replica is up to date."""
+        self.users = RecordTable(store, PREFIX + b"user/", User)
+        self.roles = RecordTable(store, PREFIX + b"role/", Role)
+        self.tokens = RecordTable(store, PREFIX + b"token/", Token)
+        self.logins = RecordTable(store, LOGIN_PREFIX, Login)
+        self.revoked = RecordTable(store, PREFIX + b"revoked/", bool)
+        self.resolved: dict[bytes, Rights | str] = {}
+        """The cache of `resolve`."""
+        self._by_user: dict[str, Rights] = {}
+
+    @property
+    def size(self) -> int:
+        """The bytes of everything but the login tokens."""
+        return self.users.size + self.roles.size + self.tokens.size + self.revoked.size
+
+    def record_change(self, *, revised: bool) -> None:
+        """Count a change, which takes an auth revision if ``revised``, and invalidate the caches."""
+        self.changes += 1
+        self.revision += revised
+        self.resolved.clear()
+        if revised:
+            self._by_user.clear()
+        self._store.put(META, _STATUS_KEY, _encode((self.enabled, self.revision, self.changes)))
+
+    def resolve(self, principal: bytes) -> Rights | str:
+        """Return the current rights of an encoded principal, or why it is not authenticated. Empty is anonymous."""
+        rights = self.resolved.get(principal)
+        if rights is None:
+            if len(self.resolved) >= RESOLVED_MAX:
+                self.resolved.clear()
+            rights = self.resolved[principal] = self._resolve(decode_principal(principal))
+        return rights
+
+    def session_owner(self, principal: bytes) -> str:
+        """Return the name under which a principal owns sessions; empty if it is anonymous or not authenticated."""
+        if principal == GATEWAY_PRINCIPAL:
+            return FULL_RIGHTS.subject
+        rights = self.resolve(principal) if principal else ""
+        return "" if isinstance(rights, str) else rights.subject
+
+    def _resolve(self, principal: Principal | None) -> Rights | str:
+        if principal is None or principal.proof is Proof.GATEWAY:
+            return ANONYMOUS if self.enabled else FULL_RIGHTS
+        if principal.proof is Proof.SYSTEM:
+            return FULL_RIGHTS
+        if principal.proof is Proof.CERTIFICATE:
+            return self._user_rights(principal.name)
+        if principal.proof is Proof.PASSWORD:
+            return self._user_rights(principal.name, principal.password_revision)
+        digest = principal.name
+        if digest in self.revoked:
+            return "the client's token was revoked"
+        if (token := self.tokens.get(digest) or principal.file_token) is not None:
+            level = Level[token.role.upper()]
+            return self._user_rights(token.user) if token.user else token_rights(token.name, level, token.prefixes)
+        if (login := self.logins.get(digest)) is not None:
+            return self._user_rights(login.user, login.password_revision)
+        return "the client's token is not known here"
+
+    def _user_rights(self, name: str, password_revision: int | None = None) -> Rights | str:
+        user = self.users.get(name)
+        if user is None:
+            return f"there is no user '{name}'"
+        if password_revision not in {None, user.password_revision}:
+            return f"the password of the user '{name}' was changed"
+        if name not in self._by_user:
+            roles = [self.roles[role] for role in user.roles if role in self.roles]
+            self._by_user[name] = user_rights(user, [granted for role in roles for granted in role.permissions])
+        return self._by_user[name]
+
+    def describe(self, *, secrets: bool) -> AuthRecords:
+        """Return the records, with the password hashes only if ``secrets``."""
+        users = sorted(self.users.records(), key=lambda user: user.name)
+        return AuthRecords(
+            self.enabled,
+            self.revision,
+            tuple(user if secrets else replace(user, password_hash="") for user in users),
+            tuple(sorted(self.roles.records(), key=lambda role: role.name)),
+            tuple(sorted(self.tokens.records(), key=lambda token: (token.name, token.digest))),
+            tuple(sorted(self.revoked)),
+        )
+
+    def canonical(self) -> bytes:
+        """Hash the stored records. The result is equal on all replicas at the same position."""
+        return blake2b(_encode(list(self._store.scan(META, PREFIX, prefix_end(PREFIX))))).digest()
+
+
+def decode_principal(principal: bytes) -> Principal | None:
+    """Decode a principal. An empty or malformed one is anonymous: None."""
+    try:
+        return _principal.decode(principal)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
+
+
+def read_auth(reader: Reader) -> AuthRecords:
+    """Return the auth records of a stored state. Raises `CorruptState`."""
+    return AuthState(cast("Store", reader)).describe(secrets=True)  # loading writes nothing

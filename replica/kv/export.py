@@ -1,0 +1,58 @@
+"""Reads what a backup holds from a committed state. `replica.kv.restore` is the inverse."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, TypeAlias
+
+from . import retention
+from .auth.state import LOGIN_PREFIX
+from .layout import META, CorruptState
+from .machine import StateMachine
+from .objects.machine import KEYS
+from .objects.record import decode_record
+from .operations import SYSTEM_PREFIX, KeyValue
+from .store import Reader
+
+Entry: TypeAlias = tuple[KeyValue, tuple[int, ...]]
+"""A key, and a stamp that orders its copies on different replicas. An item of version 0 is a tombstone."""
+
+StateRecord: TypeAlias = tuple[str, bytes, bytes]
+"""The table, key and value of a record that a restore copies unchanged."""
+
+_REBUILT: Final = frozenset({b"state", b"beginning", b"feature_level", b"index", b"import"})
+"""The records of ``meta`` that describe one cluster's history. All others are settings."""
+
+
+def tombstone(key: bytes) -> KeyValue:
+    """Return the item of a deleted key."""
+    return KeyValue(key, b"", 0, 0, 0)
+
+
+def setting_records(reader: Reader) -> tuple[StateRecord, ...]:
+    """Return the replicated settings of a totally ordered state: users, roles and tokens. Logins are left out."""
+    records = reader.scan(META, b"", b"")
+    return tuple((META, key, value) for key, value in records if not (key in _REBUILT or key.startswith(LOGIN_PREFIX)))
+
+
+def system_keys(machine: StateMachine) -> tuple[KeyValue, ...]:
+    """Return the system keys that outlive a restore: the retention policy, unless it is not in force."""
+    item = machine.history.latest(retention.KEY)
+    return () if item is None or retention.read_retention(machine) is None else (item,)
+
+
+def ordered_entries(machine: StateMachine) -> Iterator[Entry]:
+    """Yield the live keys of a totally ordered state, ascending."""
+    return ((item, ()) for item in machine.history.stored_items() if not item.key.startswith(SYSTEM_PREFIX))
+
+
+def object_entries(reader: Reader) -> Iterator[Entry]:
+    """Yield the keys and tombstones of a state that is ordered per key, ascending. Raises `CorruptState`."""
+    for key, data in reader.scan(KEYS, b"", b""):
+        if key.startswith(SYSTEM_PREFIX):
+            continue
+        try:
+            record = decode_record(data)
+        except ValueError as error:
+            raise CorruptState(KEYS, key, str(error)) from None
+        yield record.item or tombstone(key), (record.revision,)
