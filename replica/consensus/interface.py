@@ -60,6 +60,9 @@ a key. The replica that a client connects to assigns its session, and the dedupl
 is kept with the keys that a command may write (`Footprint.writes`). Commands that share such a key must be ordered,
 even if they are duplicates of each other.
 
+With a total order, batches are not split: a command or a read request carries the union over its operations. Sessions,
+leases, compaction, read barriers and batches with more than 256 KiB of keys touch all keys.
+
 **Reconfiguration.** A `Configuration` fixes the members, the protocol and its options for one *epoch*. To change any of
 them the driver sends `Reconfigure`. The protocol decides a *seal*, the epoch's final entry, delivers nothing from the
 seal's position on, and reports it in `Effects.sealed`. The driver takes a snapshot at the sealed frontier, makes it
@@ -98,6 +101,9 @@ the end of its contiguous applied prefix; a missing object is at 0.
 
 Options: TypeAlias = dict[str, int | float | str | bool]
 """Protocol options as stored in a configuration: scalars by name."""
+
+FOLLOWER_READS_LEVEL: Final = 3
+"""The feature level from which `Capabilities.follower_reads` applies."""
 
 
 # --------------------------------------------------------------------------------------------------------- commands
@@ -309,7 +315,8 @@ class Proposed(msgspec.Struct, frozen=True):
 class ReadRequested(msgspec.Struct, frozen=True):
     """A linearizable read, to be granted at a frontier that covers everything acknowledged before this event.
 
-    If the protocol declares `footprints`, the frontier need only cover `footprint`.
+    If the protocol declares `footprints` and has no total order, the frontier need only cover `footprint`. With a total
+    order, clients use the revision of a read as a snapshot of other keys too.
     """
 
     token: int
@@ -366,7 +373,7 @@ class Reconfigure(msgspec.Struct, frozen=True):
 
 
 class Yield(msgspec.Struct, frozen=True):
-    """A request to give up leadership (shutdown, maintenance), to `successor` if the protocol supports that."""
+    """A request to give up leadership (shutdown, sick disk), to `successor` if the protocol supports that."""
 
     successor: ReplicaId | None = None
 
@@ -539,7 +546,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     reconfiguration: bool
     """The protocol can decide a seal."""
     footprints: bool = False
-    """The protocol needs `Command.footprint`."""
+    """The protocol needs `Command.footprint` and `ReadRequested.footprint`."""
     registers: bool = False
     """The protocol updates registers instead of ordering commands. It uses `Context.registers` and `Answer`."""
     linearizable: bool = True
@@ -549,6 +556,16 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     shared_puts_max: int = 1
     """For per-object orders: how many puts of a batch may share a command although their keys differ. Meant for
     protocols with `transactions` that decide a step's proposals together anyway.
+    """
+    follower_reads: bool = False
+    """From `FOLLOWER_READS_LEVEL` on, the protocol grants `ReadRequested` at any voting member, not only at the leader.
+    A member that cannot reach a leader rejects the read within a bounded time.
+    """
+    local_reads: bool = False
+    """A healthy member grants `ReadRequested` without a message. Safety then depends on bounded clock drift."""
+    leader_transfer: bool = False
+    """The leader hands over to the successor that `Yield` names. With `leader` routing, the cluster then accepts the
+    option `leader_region`, which the driver implements.
     """
 
 
@@ -573,6 +590,26 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """
     sealing: bool = False
     """True if commands are rejected because the epoch is about to end. The replica then holds clients' handshakes."""
+
+
+class DiskHealth(msgspec.Struct):
+    """The state of the replica's disk, which the driver updates between steps.
+
+    These are hints for liveness, and a protocol may ignore them: the driver also sends `Yield`, and stops stepping a
+    protocol whose disk is stalled.
+    """
+
+    sync_s: float = 0.0
+    """The duration of the last sync."""
+    abstains: bool = False
+    """This replica should not campaign, because a quorum of the others has healthier disks."""
+    stalled: bool = False
+    """Pending writes may never complete, so a leadership transfer must not wait for them."""
+
+
+def base_feature_level() -> int:
+    """Return the feature level that every release supports."""
+    return 1
 
 
 class Context(msgspec.Struct, frozen=True, kw_only=True):
@@ -605,6 +642,12 @@ class Context(msgspec.Struct, frozen=True, kw_only=True):
     """The semantics of records, for protocols that declare `registers`."""
     objects: Objects | None = None
     """The applied state by object, for protocols that order by object."""
+    disk: DiskHealth = msgspec.field(default_factory=DiskHealth)
+    """A read-only view that stays current."""
+    feature_level: Callable[[], int] = base_feature_level
+    """Returns the feature level that all members are known to support. It may rise between steps. A protocol sends and
+    writes nothing that needs a higher one, except in reply to a message of that level.
+    """
 
 
 class Protocol(ABC):
@@ -657,8 +700,25 @@ class Protocol(ABC):
         """
         return False
 
+    def local_read_index(self, now: float) -> int | None:
+        """Return the position at which a read arriving at `now` would be granted without a message, or None.
+
+        Only the simulator needs this: it checks that no replica has delivered a later position.
+        """
+        return None
+
     def check(self) -> None:  # noqa: B027 - overriding is optional
         """Assert the invariants of this replica's state. Raises `AssertionError`. Called often by the simulator."""
+
+
+class RegisterCodec(msgspec.Struct, frozen=True):
+    """How a backup reads, and a restore writes, the records of a register protocol."""
+
+    table: str
+    split: Callable[[Any], tuple[tuple[int, ...], bytes]]
+    """Returns a record's version, which is higher for a later write, and its content (`Registers`)."""
+    initial: Callable[[bytes], Record]
+    """Returns a record of this content that every later write supersedes."""
 
 
 class ProtocolSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -694,16 +754,44 @@ class ProtocolSpec(msgspec.Struct, frozen=True, kw_only=True):
     """For register protocols: the table of the registers, and a function that splits a record into version and content.
     Replicas with the same version of a key must have the same content. None if there is no such invariant.
     """
+    feature_level: int = 1
+    """The feature level that a cluster must have reached before it switches to this protocol."""
+    register_codec: RegisterCodec | None = None
+    """For register protocols, which can be neither backed up nor restored without it."""
 
     def offers(self, options: Any) -> Capabilities:
         """Return the capabilities of a cluster with these options."""
         return self.capabilities if self.narrow is None else self.narrow(self.capabilities, options)
 
 
+LEADER_REGION: Final = "leader_region"
+"""The option that names the leader's preferred region. It is stored with the protocol's options, but not passed on."""
+
+
+def _supports_leader_region(spec: ProtocolSpec) -> bool:
+    transfers = spec.capabilities.leader_transfer and spec.capabilities.routing == "leader"
+    return transfers and LEADER_REGION not in spec.options.__struct_fields__  # a plug-in's own option stays its own
+
+
+def option_names(spec: ProtocolSpec) -> set[str]:
+    """Return the options that a cluster of this protocol accepts."""
+    return {*spec.options.__struct_fields__, *([LEADER_REGION] if _supports_leader_region(spec) else [])}
+
+
+def leader_region_of(spec: ProtocolSpec, configuration: Configuration) -> str:
+    """Return the leader's preferred region, or "" if there is none."""
+    return str(configuration.options.get(LEADER_REGION, "")) if _supports_leader_region(spec) else ""
+
+
 def parse_options(spec: ProtocolSpec, options: Options) -> Any:
     """Convert `options` to the protocol's options type. Raises `ConfigurationError` naming the field."""
-    known = set(spec.options.__struct_fields__)
+    known = option_names(spec)
     for name, value in options.items():
+        if name == LEADER_REGION and name not in known:
+            raise ConfigurationError(
+                f"protocol.options.{name}: protocol {spec.name!r} has no single leader that can be transferred, so it "
+                "cannot prefer a region"
+            )
         if name not in known:
             accepted = ", ".join(sorted(known)) or "none"
             raise ConfigurationError(
@@ -711,8 +799,9 @@ def parse_options(spec: ProtocolSpec, options: Options) -> Any:
             )
         if isinstance(value, int) and not -(1 << 63) <= value < 1 << 64:  # it could be neither sent nor stored
             raise ConfigurationError(f"protocol.options.{name}: does not fit in 64 bits")
+    own = {name: value for name, value in options.items() if name in spec.options.__struct_fields__}
     try:
-        return msgspec.convert(options, spec.options)
+        return msgspec.convert(own, spec.options)
     except msgspec.ValidationError as error:
         raise ConfigurationError(f"protocol.options: {error}") from None
 

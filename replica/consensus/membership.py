@@ -22,12 +22,14 @@ from collections.abc import Set as AbstractSet
 import msgspec
 
 from .interface import (
+    LEADER_REGION,
     Configuration,
     ConfigurationError,
     Member,
     Options,
     ProtocolSpec,
     ReplicaId,
+    leader_region_of,
     parse_options,
     validate_configuration,
 )
@@ -37,7 +39,9 @@ __all__ = [
     "UnsafeChangeError",
     "admissions_needed",
     "find_obstacle",
+    "preferred_replicas",
     "quorums_of",
+    "with_checked_leader_region",
     "refit",
     "plan_change",
     "next_configuration",
@@ -51,8 +55,18 @@ class UnsafeChangeError(ConfigurationError):
 def admissions_needed(members: int) -> int:
     """Return how many of the *other* members must record a disk before its replica may vote.
 
-    Any two such sets intersect, so a second disk with the same id is rejected by a member that it needs. For majorities
-    of n = 2f + 1 this is n - q + 1 = f + 1.
+    It is a majority of them. A member records one disk per id, and any two majorities intersect, so a second disk with
+    the same id is refused by a member that it needs.
+
+    The protocol's quorums play no part. A small quorum of size q may consist of a wiped replica and members that never
+    saw its first disk. But the wiped replica has lost its admission too, so it casts no vote in any quorum. And a
+    rolled-back replica is detected by whichever member received its lost votes, since a handshake precedes them.
+    Requiring n - q + 1 records, one in every quorum, would thus only cost availability: with q = 2 it takes every other
+    member, so one that is down would keep all newcomers from voting.
+
+    The intersection holds for one set of members, under any quorums. A member that is added later records a disk only
+    at their first handshake. So a wiped replica can be readmitted if a majority of the current others have never been
+    connected to its first disk, and none of the rest is reachable.
     """
     others = members - 1
     return 0 if others == 0 else others // 2 + 1
@@ -105,7 +119,29 @@ def next_configuration(
         fitted = spec.refit(configuration, following, frozenset(options or ()))
         following = msgspec.structs.replace(following, options=fitted)
     validate_configuration(spec, following)
-    return following
+    return with_checked_leader_region(spec, following) if LEADER_REGION in (options or ()) else following
+
+
+def preferred_replicas(spec: ProtocolSpec, configuration: Configuration) -> tuple[ReplicaId, ...]:
+    """Return the members in the leader's preferred region."""
+    region = leader_region_of(spec, configuration)
+    return tuple(member.replica for member in configuration.members if member.region == region) if region else ()
+
+
+def with_checked_leader_region(spec: ProtocolSpec, configuration: Configuration) -> Configuration:
+    """Return ``configuration`` without an empty ``leader_region``. Raises `ConfigurationError` for an unknown region.
+
+    Only a newly chosen region is checked, so that the last member of a lost region can be removed.
+    """
+    region = leader_region_of(spec, configuration)
+    regions = sorted({member.region for member in configuration.members} - {""})
+    if region and region not in regions:
+        known = f"they are in: {', '.join(regions)}" if regions else "none has a region; use a topology, or set theirs"
+        raise ConfigurationError(f"protocol.options.{LEADER_REGION}: no member is in region {region!r} ({known})")
+    if region or LEADER_REGION in spec.options.__struct_fields__:
+        return configuration
+    options = {name: value for name, value in configuration.options.items() if name != LEADER_REGION}
+    return msgspec.structs.replace(configuration, options=options)
 
 
 def refit(before: Configuration, after: Configuration, chosen: frozenset[str]) -> Options:

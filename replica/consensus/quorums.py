@@ -65,19 +65,6 @@ class Quorums(ABC):
         """
         return not self.phase1(self.members - acks)
 
-    @property
-    def admission_others(self) -> int:
-        """The number of *other* members that must record a new replica's disk before it may vote.
-
-        This is the larger of two bounds, capped at `n - 1`. Two disks must never be admitted under one id: each member
-        records one disk per id, so any two sets of recorders must intersect, which takes a majority of the `n - 1`
-        others. And every quorum should contain a member that knows the disk: `n - q + 1`, where `q` is the size of the
-        smallest quorum.
-        """
-        n = len(self.members)
-        smallest = min(self.phase1_size, self.phase2_size)
-        return min(n - 1, max((n - 1) // 2 + 1, n - smallest + 1))
-
 
 class _CountedQuorums(Quorums):
     """Quorums that depend only on the number of acknowledgements. A subclass sets the two sizes."""

@@ -10,10 +10,11 @@ This is the only module of the package that reads files. No protocol imports it.
 from __future__ import annotations
 
 import importlib
-import importlib.metadata
 import importlib.util
 import sys
 from typing import Final
+
+from replica.plugins import entry_points
 
 from .interface import ConfigurationError, ProtocolSpec
 
@@ -22,6 +23,7 @@ GROUP: Final = "synod.protocols"
 
 BUILT_IN: Final = {
     "abd": "replica.consensus.abd:PROTOCOL",
+    "bodega": "replica.consensus.bodega:PROTOCOL",
     "caspaxos": "replica.consensus.caspaxos:PROTOCOL",
     "chain": "replica.consensus.chain:PROTOCOL",
     "craq": "replica.consensus.chain:CRAQ",
@@ -78,7 +80,7 @@ def find_protocol(name: str) -> ProtocolSpec:
 
 def _references() -> dict[str, set[str]]:
     references = {name: {value} for name, value in BUILT_IN.items()}
-    for entry_point in importlib.metadata.entry_points(group=GROUP):
+    for entry_point in entry_points(group=GROUP):
         references.setdefault(entry_point.name, set()).add(entry_point.value.replace(" ", ""))
     return references
 
@@ -94,7 +96,10 @@ def _from_file(path: str, attribute: str) -> ProtocolSpec:
         # Types are resolved through sys.modules, so the module must be there before its body runs.
         sys.modules[module_name] = module
         try:
-            spec.loader.exec_module(module)
+            # The protocol's assertions are its invariants, so they stay under PYTHONOPTIMIZE.
+            with open(path, "rb") as source:
+                code = compile(source.read(), spec.origin or path, "exec", dont_inherit=True, optimize=0)
+            exec(code, vars(module))  # noqa: S102 - as an import would
         except OSError as error:
             del sys.modules[module_name]
             raise ConfigurationError(f"protocol: {path} could not be read: {error}") from error

@@ -15,15 +15,18 @@ from typing import Final
 import msgspec
 
 from .interface import (
+    LEADER_REGION,
     Configuration,
     ConfigurationError,
     Options,
     ProtocolSpec,
     ReplicaId,
+    leader_region_of,
+    option_names,
     parse_options,
     validate_configuration,
 )
-from .membership import UnsafeChangeError, quorums_of
+from .membership import UnsafeChangeError, quorums_of, with_checked_leader_region
 
 __all__ = ["is_unchanged", "require_quorum", "switched_configuration", "why_not_switchable", "with_first_leaders"]
 
@@ -56,7 +59,7 @@ def switched_configuration(
     Current options that the new protocol also has, such as timeouts, are kept unless ``options`` overrides them or
     ``reset`` is set. Raises `ConfigurationError`.
     """
-    known = spec.options.__struct_fields__
+    known = option_names(spec)
     kept = {} if reset else {option: value for option, value in configuration.options.items() if option in known}
     following = msgspec.structs.replace(
         configuration, epoch=configuration.epoch + 1, protocol=name, options=kept | options, first_leaders=()
@@ -68,12 +71,14 @@ def switched_configuration(
         if not inherited:
             raise
         raise ConfigurationError(f"{error} (kept from the current options: {inherited})") from None
-    return following
+    return with_checked_leader_region(spec, following) if LEADER_REGION in options else following
 
 
 def is_unchanged(spec: ProtocolSpec, configuration: Configuration, following: Configuration) -> bool:
     """Return True if both configurations have the protocol ``spec`` and, with defaults filled in, the same options."""
     if configuration.protocol != following.protocol:
+        return False
+    if leader_region_of(spec, configuration) != leader_region_of(spec, following):
         return False
     return bool(parse_options(spec, configuration.options) == parse_options(spec, following.options))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Protocol
 
 from replica.consensus.interface import Answer, Deliver, Install, Reject, Sealed, SnapshotWish
@@ -11,7 +11,7 @@ from replica.consensus.interface import Answer, Deliver, Install, Reject, Sealed
 from .protocol_driver import StepResult
 from .read_grants import ReadGrants
 
-__all__ = ["ApplyQueue", "ApplyTarget"]
+__all__ = ["ApplyQueue", "ApplyTarget", "payload_bytes"]
 
 
 class ApplyTarget(Protocol):
@@ -59,6 +59,8 @@ class ApplyQueue:
         """While this is positive, no new position is started."""
         self.backlog_bytes = 0
         """Size of the payloads that are queued behind a paused apply."""
+        self.applied_bytes = 0
+        """Size of all the payloads that have been applied."""
         self._target = target
         self._total_order = total_order
         self._budget = 0
@@ -79,7 +81,7 @@ class ApplyQueue:
             return bool(self.waiting)
         self.waiting.append(result)
         if self.paused:
-            size = sum([len(command.payload) for deliver in result.deliveries for command in deliver.commands])
+            size = payload_bytes(result.deliveries)
             self._backlog[id(result)] = size
             self.backlog_bytes += size
         return True
@@ -104,6 +106,7 @@ class ApplyQueue:
             if result.deliveries:
                 if not self._total_order:
                     target.apply_objects(result.deliveries)
+                    self.applied_bytes += payload_bytes(result.deliveries)
                 elif not self._apply(result.deliveries):
                     self.paused = True
                     waiting.appendleft(result)
@@ -142,9 +145,16 @@ class ApplyQueue:
                     self._delivered, self._steps = index, steps
                     return False
             self._steps = None
+            for command in deliver.commands:
+                self.applied_bytes += len(command.payload)
             self._budget -= target.end_position(deliver) + 1
         self._delivered = 0
         return True
+
+
+def payload_bytes(deliveries: Iterable[Deliver]) -> int:
+    """Return the size of the deliveries' commands."""
+    return sum([len(command.payload) for deliver in deliveries for command in deliver.commands])
 
 
 def _is_awaited(result: StepResult) -> object:

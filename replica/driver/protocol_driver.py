@@ -28,20 +28,24 @@ the epoch and stops the protocol: the host takes a snapshot at the sealed fronti
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from itertools import takewhile
 
 import msgspec
 
 from replica.consensus.frontiers import covers
 from replica.consensus.interface import (
+    FOLLOWER_READS_LEVEL,
     NO_TICKET,
     Admitted,
     Answer,
     Configuration,
+    ConfigurationError,
     Context,
     Deliver,
     Discard,
+    DiskHealth,
     Effects,
     Event,
     Frontier,
@@ -72,9 +76,12 @@ from replica.consensus.interface import (
     Ticket,
     TimerFired,
     Write,
+    base_feature_level,
     validate_configuration,
 )
+from replica.consensus.timing import overridden_options
 
+from .footprints import FootprintSource, with_footprints
 from .manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 
 LAST_KEY = b"\xff" * 32
@@ -113,11 +120,21 @@ class ProtocolDriver:
         voting: bool = True,
         registers: Registers | None = None,
         objects: Objects | None = None,
+        timeout_overrides: Mapping[str, float] | None = None,
+        feature_level: Callable[[], int] = base_feature_level,
+        footprints: FootprintSource | None = None,
     ) -> None:
         """``stable`` builds a protocol's log reader; ``applied`` is the frontier of the recovered state.
 
-        ``registers`` and ``objects`` are needed only by register and per-object protocols. Raises `ConfigurationError`.
+        ``registers`` and ``objects`` are needed only by register and per-object protocols. ``timeout_overrides`` must
+        fit the current epoch, and apply in each later one that they fit. Raises `ConfigurationError`.
         """
+        if timeout_overrides:
+            overridden_options(
+                find_protocol(manifest.configuration.protocol), manifest.configuration, timeout_overrides
+            )
+        self._timeout_overrides = timeout_overrides
+        self._feature_level = feature_level
         self._find_protocol = find_protocol
         self._replica = replica
         self._stable = stable
@@ -126,7 +143,10 @@ class ProtocolDriver:
         self.voting = voting
         self._registers = registers
         self._objects = objects
+        self._footprint_source = footprints
         self.manifest = manifest
+        self.disk = DiskHealth()
+        """Shared with every protocol object. The host sets `sync_s`, and `replica.driver.step_down` the rest."""
         self._next_group = 1
         self._durable_group = 0
         self._build(applied)
@@ -138,7 +158,16 @@ class ProtocolDriver:
         if META_TABLE in self.spec.tables:
             raise ValueError(f"protocol {self.spec.name!r} declares the reserved table {META_TABLE!r}")
         options = validate_configuration(self.spec, configuration)
+        self.timeouts_overridden = False
+        if self._timeout_overrides:
+            with suppress(ConfigurationError):  # a decided epoch must be entered; the node's health check reports this
+                options = overridden_options(self.spec, configuration, self._timeout_overrides)
+                self.timeouts_overridden = True
+        self.options = options
         self.capabilities = self.spec.offers(options)
+        adds_footprints = self.capabilities.footprints and self.capabilities.total_order
+        self.footprints = self._footprint_source if adds_footprints else None
+        """None unless the protocol needs footprints that the host's commands lack."""
         self.protocol: Protocol = self.spec.create(
             Context(
                 replica=self._replica,
@@ -153,6 +182,8 @@ class ProtocolDriver:
                 voting=self.voting,
                 registers=self._registers,
                 objects=self._objects,
+                disk=self.disk,
+                feature_level=self._feature_level,
             ),
             options,
         )
@@ -171,6 +202,11 @@ class ProtocolDriver:
     def configuration(self) -> Configuration:
         """The configuration of the current epoch."""
         return self.manifest.configuration
+
+    @property
+    def serves_follower_reads(self) -> bool:
+        """Whether the protocol grants linearizable reads at this replica even if it does not lead."""
+        return self.capabilities.follower_reads and self.voting and self._feature_level() >= FOLLOWER_READS_LEVEL
 
     @property
     def has_deferred_events(self) -> bool:
@@ -215,6 +251,8 @@ class ProtocolDriver:
             self._deferred = []
         if not events:
             return StepResult()
+        if self.footprints is not None:
+            events = [with_footprints(event, self.footprints) for event in events]
         return self._collect(self.protocol.step(now, events), StepResult())
 
     def durable(self, now: float, group: int, *, defer: bool = False) -> StepResult:
@@ -301,16 +339,17 @@ class ProtocolDriver:
         return writes
 
     def switch(self, now: float, manifest: SnapshotManifest, *, installed: bool) -> StepResult:
-        """Switch to a durable ``manifest``. No group may be in flight. Raises `ConfigurationError`.
+        """Switch to a durable ``manifest``. Raises `ConfigurationError`.
 
         ``installed`` is True if the state was replaced by a peer's snapshot, and False for a local snapshot. In the
-        same epoch the protocol continues; in a later epoch a new protocol object starts.
+        same epoch the protocol continues; in a later epoch a new protocol object starts. Groups may be in
+        flight only at a local snapshot of the same epoch.
         """
-        if self._waiting:
+        same_epoch = manifest.configuration.epoch == self.epoch
+        if self._waiting and (installed or not same_epoch):
             raise ValueError("a group is in flight: report it durable before the switch")
         if manifest.configuration.epoch < self.epoch:
             raise ValueError(f"epoch {manifest.configuration.epoch} is behind the current epoch {self.epoch}")
-        same_epoch = manifest.configuration.epoch == self.epoch
         self.manifest = manifest
         if not same_epoch:
             self._build(manifest.frontier)

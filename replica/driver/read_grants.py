@@ -9,6 +9,8 @@ from typing import Final, Generic, Protocol, TypeVar
 from replica.consensus.frontiers import covers
 from replica.consensus.interface import Event, Footprint, Frontier, ReadRequested, RejectRead
 
+from .footprints import FootprintSource
+
 __all__ = ["Read", "ReadGrants", "ReadServer"]
 
 PREPARED_TOKENS_MAX: Final = 4
@@ -26,6 +28,10 @@ class Read(Protocol):
     """The response, computed speculatively before the grant; empty if there is none."""
     prepared_at: int
     """The applied position at which ``prepared`` was computed."""
+
+    @property
+    def operations(self) -> bytes:
+        """The encoded batch."""
 
 
 R = TypeVar("R", bound=Read)
@@ -76,9 +82,10 @@ class ReadGrants(Generic[R]):
         self._next_token += 1
         return token
 
-    def request(self, events: list[Event]) -> bool:
+    def request(self, events: list[Event], footprints: FootprintSource | None = None) -> bool:
         """Append read requests for the incoming reads to ``events``, with a token per kind of read or footprint.
 
+        With ``footprints``, a request that stands for several reads carries the union of theirs.
         Return True if responses can be computed ahead. Then `prepare` must be called once.
         """
         reads, self.incoming = self.incoming, []
@@ -92,11 +99,13 @@ class ReadGrants(Generic[R]):
         by_lease = [read for read in reads if read.by_lease]
         if by_lease:
             reads = [read for read in reads if not read.by_lease]
-            events.append(ReadRequested(self._token_for(by_lease), by_lease=True))
+            union = Footprint(*footprints.of_reads(read.operations for read in by_lease)) if footprints else None
+            events.append(ReadRequested(self._token_for(by_lease), union, by_lease=True))
         if not reads:
             return False
         token = self._token_for(reads)
-        events.append(ReadRequested(token))
+        union = Footprint(*footprints.of_reads(read.operations for read in reads)) if footprints else None
+        events.append(ReadRequested(token, union))
         self._unprepared.append(token)
         return True
 

@@ -72,6 +72,7 @@ from .actions import (
     Action,
 )
 from .apply_queue import ApplyQueue
+from .backpressure import UNSYNCED_BYTES_MAX, Backpressure
 from .inbox import Inbox
 from .manifest import SnapshotManifest
 from .protocol_driver import ProtocolDriver, StepResult
@@ -116,6 +117,7 @@ _MODE_TRANSITIONS: Final = {
 """The next mode, by event and current mode. In a mode that is not listed, the event changes nothing."""
 
 _UNPLANNED: Final = (Applying.DEFERRED, Applying.OVERDUE)
+_SUSPENDED: Final = (Mode.SUSPENDED, Mode.QUIESCED_AND_SUSPENDED)
 _QUIESCED: Final = (Mode.QUIESCED, Mode.QUIESCED_AND_SUSPENDED)
 
 
@@ -127,6 +129,7 @@ class SchedulerLimits(NamedTuple):
     backlog_bytes_max: int
     """Backpressure: no iteration runs while more than this waits behind a sliced apply."""
     eager_apply_operations: int = EAGER_APPLY_OPERATIONS
+    unsynced_bytes_max: int = UNSYNCED_BYTES_MAX
 
 
 class Probes(NamedTuple):
@@ -145,6 +148,7 @@ class Scheduler:
 
     def __init__(self, driver: ProtocolDriver, queue: ApplyQueue, limits: SchedulerLimits, probes: Probes) -> None:
         self.inbox = Inbox()
+        self.backpressure = Backpressure(self.inbox, queue, limits.unsynced_bytes_max)
         self.mode = _RUNNING
         self.iteration = self.commit = self.flush = _IDLE
         self.applying = _APPLIED
@@ -185,12 +189,13 @@ class Scheduler:
         self.iteration = _SCHEDULED
         return [SCHEDULE_ITERATION]
 
-    def on_messages(self, sender: int, messages: list[Any]) -> list[Action]:
-        """A peer's messages of the current epoch have arrived, in sending order."""
+    def on_messages(self, sender: int, messages: list[Any], size: int = 0) -> list[Action]:
+        """A peer's messages of the current epoch have arrived, in sending order, in a frame of ``size`` bytes."""
         if self.mode is not _RUNNING and self.mode is not Mode.QUIESCED:
             return []  # dropped, as if the link were down
         inbox = self.inbox
-        inbox.received.append((sender, messages))
+        inbox.received.append((sender, messages, size))
+        inbox.received_bytes += size
         inbox.received_count += len(messages)
         if self.iteration is _SCHEDULED:
             return []
@@ -211,8 +216,12 @@ class Scheduler:
         """Start the protocol."""
         return self._dispatch(self._driver.start(now))
 
+    def prepare_switch(self) -> list[Action]:
+        """Apply what the protocol must see in the state when `switch` steps it."""
+        return self._apply_now() if self._applies_before_steps and self._queue.waiting else []
+
     def switch(self, now: float, manifest: SnapshotManifest, *, installed: bool) -> list[Action]:
-        """A manifest has become durable (`ProtocolDriver.switch`). The scheduler must be quiesced."""
+        """A manifest has become durable (`ProtocolDriver.switch`). Call `prepare_switch` first, or quiesce."""
         return self._dispatch(self._driver.switch(now, manifest, installed=installed))
 
     def on_iteration_due(self) -> list[Action]:
@@ -235,10 +244,12 @@ class Scheduler:
         if inbox.control and any(isinstance(event, Admitted) for event in inbox.control):
             # Later protocol instances must vote, even if a seal hides the event from the current one.
             self._driver.voting = True
-        events, self.operations = inbox.take(self._limits.events_max, self._operations_budget)
-        speculative = grants.incoming and grants.request(events)
+        operations_max = self._operations_budget if inbox.commands and self._may_propose() else 0
+        events, self.operations = inbox.take(self._limits.events_max, operations_max)
+        speculative = grants.incoming and grants.request(events, self._driver.footprints)
         result = self._driver.step(now, events)
         self.events, self.group = len(events), result.group
+        self.backpressure.on_step(result.group, self.events)
         return [SCHEDULE_PREPARE, *self._dispatch(result)] if speculative else self._dispatch(result)
 
     def on_stepped(self, seconds: float) -> list[Action]:
@@ -249,7 +260,12 @@ class Scheduler:
         elif self._operations_budget < operations_max:
             self._operations_budget = min(self._operations_budget * 2, operations_max)
         inbox = self.inbox
-        return self.wake() if inbox.received or inbox.commands or self._grants.incoming or inbox.control else []
+        proposing = inbox.commands and self._may_propose()
+        return self.wake() if inbox.received or proposing or self._grants.incoming or inbox.control else []
+
+    def _may_propose(self) -> bool:
+        """Return False if commands must wait for the disk. A protocol that would reject them gets them at once."""
+        return not (self.backpressure.holds_commands and self._driver.status().accepting)
 
     def _dispatch(self, result: StepResult) -> list[Action]:
         """Queue a step's output, and order its sending, committing and applying."""
@@ -275,9 +291,9 @@ class Scheduler:
         return actions
 
     def take_sends(self) -> list[Send]:
-        """Return the messages of `Action.SEND`."""
+        """Return the messages of `Action.SEND`. A suspended replica drops those that a late sync releases."""
         sends, self._sends = self._sends, []
-        return sends
+        return [] if self.mode in _SUSPENDED else sends
 
     # ---------------------------------------------------------------------------------------------------------- commits
 
@@ -318,6 +334,8 @@ class Scheduler:
 
     def step_persisted(self, now: float) -> list[Action]:
         """Report the durable groups to the driver."""
+        if self.backpressure.on_durable(self._durable_group) and self.inbox.commands:
+            return self.step_persisted(now) + self.wake()
         result = self._driver.durable(now, self._durable_group, defer=True)
         if not self._driver.has_deferred_events:
             return self._dispatch(result)

@@ -6,7 +6,15 @@ import random
 from collections.abc import Mapping
 from typing import Final
 
-from replica.consensus.interface import Configuration, ConfigurationError, Member, Options, ProtocolSpec, ReplicaId
+from replica.consensus.interface import (
+    Configuration,
+    ConfigurationError,
+    Member,
+    Options,
+    ProtocolSpec,
+    ReplicaId,
+    option_names,
+)
 from replica.consensus.registry import find_protocol
 from replica.consensus.switching import require_quorum, switched_configuration, with_first_leaders
 from replica.simulation.controls import Controls
@@ -69,7 +77,7 @@ class Cluster:
         self.draw: random.Random = self.world.generator("operator")
         self.configuration = Configuration(
             epoch=1,
-            members=tuple(Member(replica) for replica in range(1, replicas + 1)),
+            members=tuple(self._member(replica) for replica in range(1, replicas + 1)),
             protocol=spec.name,
             options=plan.options,
         )
@@ -96,6 +104,7 @@ class Cluster:
                 directory=self._directory,
                 history=self.history,
                 read_index=_has_read_index(spec),
+                follower_reads=spec.capabilities.follower_reads,
                 abilities=abilities_of(spec.capabilities),
                 exactly_once=spec.capabilities.exactly_once,
                 stale=not spec.capabilities.registers,
@@ -103,6 +112,10 @@ class Cluster:
             for index, profile in enumerate(plan.clients)
         ]
         self._leader: ReplicaId = 0
+
+    def _member(self, replica: ReplicaId) -> Member:
+        regions = self.plan.regions or ("",)
+        return Member(replica, region=regions[(replica - 1) % len(regions)])
 
     def _create_oracle(self) -> Oracle:
         """Return the oracle for the protocol's kind of ordering."""
@@ -210,6 +223,7 @@ class Cluster:
             self.configuration = decision
             for client in self.clients:
                 client.read_index = _has_read_index(self.current_spec)
+                client.follower_reads = self.current_spec.capabilities.follower_reads
             self.change = self.rival = None
         self._decided = len(self.oracle.configurations)
 
@@ -296,12 +310,14 @@ class Cluster:
         now = self.configuration
         replica = max(self.hosts) + 1
         protocol = self.draw.choice(self.plan.protocols) if self.plan.protocols else now.protocol
-        known = set(self.protocols.find(protocol).options.__struct_fields__)
+        known = option_names(self.protocols.find(protocol))
         newcomer = self._add_host(replica, joining=True)
         self.world.after(self.draw.random() * self.plan.unit_s, newcomer.start)
         return Configuration(
             epoch=now.epoch + 1,
-            members=tuple(Member(replica) if member.replica == host.replica else member for member in now.members),
+            members=tuple(
+                self._member(replica) if member.replica == host.replica else member for member in now.members
+            ),
             protocol=protocol,
             options={name: value for name, value in now.options.items() if name in known},
             retired=(*now.retired, host.replica),

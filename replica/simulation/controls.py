@@ -59,3 +59,5 @@ class Controls(msgspec.Struct, frozen=True, kw_only=True):
     """False: the scheduler treats a write group as durable once the writer thread has accepted it."""
     reads_wait_for_applies: bool = True
     """False: the scheduler answers a granted read ahead of the decisions whose applying it has deferred."""
+    steps_down: bool = True
+    """False: a replica whose disk is stalled or nearly full keeps its roles and its clients."""

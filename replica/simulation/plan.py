@@ -12,12 +12,13 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.consensus.interface import Options, ProtocolSpec
+from replica.consensus.interface import Options, ProtocolSpec, parse_options
 from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.environment.network import LinkProfile
 from replica.simulation.faults.emphasis import draw_named
+from replica.simulation.faults.moves import MOVE_KINDS, draw_moves
 from replica.simulation.faults.scenarios import (
     ANY,
     LEADER,
@@ -29,7 +30,7 @@ from replica.simulation.faults.scenarios import (
 )
 from replica.simulation.faults.switches import SWITCHABLE, draw_specific_options, draw_switches
 from replica.simulation.server.profile import HostProfile
-from replica.simulation.workload.client import ClientProfile
+from replica.simulation.workload.client import OUTSTANDING_MAX, ClientProfile
 
 SURVIVABLE_PARTITIONS: Final = ("isolate", "deaf", "mute", "chain", "hub", "one link", "one direction")
 """Partitions that leave some replica connected to a majority. Under them a cluster must make progress and keep a stable
@@ -42,8 +43,8 @@ VARIANTS: Final = {"multipaxos": ("fpaxos", "multipaxos"), "raft": ("multipaxos"
 FAULTS_MIN: Final = 6
 """Minimum number of faults in a plan. Some may find no target."""
 
-OUTSTANDING_MAX: Final = 24
-"""Maximum outstanding operations per client. All of them get an unknown outcome if it abandons its session."""
+BACKGROUND_SHARE: Final = 0.15
+"""Share of the randomly timed faults that a plan with moves keeps."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,6 +74,10 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Protocols that a reconfiguration may also switch to."""
     endurance: str = ""
     """One of `SURVIVABLE_PARTITIONS`, applied to the healed cluster as a liveness test; empty for none."""
+    lasting_faults: bool = False
+    """Whether a healthy quorum must make progress while the others stay sick (`replica.simulation.lasting_faults`)."""
+    regions: tuple[str, ...] = ()
+    """Assigned to members by id, cyclically. They do not affect the links."""
 
 
 class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
@@ -93,6 +98,10 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     """Member replacement, forced snapshots and leadership transfer."""
     switches: float = 0.25
     """Share of the plans with protocol switches, if the protocol can switch. Requires ``changes``."""
+    moves: float = 0.6
+    """Share of the plans in which moves (`replica.simulation.faults.moves`) replace most of the randomly timed faults.
+    Requires ``partitions`` and ``crashes``.
+    """
     emphasis: tuple[str, ...] = ()
     """Scenarios or kinds of fault (`replica.simulation.faults.emphasis`) that every plan also gets, one after the
     other. They provoke a bug that random plans reach only rarely.
@@ -129,15 +138,26 @@ _OPTION_SWARM: Final[dict[str, tuple[Any, ...]]] = {
 }
 """Values drawn for options of these names, if a protocol has them. They are low enough for the limits to be hit."""
 
+_MOVES_SWARM: Final[dict[str, tuple[Any, ...]]] = {
+    "batch_max": (1, 1, 4, 4096),
+    "window_slots": (3, 16, 1024, 1024),
+    "tail_slots": (0, 0, 2, 10),
+    "chunk_bytes_max": (1, 1, 100, 1 << 20),
+}
+"""The values for plans with moves: a few writes fill several slots and messages, so that a cut can separate them."""
+
 _PROTOCOL_SWARM: Final[dict[str, dict[str, tuple[Any, ...]]]] = {
+    "bodega": {"roster_lease_s": (0.3, 1.0, 1.0, 2.0), "vote_notices": (False, True)},
     "chain": {"passing_max": (4, 16, 1024)},
     "craq": {"passing_max": (4, 16, 1024)},
+    "dynamo": {"hints_max": (1, 1, 4, 16384)},
     "epaxos": {
         "window_instances": (4, 16, 128, 128),  # a window of 1 with batches of 1 is too slow for the liveness check
         "tail_instances": (1, 2, 10, 50, 4096),
         "tail_bytes_max": (0, 1000, 64 << 20, 64 << 20),
         "recovery_s": (0.05, 0.2, 0.5, 0.5, 1.0),
     },
+    "pigpaxos": {"relay_groups": (0, 1)},  # by default, three replicas use no relay
     # Every operation is decided twice, in two of several logs. A window of 1, or one operation per catch-up message, is
     # too slow for the liveness check.
     "sdpaxos": {"chunk_bytes_max": (100, 1000, 1 << 20), "window_slots": (16, 1024, 1024)},
@@ -212,6 +232,7 @@ def draw_plan(
         rivals=draw.choice((0.0, 0.5)),
         protocols=draw.choice(((), VARIANTS.get(spec.name, ()))),
         endurance=draw.choice(SURVIVABLE_PARTITIONS) if faults.endurance and draw.random() < 0.3 else "",
+        lasting_faults=faults.endurance and faults.disks,
     )
     # Each of these uses its own generator, so the rest of the plan is the same with or without it.
     extra: list[Fault] = []
@@ -222,7 +243,11 @@ def draw_plan(
     if faults.changes and spec.capabilities.reconfiguration and not spec.capabilities.total_order:
         own = random.Random(f"{seed}/members")
         extra += [draw_fault(own, "replace", timeout, chaos) for _ in range(own.randrange(3))]
-    if chosen.get("lease_s") and faults.partitions and faults.crashes:
+    own = random.Random(f"{seed}/moves")
+    if faults.partitions and faults.crashes and own.random() < faults.moves:
+        plan = _with_moves(own, plan, spec, faults, options or {})
+        extra = [fault for fault in extra if own.random() < 2 * BACKGROUND_SHARE]
+    elif chosen.get("lease_s") and faults.partitions and faults.crashes:
         own = random.Random(f"{seed}/leases")
         extra += [fault for _ in range(2) for fault in expired_lease(own, timeout, own.uniform(0.1, 0.8) * chaos)]
     if faults.changes and not why_not_switchable(spec):
@@ -231,7 +256,81 @@ def draw_plan(
     for index, name in enumerate(faults.emphasis):
         share = (index + own.random() / 2) / len(faults.emphasis)
         extra += draw_named(own, name, timeout, chaos * (0.15 + 0.75 * share))
-    return msgspec.structs.replace(plan, faults=tuple(sorted((*plan.faults, *extra), key=lambda fault: fault.at)))
+    plan = msgspec.structs.replace(plan, faults=tuple(sorted((*plan.faults, *extra), key=lambda fault: fault.at)))
+    if faults.clocks and "roster_lease_s" in known:
+        drift = parse_options(spec, plan.options).lease_drift
+        plan = _with_bounded_drift(random.Random(f"{seed}/drift"), plan, drift)
+    return plan
+
+
+def _with_bounded_drift(draw: random.Random, plan: Plan, drift: float) -> Plan:
+    """Return the plan with clocks that never jump, and whose rates differ by just under ``drift``."""
+    replace = msgspec.structs.replace
+    slowest = (1 - 0.999 * min(max(drift, 0.0), 1.0)) ** 0.5
+    rates = (slowest, 1 / slowest)
+    return replace(
+        plan,
+        clock_rates=tuple(draw.choice(rates) for _ in plan.clock_rates),
+        faults=tuple(
+            replace(fault, number=draw.choice(rates)) if fault.kind == "clock rate" else fault
+            for fault in plan.faults
+            if fault.kind != "clock jump"
+        ),
+    )
+
+
+def _with_moves(draw: random.Random, plan: Plan, spec: ProtocolSpec, faults: FaultProfile, fixed: Options) -> Plan:
+    """Return the plan with moves, on a cluster that is calm enough to go through their steps."""
+    replace, timeout = msgspec.structs.replace, plan.unit_s
+    swarm = _MOVES_SWARM | _PROTOCOL_SWARM.get(spec.name, {})
+    options = plan.options | {name: draw.choice(values) for name, values in swarm.items() if name in plan.options}
+    # The valid durations of a lease depend on the timeouts, and its safety on the clocks.
+    if draw.random() < 0.5 and spec.name == "raft" and not any(name.endswith("_s") for name in fixed):
+        options["lease_s"] = 0.3
+        faults = replace(faults, clocks=False)
+    allowed = {*_fault_rates(spec, faults), *MOVE_KINDS}
+    if faults.changes and spec.capabilities.reconfiguration:
+        allowed.add("replace")
+    background = [fault for fault in plan.faults if draw.random() < BACKGROUND_SHARE]
+    steps = draw_moves(
+        draw, spec.capabilities, timeout, plan.chaos_s, sum(client.operations for client in plan.clients)
+    )
+    snapshot_s = timeout * draw.uniform(0.05, 0.15)  # long enough for decisions to overtake a snapshot
+    duplication = draw.choice((0.0, 0.05, 0.2)) if faults.network else 0.0
+    if faults.endurance and spec.capabilities.routing == "leader" and draw.random() < 0.2:
+        plan = replace(plan, endurance=draw.choice(("one link", "chain")))  # some follower cannot reach the leader
+    frames = draw.random() < 0.5
+    return replace(
+        plan,
+        options=options | fixed,
+        faults=tuple(fault for fault in (*background, *steps) if fault.kind in allowed),
+        links=replace(
+            plan.links,
+            tail=plan.links.tail * plan.links.reordering,
+            tail_s=0.1 * timeout,
+            loss=plan.links.loss / 5,
+            duplication=duplication,
+        ),
+        spread=plan.spread / 2,
+        hosts=tuple(
+            replace(
+                host,
+                sync_tail=0.0,
+                iteration_tail=0.0,
+                frames=frames,
+                snapshot_s=snapshot_s,
+                snapshot_every=4 * host.snapshot_every,
+            )
+            for host in plan.hosts
+        ),
+        clock_rates=(1.0,) * len(plan.clock_rates),
+        # The moves issue most of the operations, and their reads must meet their writes.
+        clients=tuple(
+            replace(client, think_s=max(4 * client.think_s, timeout), keys=min(client.keys, 6))
+            for client in plan.clients
+        ),
+        sessions_max=SESSIONS_MAX,
+    )
 
 
 def _draw_switches(
@@ -361,9 +460,8 @@ def _clients(draw: random.Random, timeout: float, chaos: float, operations: int)
     )
 
 
-def _faults(
-    draw: random.Random, timeout: float, chaos: float, spec: ProtocolSpec, profile: FaultProfile
-) -> tuple[Fault, ...]:
+def _fault_rates(spec: ProtocolSpec, profile: FaultProfile) -> dict[str, float]:
+    """Return the kinds of fault that the profile allows, with the mean number of each in a plan."""
     kinds: dict[str, float] = {}
     if profile.crashes:
         kinds |= {"crash": 6.0, "power cut": 0.7, "pause": 3.0, "shut down": 1.0, "rolling restart": 0.4}
@@ -379,6 +477,13 @@ def _faults(
         kinds |= {"snapshot": 1.0, "yield": 1.0, "client crash": 1.0, "client move": 1.5}
         if spec.capabilities.reconfiguration and spec.capabilities.total_order:
             kinds |= {"replace": 1.0}
+    return kinds
+
+
+def _faults(
+    draw: random.Random, timeout: float, chaos: float, spec: ProtocolSpec, profile: FaultProfile
+) -> tuple[Fault, ...]:
+    kinds = _fault_rates(spec, profile)
     if not kinds:
         return ()
     taken = [kind for kind in kinds if draw.random() < 0.65]

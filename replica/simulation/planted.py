@@ -1,4 +1,4 @@
-"""Planted bugs in the protocol driver, the scheduler and the session table, selected by `Controls`.
+"""Planted bugs in the protocol driver, the handshake, the scheduler and the session table, selected by `Controls`.
 
 Each bug is a minimal override in a subclass, so no production code path can reach it.
 """
@@ -9,13 +9,16 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from replica.consensus.interface import NO_TICKET, Effects, Frontier, Write
+from replica.consensus.interface import NO_TICKET, Effects, Frontier, ReplicaId, Write
 from replica.driver.actions import Action
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver, StepResult
 from replica.driver.scheduler import Scheduler
+from replica.driver.step_down import DiskSample, StepDownPolicy
 from replica.kv.sessions import ExecutedBatch, Session, Sessions
+from replica.peering.handshake import HandshakeValidator
 from replica.simulation.controls import Controls
+from replica.storage.rollback import DiskHistory, RollbackVerdict
 
 
 class UngatedDriver(ProtocolDriver):
@@ -53,6 +56,19 @@ def planted_driver(controls: Controls) -> type[ProtocolDriver]:
     return ProtocolDriver if controls.epochs_start_empty else StaleEpochDriver
 
 
+class RollbackBlindValidator(HandshakeValidator):
+    """Takes a rolled-back disk for an ordinary restart."""
+
+    def _compare(self, peer: ReplicaId, history: DiskHistory) -> RollbackVerdict:
+        verdict = super()._compare(peer, history)
+        return RollbackVerdict.LATER if verdict is RollbackVerdict.ROLLED_BACK else verdict
+
+
+def planted_validator(controls: Controls) -> type[HandshakeValidator]:
+    """Return the handshake validator class that ``controls`` selects."""
+    return HandshakeValidator if controls.rollback_noticed else RollbackBlindValidator
+
+
 class EarlyReplyScheduler(Scheduler):
     """Reports a group as durable when it is submitted, so that replies leave before its fsync."""
 
@@ -85,6 +101,18 @@ def planted_scheduler(controls: Controls) -> type[Scheduler]:
     if not controls.replies_wait_for_sync:
         return EarlyReplyScheduler
     return Scheduler if controls.reads_wait_for_applies else EarlyReadScheduler
+
+
+class NoStepDownPolicy(StepDownPolicy):
+    """Never steps down."""
+
+    def poll(self, disk: DiskSample) -> None:
+        """Ignore the disk."""
+
+
+def planted_step_down(controls: Controls) -> type[StepDownPolicy]:
+    """Return the step-down policy that ``controls`` selects."""
+    return StepDownPolicy if controls.steps_down else NoStepDownPolicy
 
 
 class ForgetfulSessions(Sessions):

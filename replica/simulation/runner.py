@@ -2,7 +2,8 @@
 
 A run has two phases. In the *fault phase* the plan's faults are injected while clients work. Then the cluster is
 healed: links and clocks behave, every replica that may still run is started, and the clients get more work. Within
-`LIVENESS_UNITS` election timeouts all of it must complete, and all members must have applied every decision.
+`LIVENESS_UNITS` election timeouts all of it must complete, and all members must have applied every decision. The plan
+may then require progress under a lasting partition, and while only a quorum is healthy.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from replica.simulation.faults.injector import FaultInjector
 from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
 from replica.simulation.invariants.registry import name_of
+from replica.simulation.lasting_faults import LASTING_FAULTS_CHECK, LastingFaults
 from replica.simulation.oracles.convergence import ConvergenceOracle
 from replica.simulation.oracles.history_checks import check_complete, check_refusals
 from replica.simulation.plan import PROFILES, FaultProfile, Plan, draw_plan
@@ -101,6 +103,11 @@ class Simulation(Cluster):
         """The fault injector of this run."""
         return FaultInjector(self)
 
+    @cached_property
+    def lasting_faults(self) -> LastingFaults:
+        """The liveness check under lasting faults."""
+        return LastingFaults(self, self._describe_stall)
+
     def run(self) -> Report:
         """Inject the faults, heal the cluster, require progress and check the results. Raises `Violation`, or whatever
         the protocol raises.
@@ -120,6 +127,9 @@ class Simulation(Cluster):
         self._top_up_workload()
         if plan.endurance and len(self.members()) == len(self.configuration.members) > 2:
             self._test_partition(plan.endurance)
+            self._run_until_quiescent(LIVENESS_UNITS)
+        if plan.lasting_faults:
+            self.lasting_faults.check(self.lasting_faults.draw_faults())
             self._run_until_quiescent(LIVENESS_UNITS)
         # Messages still in flight must not undo anything.
         world.run(world.now + plan.unit_s / 2)
@@ -310,6 +320,7 @@ class Simulation(Cluster):
         counters = world.counters | {
             old: world.counters[new] for new, old in COUNTER_ALIASES.items() if new in world.counters
         }
+        lasting = (LASTING_FAULTS_CHECK,) if self.plan.lasting_faults else ()
         return Report(
             seed=self.plan.seed,
             digest=world.trace.digest(),
@@ -325,7 +336,7 @@ class Simulation(Cluster):
             faults=self.faults.count,
             recovery_units=recovery,
             counters=dict(sorted(counters.items())),
-            checks=(*CHECKED_ALWAYS, *oracle.checks, *self.witness.checks),
+            checks=(*CHECKED_ALWAYS, *lasting, *oracle.checks, *self.witness.checks),
             skipped=() if self.witness.checks else MultiPaxosChecker.checks,
             trace=tuple(world.trace.lines),
         )

@@ -57,32 +57,40 @@ def shrink(
     if first is None:
         raise ValueError(f"the run of seed {plan.seed} does not fail: there is nothing to shrink")
     best, failure, attempts = plan, first, 1
-    shrinking = True
-    while shrinking and attempts < attempts_max:
-        shrinking = False
-        for smaller in _reductions(best):
-            if attempts >= attempts_max:
-                break
-            attempts += 1
-            found = failure_of(smaller)
-            if progress is not None:
-                progress(attempts, best)
-            if found is not None and found.check == first.check:
-                best, failure, shrinking = smaller, found, True
-                break
+
+    def adopt_if_failing(smaller: Plan) -> bool:
+        nonlocal best, failure, attempts
+        if attempts >= attempts_max:
+            return False
+        attempts += 1
+        outcome = failure_of(smaller)
+        if progress is not None:
+            progress(attempts, best)
+        if outcome is None or outcome.check != failure.check:
+            return False
+        best, failure = smaller, outcome
+        return True
+
+    previous = None
+    while best is not previous:
+        previous = best
+        size = len(best.faults)
+        while size:
+            # From the end, because removing a fault changes nothing that happens before it.
+            for start in reversed(range(0, len(best.faults), size)):
+                adopt_if_failing(replace(best, faults=best.faults[:start] + best.faults[start + size :]))
+            size = min(size, len(best.faults)) // 2
+        while any(map(adopt_if_failing, _reductions(best))):
+            pass
     return ShrinkResult(best, failure, attempts)
 
 
 def _reductions(plan: Plan) -> Iterator[Plan]:
-    """Yield reduced plans, the most promising first."""
-    faults = plan.faults
-    size = len(faults)
-    while size >= 1:
-        for start in range(0, len(faults), size):
-            yield replace(plan, faults=faults[:start] + faults[start + size :])
-        size //= 2
+    """Yield plans with the same faults and simpler surroundings, the most promising first."""
     if plan.endurance:
         yield replace(plan, endurance="")
+    if plan.lasting_faults:
+        yield replace(plan, lasting_faults=False)
     if plan.rivals or plan.protocols or plan.spread:
         yield replace(plan, rivals=0.0, protocols=(), spread=0.0)
     if len(plan.clients) > 1:

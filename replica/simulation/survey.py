@@ -47,7 +47,6 @@ _LOSSES: Final = (
     "disks rolled back",
     "replicas stopped after a disk rollback",
 )
-_CLOCKS: Final = ("fault: clock jump", "fault: clock rate")
 _CHANGES: Final = ("fault: snapshot", "fault: yield", "fault: client crash", "fault: client move")
 _MEMBERS: Final = ("fault: replace", "epoch switches", "snapshots sealed", "rival changes")
 
@@ -74,6 +73,7 @@ PROTOCOL_COVERAGE: Final[Mapping[str, tuple[str, ...]]] = {
     "multipaxos": _DEFERRALS,
     "raft": _DEFERRALS,
     "abd": ("abd: reads_in_one_round", "abd: write_backs", "abd: writes", "abd: repeats"),
+    "bodega": ("bodega: local_reads", "bodega: fallback_reads", "bodega: roster_departures"),
     "dynamo": ("dynamo: comparisons", "dynamo: differences", "dynamo: hints_sent", "dynamo: writes"),
     "epaxos": (
         "epaxos: fast",
@@ -138,7 +138,9 @@ def expected(profile: FaultProfile, capabilities: Capabilities, replicas: int, p
     if profile.losses:
         names += _LOSSES
     if profile.clocks:
-        names += _CLOCKS
+        names.append("fault: clock rate")
+        if not capabilities.local_reads:  # a jump would exceed the drift that its leases assume
+            names.append("fault: clock jump")
     if profile.changes:
         names += _CHANGES
         if capabilities.reconfiguration:

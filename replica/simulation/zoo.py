@@ -52,12 +52,16 @@ class Specimen(msgspec.Struct, frozen=True, kw_only=True):
     """Creates the invariant checker for a run; None for the protocol's default."""
     options: Options = {}
     rare: bool = False
-    """True if detection takes more than a few dozen seeds (up to `SEEDS_MAX`). Only the slow tests run it."""
+    """True if detection takes more than a few dozen seeds (up to `SEEDS_MAX`)."""
 
     @property
     def name(self) -> str:
         """A unique name: the component, then the bug."""
         return f"{self.place or self.spec.name}: {self.bug}"
+
+    def plain(self, replicas: int) -> Specimen:
+        """Return the same bug with the default settings of `synod simulate`, which do nothing to provoke it."""
+        return msgspec.structs.replace(self, replicas=replicas, profile="all", operations=500, witness=None, options={})
 
     def run(self, seed: int) -> SimulationFailure | None:
         """Run a seed with the bug and return the failure, if any."""

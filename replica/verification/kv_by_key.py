@@ -8,7 +8,7 @@ The history contains every change of a key, so each revision up to a reported on
 completed or not. More revisions than operations mean that one was executed twice.
 
 Keys connected by a transaction or a range are checked together and by their values alone, because their revisions have
-no common order. If transactions stay within one key, its revisions still guide the search.
+no common order. The revisions of single-key operations still guide the search.
 """
 
 from __future__ import annotations
@@ -72,7 +72,9 @@ def _cases(history: History) -> tuple[list[Case], list[bool]]:
             continue
         keys, intervals = footprint_of(read_action(operation))
         if intervals:
-            return [_prepare(history, map(_strip_order, history.operations))], [False]
+            whole = _prepare(history, map(_strip_order, history.operations))
+            _add_hints(whole, history)
+            return [whole], [False]
         footprints.append(keys)
     sets = UnionFind({key for keys in footprints for key in keys})
     connected = set()
@@ -99,14 +101,17 @@ def _cases(history: History) -> tuple[list[Case], list[bool]]:
 
 
 def _add_hints(case: Case, history: History) -> None:
-    """Use the reported revisions as hints in single-key parts. A transaction reports them in its nested results."""
+    """Use the revisions of single-key operations as hints. A transaction reports them in its nested results."""
     results = {operation.id: operation.result for operation in history.operations}
     for part in case.parts:
-        if isinstance(part, KeyValuePart) and len(part.keys) == 1:
+        if isinstance(part, KeyValuePart):
             for entry in part.entries:
+                key = part.keys[0] if len(part.keys) == 1 else entry.operation.key
+                if key is None:
+                    continue
                 match results[entry.operation.id]:
                     case {"results": [*_, {"revision": int(revision)}]} | {"revision": int(revision)} if revision:
-                        entry.hint = (revision, int(entry.passive))
+                        entry.hint = key, (revision, int(entry.passive))
 
 
 def _prepare(history: History, operations: Any) -> Case:

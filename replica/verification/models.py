@@ -64,8 +64,8 @@ class Entry:
         self.place = place
         self.floor = floor
         """The lowest revision at which an uncertain entry can have taken effect."""
-        self.hint: Place | None = None
-        """The probable position of an entry without a ``place``. It guides the search and is not checked."""
+        self.hint: tuple[str, Place] | None = None
+        """Without a ``place``: a key, and the probable position in its order. It only guides the search."""
 
 
 class Part(ABC):

@@ -262,10 +262,10 @@ class Search:
             node = after[node]
 
     def _hinted(self, upcoming: Iterable[int]) -> list[int]:
-        """Keep the entries with the lowest hint or without one."""
+        """Keep the entries with the lowest hint for their key, or without one."""
         hints = {index: self._certain[index].hint for index in upcoming}
-        first = min(filter(None, hints.values()), default=None)
-        return [index for index, hint in hints.items() if hint is None or hint == first]
+        lowest = dict(sorted(filter(None, hints.values()), reverse=True)).items()
+        return [index for index, hint in hints.items() if hint is None or hint in lowest]
 
     def _next_by_place(self, base: int, done: int, first_outcome: int) -> Iterator[int]:
         """Yield the eligible entries at the lowest remaining place."""

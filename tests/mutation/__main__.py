@@ -40,6 +40,7 @@ SUITES: tuple[tuple[str, list[str], list[str]], ...] = (
             "tests/unit/consensus/test_plugin_support.py",
             "tests/unit/consensus/test_building_blocks.py",
             "tests/unit/consensus/test_multipaxos.py",
+            "tests/unit/consensus/test_single_leader.py",
             "tests/unit/consensus/test_multipaxos_traps.py",
             "tests/unit/consensus/test_multipaxos_chaos.py",
         ],

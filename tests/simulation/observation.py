@@ -1,16 +1,28 @@
-"""Helper that runs a seed and returns the messages sent, so that a test can assert that its scenario occurred."""
+"""Helpers that run seeds and return what happened, so that a test can assert that its scenario occurred."""
 
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from replica.consensus.interface import ProtocolSpec, ReplicaId, Send
 from replica.simulation import Report, run
 from replica.simulation.invariants.registry import create_checker, default_checker_name
+from replica.simulation.survey import Survey
 
 
 class SentMessage(NamedTuple):
     sender: ReplicaId
     to: tuple[ReplicaId, ...]
     message: Any
+
+
+def survey_until(counters: Sequence[str], seeds: Iterable[int], *arguments: Any, **settings: Any) -> Survey:
+    """Run seeds until all the ``counters`` are non-zero. The other arguments are those of `run`."""
+    survey = Survey()
+    for seed in seeds:
+        survey.add(run(seed, *arguments, **settings))
+        if not survey.missing(counters):
+            break
+    return survey
 
 
 def run_observed(seed: int, spec: ProtocolSpec, replicas: int, **settings: Any) -> tuple[Report, list[SentMessage]]:

@@ -20,6 +20,7 @@ from replica.simulation.oracles.registers import RegisterOracle
 from replica.simulation.runner import LIVENESS_UNITS
 from replica.simulation.survey import PROTOCOL_COVERAGE, Survey, expected
 from replica.verification import Header, Recorder, Verdict, check
+from tests.simulation.observation import survey_until
 
 
 def surveyed(seeds: Iterable[int], replicas: int, **how: Any) -> Survey:
@@ -29,9 +30,9 @@ def surveyed(seeds: Iterable[int], replicas: int, **how: Any) -> Survey:
     return survey
 
 
-@pytest.mark.parametrize(("replicas", "first"), [(3, 0), (3, 8), (5, 0), (5, 5)])
-def test_it_is_safe_under_all_faults_and_every_history_is_decided(replicas, first):
-    survey = surveyed(range(first, first + (8 if replicas == 3 else 5)), replicas)
+@pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])
+def test_it_is_safe_under_all_faults_and_every_history_is_decided(sweep, replicas):
+    survey = surveyed(sweep(16), replicas)
     assert not survey.shortcomings(PROFILES["all"], 500)
     assert survey.undecided == 0
     assert survey.checked == survey.operations - survey.failed
@@ -45,34 +46,34 @@ def test_it_is_safe_under_all_faults_and_every_history_is_decided(replicas, firs
         (3, {"q1": 1}),
         (3, {"q2": 3}),
         (5, {"q1": 2, "q2": 4}),
-        (5, {"q1": 4, "q2": 2}),
+        pytest.param(5, {"q1": 4, "q2": 2}, marks=pytest.mark.slow),
         (3, {"repeat_max": 1}),
         (3, {"repeat_s": 0.02}),
         (3, {"queue_max": 2}),
     ],
     ids=str,
 )
-def test_other_quorums_and_bounds_leave_it_sound(replicas, options):
+def test_other_quorums_and_bounds_leave_it_sound(sweep, replicas, options):
     # Large quorums cannot tolerate permanently lost replicas, so use recoverable faults only.
-    survey = surveyed(range(3), replicas, profile="recoverable", options=options)
+    survey = surveyed(sweep(3), replicas, profile="recoverable", options=options)
     assert survey.undecided == 0
     assert survey.checked == survey.operations - survey.failed
 
 
-@pytest.mark.parametrize("replicas", [1, 2, 4, 7])
-def test_unusual_sizes_are_sound(replicas):
-    assert surveyed(range(3), replicas, operations=300).undecided == 0
+@pytest.mark.parametrize("replicas", [1, 2, 4, pytest.param(7, marks=pytest.mark.slow)])
+def test_unusual_sizes_are_sound(sweep, replicas):
+    assert surveyed(sweep(3), replicas, operations=300).undecided == 0
 
 
-@pytest.mark.parametrize("replicas", [3, 5])
-def test_healed_clusters_recover_quickly(replicas):
-    survey = surveyed(range(20, 26), replicas, profile="crashes", operations=200)
+@pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])
+def test_healed_clusters_recover_quickly(sweep, replicas):
+    survey = surveyed(sweep(6), replicas, profile="crashes", operations=200)
     assert survey.slowest_recovery < LIVENESS_UNITS / 2
     assert survey.undecided == 0
 
 
 def test_a_few_seeds_go_through_every_path_of_the_protocol():
-    survey = surveyed(range(4), 3)
+    survey = survey_until(PROTOCOL_COVERAGE["abd"], range(4), PROTOCOL)
     assert not survey.missing(PROTOCOL_COVERAGE["abd"])
     assert set(PROTOCOL_COVERAGE["abd"]) <= set(expected(PROFILES["all"], PROTOCOL.capabilities, 3, "abd"))
     assert not set(PROTOCOL_COVERAGE["abd"]) & set(expected(PROFILES["none"], PROTOCOL.capabilities, 3, "abd"))
@@ -94,8 +95,8 @@ def test_every_key_is_read_through_every_replica_at_the_end(monkeypatch):
     assert sorted(entry.operation.key for entry in last) == sorted([*keys] * 3)
 
 
-def test_the_independent_checker_agrees():
-    for seed in range(3):
+def test_the_independent_checker_agrees(sweep):
+    for seed in sweep(3):
         recorder = Recorder(Header(model="register"))
         run(seed, PROTOCOL, 3, recorder=recorder)
         result = check(recorder.history())

@@ -30,8 +30,9 @@ def test_plan_files_keep_their_released_keys():
     assert msgspec.convert(saved, Plan) == plan
 
 
-def test_a_renamed_counter_is_reported_under_both_keys_and_printed_once():
-    report = run(79, PROTOCOL, 3)
+def test_a_renamed_counter_is_reported_under_both_keys_and_printed_once(pinned):
+    reports = (run(seed, PROTOCOL, 3, operations=50) for seed in pinned.seeds())
+    report = next(report for report in reports if "disks rolled back" in report.counters)
     released = _compat.COUNTER_ALIASES["disks rolled back"]
     assert report.counters[released] == report.counters["disks rolled back"] == 1
     survey = Survey()

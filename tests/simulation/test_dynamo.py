@@ -1,12 +1,12 @@
 """Simulation tests of Dynamo: replicas converge, and the latest write is not lost."""
 
 import pytest
-from msgspec.structs import replace
 
 from replica.consensus.dynamo import PROTOCOL
-from replica.simulation import PROFILES, SimulationFailure, plan_of, run
+from replica.simulation import PROFILES, SimulationFailure, run
 from replica.simulation.invariants.dynamo import DynamoChecker
 from replica.simulation.survey import Survey, expected
+from tests.simulation.observation import survey_until
 
 
 @pytest.mark.parametrize(
@@ -19,13 +19,12 @@ from replica.simulation.survey import Survey, expected
     ids=str,
 )
 def test_replicas_converge_for_any_replication_factor_and_quorums(replicas, options, counted):
-    survey = Survey()
-    for seed in range(5):
-        # A lost disk may hold the only copy of a write, or leave too few replicas of a key to answer.
-        survey.add(run(seed, PROTOCOL, replicas, "recoverable", options=options))
+    # A lost disk may hold the only copy of a write, or leave too few replicas of a key to answer.
+    counters = [f"dynamo: {name}" for name in counted]
+    survey = survey_until(counters, range(5), PROTOCOL, replicas, "recoverable", options=options)
     assert {"convergence", "no acknowledged write is lost"} <= set(survey.checks)
     assert "linearizability" not in survey.checks
-    assert not survey.missing(f"dynamo: {name}" for name in counted)
+    assert not survey.missing(counters)
     assert not survey.skipped
 
 
@@ -45,10 +44,13 @@ class IgnoresRolledBackReplicas(DynamoChecker):
         pass
 
 
-@pytest.mark.parametrize(("plan_seed", "seed"), [(778, 23)])
-def test_a_write_superseded_in_the_same_step_on_a_rolled_back_replica_counts_as_durable(plan_seed, seed):
-    plan = replace(plan_of(plan_seed, PROTOCOL, 3), seed=seed)
-    assert run(seed, PROTOCOL, plan=plan).counters["disks rolled back"] == 1
-    # The scenario occurred: a checker that ignores that replica's timestamps reports a lost write.
-    with pytest.raises(SimulationFailure, match="acknowledged implies durable"):
-        run(seed, PROTOCOL, plan=plan, witness=IgnoresRolledBackReplicas())
+def test_a_write_superseded_in_the_same_step_on_a_rolled_back_replica_counts_as_durable(pinned):
+    # The scenario occurs if a checker that ignores that replica's timestamps reports a lost write.
+    for plan in pinned.plans("dynamo-superseded-write"):
+        try:
+            run(plan.seed, PROTOCOL, plan=plan, witness=IgnoresRolledBackReplicas())
+        except SimulationFailure as failure:
+            check = failure.check
+            break
+    assert check == "acknowledged implies durable"
+    assert run(plan.seed, PROTOCOL, plan=plan).counters["disks rolled back"] == 1

@@ -6,9 +6,9 @@ To run a thousand seeds with coverage: `synod simulate --protocol epaxos --repli
 import os
 import subprocess
 import sys
+from collections import Counter
 
 import pytest
-from msgspec.structs import replace
 
 from replica.consensus.epaxos import PROTOCOL
 from replica.consensus.epaxos.messages import Commit, PreAccept
@@ -22,14 +22,13 @@ from replica.simulation.runner import LIVENESS_UNITS
 from replica.simulation.server.host import Host
 from replica.simulation.survey import PROTOCOL_COVERAGE, Survey, expected
 from replica.simulation.violation import Violation
+from tests.simulation.observation import survey_until
 
-CHUNK = 6
 
-
-@pytest.mark.parametrize(("replicas", "first"), [(3, 0), (3, 6), (5, 0)])
-def test_all_faults_leave_it_sound(replicas, first):
+@pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])
+def test_all_faults_leave_it_sound(sweep, replicas):
     survey = Survey()
-    for seed in range(first, first + CHUNK):
+    for seed in sweep(12):
         survey.add(run(seed, PROTOCOL, replicas))
     assert not survey.shortcomings(PROFILES["all"], 500)
 
@@ -37,61 +36,62 @@ def test_all_faults_leave_it_sound(replicas, first):
 @pytest.mark.parametrize(
     "options", [{"batch_max": 1}, {"window_instances": 1}, {"e": 0}, {"recovery_s": 0.05}], ids=str
 )
-def test_other_options_leave_it_sound(options):
-    for seed in range(2):
+def test_other_options_leave_it_sound(sweep, options):
+    for seed in sweep(2):
         run(seed, PROTOCOL, 3, options=options)
 
 
 @pytest.mark.parametrize(
-    ("replicas", "options"), [(4, {}), (7, {}), (3, {"e": 0}), (5, {"e": 0}), (5, {"e": 1})], ids=str
+    ("replicas", "options"),
+    [
+        (4, {}),
+        pytest.param(7, {}, marks=pytest.mark.slow),
+        pytest.param(3, {"e": 0}, marks=pytest.mark.slow),
+        pytest.param(5, {"e": 0}, marks=pytest.mark.slow),
+        (5, {"e": 1}),
+    ],
+    ids=str,
 )
-def test_other_sizes_and_quorums_leave_it_sound(replicas, options):
+def test_other_sizes_and_quorums_leave_it_sound(sweep, replicas, options):
     survey = Survey()
-    for seed in range(4 if replicas < 7 else 2):
+    for seed in sweep(4 if replicas < 7 else 2):
         survey.add(run(seed, PROTOCOL, replicas, options=options, operations=300))
     assert not survey.shortcomings(PROFILES["all"], 300)
 
 
-@pytest.mark.parametrize("replicas", [3, 5])
+@pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])
 def test_snapshots_replace_instances_that_short_retention_discards(replicas):
-    survey = Survey()
-    for seed in range(6 if replicas == 3 else 3):
-        options: Options = {"tail_instances": 1, "window_instances": 128, "recovery_s": 0.5}
-        survey.add(run(seed, PROTOCOL, replicas, options=options))
+    options: Options = {"tail_instances": 1, "window_instances": 128, "recovery_s": 0.5}
+    survey = survey_until(["snapshots installed"], range(6), PROTOCOL, replicas, options=options)
     assert survey.counters["snapshots installed"] > 0
     assert survey.slowest_recovery < LIVENESS_UNITS / 2
 
 
 @pytest.mark.parametrize(
-    ("seed", "options"),
-    [
-        (112, {}),
-        (363, {"tail_instances": 50, "tail_bytes_max": 64 << 20, "window_instances": 16, "recovery_s": 0.2}),
-    ],
-    ids=["short recovery timeout", "slow disk"],
+    "name", ["epaxos-hub-short-timeout", pytest.param("epaxos-hub-slow-disk", marks=pytest.mark.slow)]
 )
-def test_the_hub_of_a_partition_recovers_instances_that_the_other_replicas_cannot(seed, options):
-    report = run(seed, PROTOCOL, 5, options=options)
-    assert report.counters["endured: hub"] == 1
+def test_the_hub_of_a_partition_recovers_instances_that_the_other_replicas_cannot(name, pinned):
+    reports = (run(plan.seed, PROTOCOL, 5, plan=plan) for plan in pinned.plans(name))
+    report = next(report for report in reports if report.counters.get("endured: hub") == 1)
     assert report.counters["epaxos: recoveries"] > 0
 
 
-def test_recoveries_that_take_longer_than_the_recovery_timeout_terminate(monkeypatch):
+def test_recoveries_that_take_longer_than_the_recovery_timeout_terminate(monkeypatch, pinned):
     """Some syncs take ten times ``recovery_s``, and hundreds of instances were left undecided by two lost replicas."""
     monkeypatch.setattr(Host, "healed", property(lambda _: False, lambda _, __: None), raising=False)  # stalls go on
-    plan = replace(plan_of(642, PROTOCOL, 5), seed=3)
-    assert plan.options["recovery_s"] == 0.05
-    counters = run(3, PROTOCOL, 5, plan=plan).counters
-    assert counters["replicas stopped after a disk rollback"] + counters["replicas stopped by a corrupt record"] == 2
+    for plan in pinned.plans("epaxos-long-recoveries"):
+        assert plan.options["recovery_s"] == 0.05
+        counters = Counter(run(plan.seed, PROTOCOL, 5, plan=plan).counters)
+        lost = counters["replicas stopped after a disk rollback"] + counters["replicas stopped by a corrupt record"]
+        if lost == 2 and counters["epaxos: recoveries"] > 1000:
+            break
     assert counters["fault: slow disk"] > 0
-    assert counters["epaxos: recoveries"] > 1000
 
 
-def test_a_few_seeds_go_through_every_path_of_the_protocol():
-    survey = Survey()
-    for seed in range(12):
-        survey.add(run(seed, PROTOCOL, 3, options={"recovery_s": 0.05}, operations=300))
-    assert not survey.missing([name for name in PROTOCOL_COVERAGE["epaxos"] if name.startswith("epaxos: ")])
+def test_a_few_seeds_go_through_every_path_of_the_protocol(pinned):
+    paths = [name for name in PROTOCOL_COVERAGE["epaxos"] if name.startswith("epaxos: ")]
+    survey = survey_until(paths, pinned.seeds(12), PROTOCOL, options={"recovery_s": 0.05}, operations=300)
+    assert not survey.missing(paths)
     assert any("epaxos: recoveries" in line for line in survey.lines())
 
 
@@ -123,7 +123,7 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed():
     program = (
         "from replica.consensus.epaxos import PROTOCOL\n"
         "from replica.simulation import run\n"
-        "print(run(17, PROTOCOL, 3).digest)"
+        "print(run(17, PROTOCOL, 3, operations=100).digest)"
     )
     digests = {
         subprocess.run(

@@ -11,6 +11,9 @@ from typing import NamedTuple
 import pytest
 
 import replica.simulation
+from replica.simulation.zoo import Specimen, hunt
+from tests.simulation import primary
+from tests.simulation.pinned import RENEWING
 from tests.support.docs import DOCS
 
 PACKAGE = Path(replica.simulation.__file__).parent
@@ -20,9 +23,6 @@ PAGES = (DOCS / "how-to/simulate.md", DOCS / "how-to/write-a-protocol.md")
 ROOT = PACKAGE.parents[1]
 
 FENCE = re.compile(r"^(?P<indent> *)```(?P<info>[^\n]*)\n(?P<body>.*?)^ *```$", re.MULTILINE | re.DOTALL)
-
-SEED = "2"
-"""The seed that the guide shows as the first to fail."""
 
 
 class Block(NamedTuple):
@@ -92,20 +92,35 @@ def test_the_guide_shows_the_example_protocol_that_the_simulator_is_tested_with(
     assert lines == [line for line in code.splitlines() if line] + ['TWICE = planted("position used twice")']
 
 
+def test_the_guide_shows_a_seed_that_fails(pinned):
+    bug, guide = "position used twice", PAGES[1]
+    specimen = Specimen(
+        bug=bug,
+        consequence="",
+        caught_by=frozenset(),
+        spec=primary.planted(bug),
+        sound=primary.PROTOCOL,
+        profile="recoverable",
+        operations=100,
+    )
+    seed = hunt(specimen, pinned.seeds()).seed
+    renewed = re.sub(r"(^seed|--replay) \d+", rf"\1 {seed}", guide.read_text(), flags=re.MULTILINE)
+    renewed = re.sub(r"(TWICE .* --seeds) \S+", rf"\1 0:{seed // 5 * 5 + 5}", renewed)
+    if RENEWING:
+        guide.write_text(renewed)
+    assert guide.read_text() == renewed, "run `make pins`"
+
+
 @pytest.mark.timeout(400)
 def test_the_commands_print_what_the_guide_shows(directory):
-    failing = SEED
     for command, shown in sessions():
         words, _, comment = command.partition("  # ")
-        program, *arguments = shlex.split(words.replace(f"--replay {SEED} ", f"--replay {failing} "))
+        program, *arguments = shlex.split(words)
         done = execute(directory, sys.executable, "-m", "replica.cli" if program == "synod" else program, *arguments)
         output = done.stdout + done.stderr
         assert done.returncode == int("exit status 1" in comment), f"{command}\n{output[-2000:]}"
-        if comment and (first := re.search(r"^seed (\d+): ", output, re.MULTILINE)):
-            failing = first[1]  # a change may have made another seed the first to fail
         for fragment in [fragment for line in shown for fragment in line.split("…")]:
-            expected = re.sub(rf"(seed|--replay) {SEED}\b", rf"\g<1> {failing}", fragment.rstrip())
-            assert expected in output, f"{command}\n{output[-2000:]}"
+            assert fragment.rstrip() in output, f"{command}\n{output[-2000:]}"
 
 
 @pytest.mark.parametrize("block", [block for block in blocks() if block.language == "python" and not block.file])

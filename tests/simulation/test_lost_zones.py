@@ -199,7 +199,7 @@ BOUND_LOST_S = 3 * OPTIONS.suspicion_timeout_s
 
 
 @pytest.mark.parametrize(("replicas", "options"), SHAPES, ids=["three zones of three", "five zones of one"])
-@pytest.mark.parametrize("zone", [0, 1])
+@pytest.mark.parametrize("zone", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_a_lost_zone_stalls_its_own_objects_for_three_suspicion_timeouts_and_others_for_a_retry(
     replicas, options, zone
 ):

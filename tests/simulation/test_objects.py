@@ -16,6 +16,7 @@ from replica.simulation.oracles.precedence_graph import OrderedOperation, check_
 from replica.simulation.server.snapshots import PendingSwitch, SnapshotManager
 from replica.simulation.violation import Violation
 from replica.verification import Header, Recorder, Verdict, check
+from tests.simulation.observation import survey_until
 
 SOURCE = Path(__file__).resolve().parents[1] / "packages" / "partitioned" / "partitioned" / "__init__.py"
 PROTOCOL = find_protocol(f"{SOURCE}:PROTOCOL")
@@ -57,17 +58,14 @@ def with_deliveries(change: Any) -> ProtocolSpec:
     return msgspec.structs.replace(PROTOCOL, create=create)
 
 
-def test_a_sound_protocol_passes_under_faults():
-    reports = [run(seed, PROTOCOL, 3, RECOVERABLE, operations=200) for seed in range(20)]
-    total: dict[str, int] = {}
-    for report in reports:
-        for name, number in report.counters.items():
-            total[name] = total.get(name, 0) + number
-    operations = sum(report.operations for report in reports)
-    assert sum(report.succeeded for report in reports) > 0.5 * operations
-    assert sum(report.checked for report in reports) > 0.4 * operations
-    for name in ("states rebuilt from snapshot and log", "snapshots taken", "batches retried", "sessions evicted"):
-        assert total.get(name), f"{name} never happened"
+def test_a_sound_protocol_passes_under_faults(pinned):
+    events = ("states rebuilt from snapshot and log", "snapshots taken", "batches retried", "sessions evicted")
+    survey = survey_until(
+        events, pinned.seeds(), PROTOCOL, 3, msgspec.structs.replace(RECOVERABLE, moves=0.0), operations=200
+    )
+    assert survey.succeeded > 0.5 * survey.operations
+    assert survey.checked > 0.4 * survey.operations
+    assert not survey.missing(events)
 
 
 def test_the_same_seed_is_the_same_run():
@@ -82,38 +80,38 @@ def test_a_report_says_what_was_checked():
     assert "prefixes" not in report.checks
 
 
-def test_a_position_used_twice_is_noticed():
-    failure = first_failure(range(200), options={"bug_reuses_positions": True})
+def test_a_position_used_twice_is_noticed(pinned):
+    failure = first_failure(pinned.seeds(200), options={"bug_reuses_positions": True})
     assert failure is not None
     assert failure.check in {"one value per slot", "one order per key"}
 
 
-def test_commands_on_one_key_in_another_order_are_noticed():
+def test_commands_on_one_key_in_another_order_are_noticed(pinned):
     def reverse(deliveries: Sequence[Deliver]) -> list[Deliver]:
         return list(reversed(deliveries))
 
-    failure = first_failure(range(20), with_deliveries(reverse))
+    failure = first_failure(pinned.seeds(20), with_deliveries(reverse))
     assert failure is not None
     assert failure.check == "one order per key"
 
 
-def test_a_command_that_is_left_out_is_noticed():
+def test_a_command_that_is_left_out_is_noticed(pinned):
     def drop(deliveries: Sequence[Deliver]) -> list[Deliver]:
         return [Deliver(each.position, (), each.object) if each.position == 3 else each for each in deliveries]
 
-    failure = first_failure(range(20), with_deliveries(drop))
+    failure = first_failure(pinned.seeds(20), with_deliveries(drop))
     assert failure is not None
     assert failure.check in {"one value per slot", "one order per key"}
 
 
-def test_a_command_that_is_delivered_twice_is_executed_once():
+def test_a_command_that_is_delivered_twice_is_executed_once(sweep):
     def twice(deliveries: Sequence[Deliver]) -> list[Deliver]:
         return [each for delivery in deliveries for each in (delivery, delivery)]
 
-    assert first_failure(range(10), with_deliveries(twice)) is None
+    assert first_failure(sweep(10), with_deliveries(twice)) is None
 
 
-def test_a_delivery_of_an_undecided_command_is_detected():
+def test_a_delivery_of_an_undecided_command_is_detected(pinned):
     def invent(deliveries: Sequence[Deliver]) -> list[Deliver]:
         return [
             Deliver(
@@ -124,17 +122,17 @@ def test_a_delivery_of_an_undecided_command_is_detected():
             for each in deliveries
         ]
 
-    failure = first_failure(range(10), with_deliveries(invent))
+    failure = first_failure(pinned.seeds(10), with_deliveries(invent))
     assert failure is not None
     assert failure.check == "one value per slot"
 
 
-def test_a_disk_that_keeps_nothing_is_noticed():
-    assert first_failure(range(30), controls=Controls(persistence=False)) is not None
+def test_a_disk_that_keeps_nothing_is_noticed(pinned):
+    assert first_failure(pinned.seeds(30), controls=Controls(persistence=False)) is not None
 
 
-def test_a_snapshot_without_its_sessions_is_noticed():
-    failure = first_failure(range(100), controls=Controls(sessions_in_snapshots=False))
+def test_a_snapshot_without_its_sessions_is_noticed(pinned):
+    failure = first_failure(pinned.seeds(100), controls=Controls(sessions_in_snapshots=False))
     assert failure is not None
     assert failure.check in {"state digests", "exactly once"}
 

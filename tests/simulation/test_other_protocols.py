@@ -4,17 +4,20 @@ Their planted bugs are in the zoo. To run a thousand seeds:
 `synod simulate --protocol pigpaxos --replicas 5 --seeds 0:1000`.
 """
 
+from collections import Counter
+
 import pytest
 from msgspec.structs import replace
 
 from replica.consensus.chain.messages import CopyReply, CopyRequest, Pass
 from replica.consensus.registry import find_protocol
-from replica.simulation import plan_of, run
+from replica.simulation import Fault, plan_of, run
 from replica.simulation.runner import Simulation
 from replica.simulation.survey import Survey
 from tests.simulation.observation import run_observed
 
 PROTOCOLS = (
+    "bodega",
     "caspaxos",
     "craq",
     "dynamo",
@@ -28,58 +31,70 @@ PROTOCOLS = (
 )
 
 
-@pytest.mark.parametrize("replicas", [3, 5])
+@pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_all_faults_leave_it_sound(protocol, replicas):
+def test_all_faults_leave_it_sound(sweep, protocol, replicas):
     survey = Survey()
-    for seed in range(4):
+    for seed in sweep(4):
         survey.add(run(seed, find_protocol(protocol), replicas))
     assert survey.fewest_operations >= 500
     assert survey.least_success > 0.5
 
 
-@pytest.mark.parametrize(("replicas", "seed"), [(3, 27), (5, 30)])
-def test_a_chain_fills_its_gaps_while_clients_go_on(replicas, seed):
-    _, sent = run_observed(seed, find_protocol("craq"), replicas)
-    passed = [(each.sender, each.message.number, each.message.first) for each in sent if isinstance(each.message, Pass)]
+def messages_of(plan, protocol):
+    return run_observed(plan.seed, find_protocol(protocol), len(plan.hosts), plan=plan)[1]
+
+
+def counters_of(plan, protocol):
+    return Counter(run(plan.seed, find_protocol(protocol), len(plan.hosts), plan=plan).counters)
+
+
+@pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])
+def test_a_chain_fills_its_gaps_while_clients_go_on(replicas, pinned):
+    for plan in pinned.plans(f"craq-gaps-{replicas}"):
+        sent = messages_of(plan, "craq")
+        if any(isinstance(message, CopyRequest) and not message.joins for _, _, message in sent):
+            break
+    passed = [(sender, message.number, message.first) for sender, _, message in sent if isinstance(message, Pass)]
     assert len(set(passed)) < len(passed), "no position was retransmitted along the chain"
-    assert any(isinstance(each.message, CopyRequest) and not each.message.joins for each in sent)
 
 
-def test_a_replica_far_behind_a_chain_catches_up_over_a_slow_link():
-    _, sent = run_observed(841, find_protocol("chain"), 5)
-    assert any(isinstance(each.message, CopyReply) and each.message.more for each in sent), "no multi-chunk reply"
+def test_a_replica_far_behind_a_chain_catches_up_over_a_slow_link(pinned):
+    messages = (sent.message for plan in pinned.plans("chain-slow-link") for sent in messages_of(plan, "chain"))
+    assert any(isinstance(message, CopyReply) and message.more for message in messages)
 
 
 @pytest.mark.parametrize(
-    ("protocol", "replicas", "plan_seed", "seed"),
-    [("kpaxos", 3, 363, 0), ("vpaxos", 3, 363, 363), ("mencius", 5, 301, 301)],
+    "protocol",
+    ["kpaxos", pytest.param("vpaxos", marks=pytest.mark.slow), pytest.param("mencius", marks=pytest.mark.slow)],
 )
-def test_a_replica_far_behind_in_several_logs_catches_up_over_a_slow_link(protocol, replicas, plan_seed, seed):
-    spec = find_protocol(protocol)
-    _, sent = run_observed(seed, spec, replicas, plan=replace(plan_of(plan_seed, spec, replicas), seed=seed))
-    inner = [getattr(each.message, "message", None) for each in sent]
+def test_a_replica_far_behind_in_several_logs_catches_up_over_a_slow_link(protocol, pinned):
+    messages = (sent.message for plan in pinned.plans(f"{protocol}-slow-link") for sent in messages_of(plan, protocol))
+    inner = (getattr(message, "message", None) for message in messages)
     assert any(getattr(message, "until", 0) for message in inner), "no multi-chunk catch-up reply"
 
 
-def test_two_replicas_that_each_discarded_what_the_other_lacks_fetch_from_the_third(monkeypatch):
+def test_two_replicas_that_each_discarded_what_the_other_lacks_fetch_from_the_third(monkeypatch, pinned):
     monkeypatch.setattr("replica.consensus.multipaxos.catchup.SINGLE_CHUNKS", 10**6)  # slow catch-up provokes it
-    spec = find_protocol("wankeeper")
-    counters = run(0, spec, plan=replace(plan_of(438, spec, 3), seed=0)).counters
-    assert counters["snapshot transfers failed"] > 0
-    assert counters["snapshots requested"] > counters["snapshot transfers failed"]
-    assert counters["snapshots installed"] > 0
+    runs = (counters_of(plan, "wankeeper") for plan in pinned.plans("wankeeper-truncated-logs"))
+    assert any(
+        counters["snapshots requested"] > counters["snapshot transfers failed"] > 0 and counters["snapshots installed"]
+        for counters in runs
+    )
 
 
-@pytest.mark.parametrize("seed", [117, 144])
-def test_competing_caspaxos_proposers_back_off_long_enough_for_a_slow_disk(seed):
-    counters = run(seed, find_protocol("caspaxos"), 5).counters
-    assert counters["fault: slow disk"] > 0
-    assert counters["caspaxos: outbid"] > 100
+@pytest.mark.parametrize("name", ["caspaxos-slow-disk-1", pytest.param("caspaxos-slow-disk-2", marks=pytest.mark.slow)])
+def test_competing_caspaxos_proposers_back_off_long_enough_for_a_slow_disk(name, pinned):
+    runs = (counters_of(plan, "caspaxos") for plan in pinned.plans(name))
+    assert any(counters["fault: slow disk"] and counters["caspaxos: outbid"] > 100 for counters in runs)
 
 
-def test_a_learner_discards_its_state_after_a_power_cut():
-    assert run(528, find_protocol("sdpaxos"), 5).counters["learner states discarded"] > 0
+def test_a_learner_discards_its_state_after_a_power_cut(pinned):
+    plan = plan_of(0, find_protocol("sdpaxos"), 3, "none", operations=50)
+    power_cuts = (Fault(at=(3.9 + index) * plan.unit_s, kind="power cut", seconds=0.01) for index in (0, 1.5))
+    plan = replace(plan, faults=(Fault(at=3 * plan.unit_s, kind="replace"), *power_cuts))
+    runs = (counters_of(replace(plan, seed=seed), "sdpaxos") for seed in pinned.seeds(30))
+    assert any(counters["learner states discarded"] for counters in runs)
 
 
 class VoterLostInPartition(Simulation):

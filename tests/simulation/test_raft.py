@@ -15,10 +15,9 @@ NO_CLOCK_FAULTS = FaultProfile(clocks=False)
 
 
 @pytest.mark.parametrize("replicas", [3, 5])
-@pytest.mark.parametrize("first", [0, 12])
-def test_all_faults_leave_it_sound(replicas, first):
+def test_all_faults_leave_it_sound(sweep, replicas):
     survey = Survey()
-    for seed in range(first, first + 12):
+    for seed in sweep(24):
         survey.add(run(seed, PROTOCOL, replicas))
     assert survey.fewest_operations >= 500
     assert survey.least_success > 0.5
@@ -36,9 +35,9 @@ def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
     assert not survey.missing(expected(PROFILES["all"], PROTOCOL.capabilities, replicas))
 
 
-@pytest.mark.parametrize("replicas", [3, 5])
-def test_leases_are_safe_within_the_declared_clock_drift(replicas):
-    for seed in range(8):
+@pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])
+def test_leases_are_safe_within_the_declared_clock_drift(sweep, replicas):
+    for seed in sweep(8):
         run(seed, PROTOCOL, replicas, NO_CLOCK_FAULTS, options={"lease_s": 0.3})
 
 
@@ -49,9 +48,9 @@ def test_leases_are_sound_for_many_seeds():
         run(seed, PROTOCOL, 3, NO_CLOCK_FAULTS, options={"lease_s": 0.3})
 
 
-@pytest.mark.parametrize("replicas", [3, 5])
-def test_the_independent_checker_agrees(replicas):
-    for seed in range(4):
+@pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])
+def test_the_independent_checker_agrees(sweep, replicas):
+    for seed in sweep(4):
         recorder = Recorder(Header(model="kv"))
         run(seed, PROTOCOL, replicas, recorder=recorder)
         result = check(recorder.history())
@@ -59,6 +58,6 @@ def test_the_independent_checker_agrees(replicas):
 
 
 @pytest.mark.parametrize("replicas", [1, 2, 4])
-def test_unusual_sizes_are_sound(replicas):
-    for seed in range(4):
+def test_unusual_sizes_are_sound(sweep, replicas):
+    for seed in sweep(4):
         run(seed, PROTOCOL, replicas)

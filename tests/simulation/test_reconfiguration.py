@@ -77,9 +77,9 @@ def single_step(world: ReplacementSimulation) -> Sequence[Configuration]:
 
 
 @pytest.mark.parametrize("spec", [MULTIPAXOS, RAFT, FPAXOS, MENCIUS, SDPAXOS], ids=lambda spec: spec.name)
-@pytest.mark.parametrize("replicas", [3, 5])
-def test_a_live_member_is_replaced_while_a_minority_is_lost(spec: ProtocolSpec, replicas: int) -> None:
-    for seed in range(6):
+@pytest.mark.parametrize("replicas", [3, pytest.param(5, marks=pytest.mark.slow)])
+def test_a_live_member_is_replaced_while_a_minority_is_lost(sweep, spec: ProtocolSpec, replicas: int) -> None:
+    for seed in sweep(6):
         world = ReplacementSimulation(seed, spec, replicas, stepwise)
         world.run()
         assert world.configuration.epoch == 3
@@ -89,9 +89,10 @@ def test_a_live_member_is_replaced_while_a_minority_is_lost(spec: ProtocolSpec, 
 
 @pytest.mark.parametrize("spec", [ABD, DYNAMO, EPAXOS, KPAXOS, VPAXOS, WANKEEPER, WPAXOS], ids=lambda spec: spec.name)
 def test_a_member_is_replaced_without_a_total_order_before_the_new_one_has_copied_everything(
+    sweep,
     spec: ProtocolSpec,
 ) -> None:
-    for seed in range(4):
+    for seed in sweep(4):
         world = ReplacementSimulation(seed, spec, 3, stepwise)
         world.run()
         assert world.configuration.epoch == 3

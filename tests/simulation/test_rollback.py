@@ -4,33 +4,28 @@ import pytest
 from msgspec.structs import replace
 
 from replica.consensus.registry import find_protocol
-from replica.simulation import Simulation, plan_of, run
+from replica.simulation import FaultProfile, Simulation, plan_of, run
 from replica.simulation._compat import ROLLBACK_CHECK
 from replica.simulation.faults.disk_rollback import DiskRollback
 from replica.simulation.violation import Violation
 
-SEEDS = [
-    seed
-    for seed in range(12)
-    if any(fault.kind == "go back" for fault in plan_of(seed, find_protocol("raft"), 3).faults)
-]
+
+def rollbacks_in(seed, spec, profile="all"):
+    return sum(fault.kind == "go back" for fault in plan_of(seed, spec, 3, profile).faults)
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "fpaxos", "raft", "epaxos", "wpaxos", "abd"])
-def test_a_rolled_back_disk_is_detected_and_nothing_is_lost(protocol):
-    for seed in SEEDS:
-        report = run(seed, find_protocol(protocol), 3, operations=100)
-        assert ROLLBACK_CHECK in report.checks
-        if report.counters.get("replicas stopped after a disk rollback"):
-            return
-    pytest.fail("no disk was rolled back")
+def test_a_rolled_back_disk_is_detected_and_nothing_is_lost(protocol, pinned):
+    spec = find_protocol(protocol)
+    reports = (run(seed, spec, 3, operations=100) for seed in pinned.seeds() if rollbacks_in(seed, spec))
+    report = next(report for report in reports if report.counters.get("replicas stopped after a disk rollback"))
+    assert ROLLBACK_CHECK in report.checks
 
 
-def test_half_of_the_plans_roll_back_one_disk():
-    assert 3 <= len(SEEDS) <= 9
-    for seed in SEEDS:
-        faults = plan_of(seed, find_protocol("raft"), 3).faults
-        assert sum(fault.kind == "go back" for fault in faults) == 1
+def test_half_of_the_plans_without_moves_roll_back_one_disk():
+    rollbacks = [rollbacks_in(seed, find_protocol("raft"), FaultProfile(moves=0.0)) for seed in range(12)]
+    assert 3 <= sum(rollbacks) <= 9
+    assert max(rollbacks) == 1
 
 
 class RollbackAfterRemoval(Simulation):

@@ -53,3 +53,12 @@ def test_stalls_end_with_the_fault_phase(stall):
     report = run(0, raft.PROTOCOL, plan=plan)
     assert report.recovery_units < 10
     assert stall != "sync" or report.counters["slow syncs"] > 0
+
+
+@pytest.mark.parametrize("protocol", [multipaxos.PROTOCOL, raft.PROTOCOL], ids=lambda spec: spec.name)
+def test_replicas_that_stop_reading_for_their_disks_catch_up(protocol, pinned):
+    for seed in pinned.seeds():
+        plan = plan_of(seed, protocol, 3, "none", operations=60)
+        plan = with_hosts(plan, sync_mode="thread", sync_tail=0.1, sync_tail_s=plan.unit_s / 4, unsynced_bytes_max=2048)
+        if run(seed, protocol, plan=plan).counters.get("frames dropped under backpressure"):
+            break

@@ -12,6 +12,7 @@ import pytest
 from replica.consensus.interface import ProtocolSpec
 from replica.simulation import Controls, SimulationFailure, plan_of, run
 from replica.verification.history import Header, Recorder
+from tests.simulation.observation import survey_until
 from tests.simulation.primary import PROTOCOL, planted
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -64,14 +65,7 @@ def test_the_same_seed_is_the_same_run_under_another_hash_seed():
 
 
 def test_a_sound_protocol_passes_under_faults():
-    reports = [run(seed, PROTOCOL, 3, RECOVERABLE, operations=200) for seed in range(20)]
-    assert all(report.operations >= 200 for report in reports)
-    assert sum(report.succeeded for report in reports) > 0.5 * sum(report.operations for report in reports)
-    total: dict[str, int] = {}
-    for report in reports:
-        for name, number in report.counters.items():
-            total[name] = total.get(name, 0) + number
-    for name in (
+    events = (
         "unsynced writes lost",
         "states rebuilt from snapshot and log",
         "snapshots taken",
@@ -84,12 +78,15 @@ def test_a_sound_protocol_passes_under_faults():
         "fault: pause",
         "fault: clock jump",
         "batches retried",
-    ):
-        assert total.get(name), f"{name} never happened"
+    )
+    survey = survey_until(events, range(20), PROTOCOL, 3, RECOVERABLE, operations=200)
+    assert survey.fewest_operations >= 200
+    assert survey.succeeded > 0.5 * survey.operations
+    assert not survey.missing(events)
 
 
-def test_a_disk_that_keeps_nothing_is_noticed():
-    assert first_failure(range(30), controls=Controls(persistence=False)) is not None
+def test_a_disk_that_keeps_nothing_is_noticed(pinned):
+    assert first_failure(pinned.seeds(30), controls=Controls(persistence=False)) is not None
 
 
 def test_serving_a_state_with_a_flipped_bit_is_detected():
@@ -98,8 +95,8 @@ def test_serving_a_state_with_a_flipped_bit_is_detected():
     assert first_failure([failure.seed]) is None, "with checksums the same seed is clean"
 
 
-def test_a_disk_that_reports_before_it_has_synced_is_noticed():
-    assert first_failure(range(200), controls=Controls(sync=False)) is not None
+def test_a_disk_that_reports_before_it_has_synced_is_noticed(pinned):
+    assert first_failure(pinned.seeds(200), controls=Controls(sync=False)) is not None
 
 
 @pytest.mark.parametrize(
@@ -109,15 +106,15 @@ def test_a_disk_that_reports_before_it_has_synced_is_noticed():
         ("vote counted before its sync", {"prefixes", "one value per slot", "liveness"}),
     ],
 )
-def test_a_planted_bug_is_noticed(bug, checks):
-    failure = first_failure(range(200), planted(bug))
+def test_a_planted_bug_is_noticed(pinned, bug, checks):
+    failure = first_failure(pinned.seeds(200), planted(bug))
     assert failure is not None
     assert failure.check in checks
 
 
-def test_a_failure_names_its_seed_and_how_to_replay_it():
+def test_a_failure_names_its_seed_and_how_to_replay_it(pinned):
     broken = planted("position used twice")
-    failure = first_failure(range(200), broken)
+    failure = first_failure(pinned.seeds(200), broken)
     assert failure is not None
     assert f"seed {failure.seed}:" in str(failure)
     assert f"run({failure.seed}, PROTOCOL" in failure.replay

@@ -23,23 +23,33 @@ SHAPES = [(3, {}), (5, {}), (9, {"zones": 3})]
 """Three zones of one, five of one, three of three: f_z = 1 in all of them, f_n = 0, 0 and 1."""
 
 
-@pytest.mark.parametrize(("replicas", "options", "seeds"), [(3, {}, 8), (5, {}, 4), (9, {"zones": 3}, 3)])
-def test_all_faults_leave_it_sound(replicas, options, seeds):
+@pytest.mark.parametrize(
+    ("replicas", "options", "seeds"),
+    [
+        (3, {}, 8),
+        pytest.param(5, {}, 4, marks=pytest.mark.slow),
+        pytest.param(9, {"zones": 3}, 3, marks=pytest.mark.slow),
+    ],
+)
+def test_all_faults_leave_it_sound(sweep, replicas, options, seeds):
     survey = Survey()
-    for seed in range(seeds):
+    for seed in sweep(seeds):
         survey.add(run(seed, PROTOCOL, replicas, options=options, operations=300))
     assert not survey.shortcomings(PROFILES["all"], 300)
 
 
-@pytest.mark.parametrize("seed", [23, 34])
-def test_the_hub_of_a_partition_serves_objects_that_others_had_begun_to_claim(seed):
-    """Both seeds have a partition in which only one replica reaches all others, with clients at every replica."""
-    assert run(seed, PROTOCOL, 9, options={"zones": 3}).counters["endured: hub"] == 1
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["wpaxos-hub-1", "wpaxos-hub-2"])
+def test_the_hub_of_a_partition_serves_objects_that_others_had_begun_to_claim(name, pinned):
+    """Both plans have a partition in which only one replica reaches all others, with clients at every replica."""
+    reports = (run(plan.seed, PROTOCOL, 9, plan=plan) for plan in pinned.plans(name))
+    assert any(report.counters.get("endured: hub") == 1 for report in reports)
 
 
-def test_a_partitioned_zone_announces_nothing_that_the_others_decided():
+def test_a_partitioned_zone_announces_nothing_that_the_others_decided(pinned):
     """The plan partitions an owner's zone, which then catches up object by object, except for one member."""
-    assert run(578, PROTOCOL, 9, options={"zones": 3}).counters["wpaxos: lost"] > 0
+    reports = (run(plan.seed, PROTOCOL, 9, plan=plan) for plan in pinned.plans("wpaxos-partitioned-zone"))
+    assert any(report.counters.get("wpaxos: lost") for report in reports)
 
 
 @pytest.mark.parametrize(
@@ -54,8 +64,8 @@ def test_a_partitioned_zone_announces_nothing_that_the_others_decided():
     ],
     ids=str,
 )
-def test_other_options_leave_it_sound(options):
-    for seed in range(2):
+def test_other_options_leave_it_sound(sweep, options):
+    for seed in sweep(2):
         run(seed, PROTOCOL, 3, options=options, operations=200)
 
 
@@ -89,11 +99,12 @@ def test_the_same_seed_is_the_same_run_whatever_the_hash_seed():
     assert len(digests) == 1
 
 
-def reconfigure_with_a_power_cut(monkeypatch):
+def reconfigure_with_a_power_cut(monkeypatch, seed):
     """Replace a member. Cut the others' power when a replica first waits for positions that a peer has announced."""
     plan = plan_of(13, PROTOCOL, 3, "none", operations=100)
     plan = replace(
         plan,
+        seed=seed,
         chaos_s=5 * plan.unit_s,
         rivals=0.0,
         hosts=tuple(replace(host, snapshot_every=10**6) for host in plan.hosts),
@@ -117,12 +128,18 @@ def reconfigure_with_a_power_cut(monkeypatch):
     return simulation.run()
 
 
-def test_an_epoch_ends_although_a_power_cut_loses_positions_that_a_member_had_announced(monkeypatch):
-    assert reconfigure_with_a_power_cut(monkeypatch).counters["epoch switches"] > 0
-    # The scenario occurred: a replica that keeps a restarted peer's announcements waits forever.
-    monkeypatch.setattr(CatchUp, "_forget", lambda self, peer: None)
-    with pytest.raises(Violation, match="liveness"):
-        reconfigure_with_a_power_cut(monkeypatch)
+def test_an_epoch_ends_although_a_power_cut_loses_positions_that_a_member_had_announced(monkeypatch, pinned):
+    # The scenario occurs if a replica that keeps a restarted peer's announcements waits forever.
+    for seed in pinned.seeds():
+        with monkeypatch.context() as patch:
+            patch.setattr(CatchUp, "_forget", lambda self, peer: None)
+            try:
+                reconfigure_with_a_power_cut(patch, seed)
+            except Violation as violation:
+                check = violation.check
+                break
+    assert check == "liveness"
+    assert reconfigure_with_a_power_cut(monkeypatch, seed).counters["epoch switches"] > 0
 
 
 def test_a_snapshot_does_not_mistake_a_later_write_for_a_bit_flip_that_was_overwritten():

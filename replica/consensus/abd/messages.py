@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.interface import Message, Record
+from replica.consensus.interface import Message, Record, RegisterCodec
 
 TABLE: Final = "registers"
 """The table of records, by key."""
@@ -114,3 +114,10 @@ class FetchReply(Message, frozen=True, tag=8):
 
     frozen: bool
     registers: tuple[tuple[bytes, Stamp, bytes], ...]
+
+
+REGISTER_CODEC: Final = RegisterCodec(
+    TABLE,
+    split=lambda register: (msgspec.structs.astuple(register.stamp), register.record),
+    initial=lambda content: Register(Stamp(0, 0, 1), content),
+)

@@ -38,6 +38,7 @@ from replica.consensus.step import StepState
 
 from .handover import RegisterHandover
 from .messages import (
+    REGISTER_CODEC,
     TABLE,
     Fetch,
     FetchReply,
@@ -363,5 +364,6 @@ PROTOCOL: Final = ProtocolSpec(
     quorums=quorums_of,
     refit=refit_options,
     inherits=True,
+    register_codec=REGISTER_CODEC,
     registers=(TABLE, lambda register: (register.stamp, register.record)),
 )

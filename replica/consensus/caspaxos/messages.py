@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.interface import Message, Record
+from replica.consensus.interface import Message, Record, RegisterCodec
 
 
 class Ballot(msgspec.Struct, frozen=True, array_like=True, order=True):
@@ -88,3 +88,10 @@ class Accepted(Message, frozen=True, tag=4):
 MESSAGES: Final = (Prepare, Promised, Accept, Accepted)
 TABLE: Final = "registers"
 TABLES: Final = {TABLE: Register}
+
+
+REGISTER_CODEC: Final = RegisterCodec(
+    TABLE,
+    split=lambda register: (msgspec.structs.astuple(register.accepted), register.record),
+    initial=lambda content: Register(Ballot(0, 0, 1), Ballot(0, 0, 1), content),
+)

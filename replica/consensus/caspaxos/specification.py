@@ -6,7 +6,7 @@ from typing import Final
 
 from replica.consensus.interface import Capabilities, ProtocolSpec
 
-from .messages import MESSAGES, TABLES
+from .messages import MESSAGES, REGISTER_CODEC, TABLES
 from .options import CasPaxosOptions, validate
 from .protocol import CasPaxos
 
@@ -27,6 +27,7 @@ PROTOCOL: Final = ProtocolSpec(
     ),
     messages=MESSAGES,
     tables=TABLES,
+    register_codec=REGISTER_CODEC,
     options=CasPaxosOptions,
     create=CasPaxos,
     validate=validate,

@@ -73,6 +73,9 @@ TICK_TIMER: Final = "tick"
 THAW_TIMEOUTS: Final = 4
 """A frozen replica proposes a new view, which unfreezes it, after this many times ``suspicion_s``."""
 
+JOIN_SYNCS: Final = 8
+"""On a slow disk it waits for this many syncs instead."""
+
 COPY_CHUNKS: Final = 4
 """Chunks sent per `CopyRequest`. With one per round trip, a replica might never catch up."""
 
@@ -199,7 +202,8 @@ class Chain(Protocol):
                 case TimerFired(name) if name == TICK_TIMER:
                     self._tick()
                 case TimerFired(name):
-                    assert self._master.timer_fired(name), f"unknown timer {name!r}"
+                    handled = self._master.timer_fired(name)
+                    assert handled, f"unknown timer {name!r}"
                 case ReadRequested(token) if state.voting:
                     self._reads.on_read(token)
                 case ReadRequested(token) | Reconfigure(token):
@@ -421,8 +425,16 @@ class Chain(Protocol):
         state = self._state
         if self._master.leader == state.replica and self._majority <= len(self._reachable()) < len(self._members):
             self._master.propose(self._reachable())
-        elif self._is_frozen and state.now >= self._frozen_at + THAW_TIMEOUTS * self._options.suspicion_s:
+        elif self._is_frozen and self._is_join_overdue():
             self._master.propose(self._members)
+
+    def _is_join_overdue(self) -> bool:
+        """Return True if a frozen replica should give up. A member waits for a newcomer that the chain needs."""
+        state = self._state
+        if self._index is not None and 0 < len(self._reachable()) < self._majority:
+            return False
+        timeout_s = max(THAW_TIMEOUTS * self._options.suspicion_s, JOIN_SYNCS * state.disk.sync_s)
+        return state.now >= self._frozen_at + timeout_s
 
     def _copy(self) -> None:
         """From outside the chain, ask the last reachable member for its entries and to be admitted."""

@@ -37,6 +37,6 @@ PROTOCOL: Final = ProtocolSpec(
 CRAQ: Final = replace(
     PROTOCOL,
     name="craq",
-    summary="CRAQ: chain replication in which every replica answers reads from its own state.",
+    summary="CRAQ: chain replication in which any replica answers a read, after asking every member.",
     capabilities=replace(CAPABILITIES, reads=frozenset({"log", "read-index"})),
 )

@@ -228,7 +228,8 @@ class MergedLogs(api.Protocol):
                     self._propose_seal()
                     self._tick()
                 case api.TimerFired(name):
-                    assert any(part.timer_fired(name) for part in self._parts), f"unknown timer {name!r}"
+                    handled = any(part.timer_fired(name) for part in self._parts)
+                    assert handled, f"unknown timer {name!r}"
                 case api.SnapshotInstalled():
                     installed = event
                 case _:

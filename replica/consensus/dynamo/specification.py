@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.consensus.abd.messages import TABLE, Register
+from replica.consensus.abd.messages import REGISTER_CODEC, TABLE, Register
 from replica.consensus.handover.messages import TABLES as HANDOVER_TABLES
 from replica.consensus.interface import Capabilities, ProtocolSpec
 
@@ -35,5 +35,6 @@ PROTOCOL: Final = ProtocolSpec(
     validate=validate,
     refit=refit_options,
     inherits=True,
+    register_codec=REGISTER_CODEC,
     registers=(TABLE, lambda register: (register.stamp, register.record)),
 )

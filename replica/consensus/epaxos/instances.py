@@ -43,6 +43,9 @@ if TYPE_CHECKING:
 DOUBLINGS_MAX: Final = 6
 """Each failed recovery doubles an instance's timeout, up to this many times."""
 
+DECISION_SYNCS: Final = 8
+"""Syncs that a decision may take. An earlier recovery would only preempt a leader whose disk is as slow as this one."""
+
 RECOVERY_TIMEOUT_MAX_S: Final = 8.0
 """The limit of that doubling."""
 
@@ -117,7 +120,8 @@ class Instances:
         n = len(self.spaces)
         stagger = (state.rank[state.replica] - instance.rank) % n or n
         base = state.options.recovery_s
-        grown = min(base * 2 ** min(instance.tries, DOUBLINGS_MAX), RECOVERY_TIMEOUT_MAX_S)
+        doubled = base * 2 ** min(instance.tries, DOUBLINGS_MAX)
+        grown = min(max(doubled, DECISION_SYNCS * state.disk.sync_s), RECOVERY_TIMEOUT_MAX_S)
         # The jitter must grow with the timeout, since one recovery may take several times ``base``.
         return float(grown * (1.0 + state.randomness.uniform(0.0, 0.3)) + base * 0.5 * (stagger - 1))
 

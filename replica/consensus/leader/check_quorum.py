@@ -13,6 +13,8 @@ from replica.consensus.interface import ReplicaId
 from replica.consensus.options import LogOptions
 from replica.consensus.step import StepState
 
+from .elections import timeout_stretch
+
 
 class QuorumMonitor:
     """The last contact and log progress of each follower, during one leadership."""
@@ -43,7 +45,7 @@ class QuorumMonitor:
         included), followed by enough unanswered heartbeats to reach the maximum timeout.
         """
         state, options = self._state, self._options
-        since = state.now - options.election_timeout_min_s
+        since = state.now - options.election_timeout_min_s * timeout_stretch(state, options)
         present = {replica for replica, at in self._at.items() if at >= since}
         present.add(state.replica)
         if suffices(present):

@@ -17,7 +17,9 @@ from replica.consensus.slots.delivery import DELIVER_TIMER, DeliveredLog
 from replica.consensus.step import StepState
 
 from .elections import ELECTION_TIMER, HEARTBEAT_TIMER, RETRY_TIMER, LeadershipTransfer
+from .follower_reads import READ_TIMER, FollowerReads
 from .pipeline import COMMIT_TIMER, CommitNotifier, Pipeline
+from .read_requests import ReadRequests
 
 
 class Campaign(typing.Protocol):
@@ -77,6 +79,8 @@ class LeaderBasedProtocol(api.Protocol):
     _election: Election
     _replication: Replication
     _snapshots: Snapshots
+    _follower_reads: FollowerReads
+    _read_requests: ReadRequests
 
     @property
     @abstractmethod
@@ -103,7 +107,7 @@ class LeaderBasedProtocol(api.Protocol):
     def spare(self) -> Collection[ReplicaId]:
         if not self.accepting or self._log.sealed is not None:
             return ()
-        return set(self._state.others) - self._state.quorum
+        return set(self._state.others).difference(self._state.quorum, self._read_requests.readers)
 
     @property
     def _hint(self) -> ReplicaId | None:
@@ -125,15 +129,27 @@ class LeaderBasedProtocol(api.Protocol):
                 self._campaign.on_persisted(event.ticket)
                 self._replication.on_persisted(event.ticket)
             elif isinstance(event, api.ReadRequested):
-                if self.accepting:
-                    self._on_read(event)
-                else:
-                    state.effects.refused_reads.append(RejectRead(event.token, Reason.NOT_LEADER, hint=self._hint))
+                self._on_read_requested(event)
             elif isinstance(event, api.TimerFired):
                 self._on_timer(event.name)
             else:
                 self._on_rare(event)
         return self._end_step()
+
+    def _on_read_requested(self, event: api.ReadRequested) -> None:
+        """Handle a read in any role. A lease read is redirected, because it costs no round at the leader."""
+        if self.accepting:
+            self._on_read(event)
+        elif self._follower_reads.enabled and self._leader != self._state.replica and not event.by_lease:
+            self._follower_reads.on_read(event.token, self._leader)
+        else:
+            self._state.effects.refused_reads.append(RejectRead(event.token, Reason.NOT_LEADER, hint=self._hint))
+
+    def _notify_readers(self) -> None:
+        """Announce decisions at once to the followers that serve reads, unless the leader is busy with more."""
+        replication = self._replication
+        if replication.commits.armed and not replication.pipeline.in_flight:
+            replication.commits.announce_early(self._read_requests.readers)
 
     def _on_proposed(self, event: api.Proposed) -> None:
         rejections = self._state.effects.rejections
@@ -155,6 +171,8 @@ class LeaderBasedProtocol(api.Protocol):
                 self._replication.commits.announce()
         elif name == RETRY_TIMER:
             self._campaign.retry()
+        elif name == READ_TIMER:
+            self._follower_reads.on_timer(self._leader)
         else:
             assert name == DELIVER_TIMER, f"unknown timer {name!r}"  # every step delivers
 
@@ -168,6 +186,7 @@ class LeaderBasedProtocol(api.Protocol):
                 self._snapshots.on_unavailable()
             case api.PeerReset(peer):
                 self._replication.retransmit(peer)
+                self._follower_reads.retransmit()
                 self._campaign.retry()
             case api.Reconfigure():
                 self._on_reconfigure(event)

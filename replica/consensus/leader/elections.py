@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import deque
+from math import inf
 from typing import Final
 
 from replica.consensus.interface import ReplicaId
@@ -13,6 +15,19 @@ ELECTION_TIMER: Final = "election"
 HEARTBEAT_TIMER: Final = "heartbeat"
 RETRY_TIMER: Final = "retry"
 
+ELECTION_SYNCS: Final = 6
+"""The shortest election timeout, in syncs of the local disk. An election takes a sync at the candidate and then one at
+each voter, and either may queue behind another. With a shorter timeout, slow disks would never elect a leader.
+"""
+
+CAMPAIGNS_REMEMBERED: Final = 64
+"""How many campaigns back a late vote is still timed."""
+
+
+def timeout_stretch(state: StepState, options: LogOptions) -> float:
+    """Return the factor, at least 1, by which a slow disk lengthens this replica's election timeouts."""
+    return max(1.0, ELECTION_SYNCS * state.disk.sync_s / options.election_timeout_min_s)
+
 
 class ElectionTimer:
     """A voter's randomized election timeout."""
@@ -20,11 +35,14 @@ class ElectionTimer:
     def __init__(self, state: StepState, options: LogOptions) -> None:
         self._state = state
         self._options = options
-        self._timeout = 0.0
+        self._timeout = self._started_at = 0.0
         self.heard_at = 0.0
         """The time of the last leader contact. A replica's start and a vote for a candidate count as contact."""
         self.abstains_until = 0.0
         """A leader that has transferred its leadership does not campaign before this time."""
+        self._campaigns: deque[tuple[int, float]] = deque(maxlen=CAMPAIGNS_REMEMBERED)
+        """The round or term of each campaign since this replica last led, and its start."""
+        self._awaits_votes_until = 0.0
 
     @property
     def heard_recently(self) -> bool:
@@ -36,7 +54,29 @@ class ElectionTimer:
         state, options = self._state, self._options
         if state.voting:
             self._timeout = state.randomness.uniform(options.election_timeout_min_s, options.election_timeout_max_s)
+            self._started_at = state.now
             state.timer(ELECTION_TIMER, state.now + self._timeout)
+
+    def on_campaign(self, number: int) -> None:
+        """Record the start of the campaign for a round or term."""
+        self._campaigns.append((number, self._state.now))
+
+    def on_late_vote(self, number: int) -> None:
+        """Give the next votes twice as long as this one took. Else a voter with a slow disk would always be late."""
+        now = self._state.now
+        started_at = dict(self._campaigns).get(number, now)
+        self._awaits_votes_until = max(self._awaits_votes_until, now + 2 * (now - started_at))
+
+    def postpone_for_disk(self, *, campaigning: bool) -> bool:
+        """Set the expired timer again, and return True, if a disk is a reason not to start a new campaign."""
+        state, stretch = self._state, timeout_stretch(self._state, self._options)
+        due = inf if state.disk.abstains else self._awaits_votes_until if campaigning else 0.0
+        if stretch > 1:
+            due = max(due, max(self.heard_at, self._started_at) + stretch * self._timeout)
+        if state.now >= due:
+            return False
+        state.timer(ELECTION_TIMER, min(due, state.now + self._timeout))  # the disk may recover before then
+        return True
 
     def postpone(self, not_before: float = 0.0) -> bool:
         """Set the expired timer again, and return True, if a follower has reason to keep waiting."""
@@ -47,6 +87,7 @@ class ElectionTimer:
 
     def on_elected(self) -> None:
         """Replace the candidate's timers with an immediate heartbeat."""
+        self._campaigns.clear()
         self._state.timer(RETRY_TIMER, None)
         self._state.timer(ELECTION_TIMER, None)
         self._state.timer(HEARTBEAT_TIMER, self._state.now)
@@ -86,7 +127,7 @@ class LeadershipTransfer:
 
     def complete(self, timer: ElectionTimer, *, drained: bool) -> bool:
         """Return True if the leader should step down now. It then abstains from the next election."""
-        if not drained and self._state.now < self._deadline:
+        if not (drained or self._state.disk.stalled) and self._state.now < self._deadline:
             return False
         timer.abstains_until = self._state.now + 2 * self._timeout
         return True

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from replica.consensus.interface import Command, Message, Reason, Reconfigure, RejectRead, ReplicaId
+from replica.consensus.interface import Command, Message, Reason, Reconfigure, RejectRead, ReplicaId, Send
 from replica.consensus.options import LogOptions
 from replica.consensus.slots.delivery import DeliveredLog
 from replica.consensus.slots.values import encode_batch, encode_seal
@@ -93,6 +93,7 @@ class CommitNotifier:
         self._message = message
         self.sent = 0
         """The highest commit index sent to all followers."""
+        self._sent_early = 0
         self.armed = False
 
     def schedule(self) -> None:
@@ -104,6 +105,13 @@ class CommitNotifier:
         elif not self.armed:
             self.armed = True
             self._state.timer(COMMIT_TIMER, self._state.now + self._delay_s)
+
+    def announce_early(self, followers: tuple[ReplicaId, ...]) -> None:
+        """Send `followers` the commit index that the others will receive after the delay."""
+        if self._log.decided > max(self.sent, self._sent_early):
+            self._sent_early = self._log.decided
+            if followers:
+                self._state.effects.sends.append(Send(followers, self._message(self._sent_early)))
 
     def announce(self) -> None:
         """Broadcast the commit index now, if it has advanced."""

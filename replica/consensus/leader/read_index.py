@@ -3,18 +3,19 @@
 A read is assigned an index after it arrives. It is granted once a round that began after that is acknowledged by
 replicas that intersect every quorum able to elect another leader. All reads of a step share a round. Rounds are
 numbered within a leadership and an acknowledgement covers all earlier rounds, so ordinary heartbeats make up for lost
-messages.
+messages. Followers' requests (`replica.consensus.leader.read_requests`) share these rounds if they need one.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
-from collections.abc import Set as AbstractSet
+from math import inf
 
-from replica.consensus.interface import GrantRead, Reason, RejectRead, ReplicaId
+from replica.consensus.interface import GrantRead, Message, Reason, RejectRead, ReplicaId, Send
 from replica.consensus.options import LogOptions
 from replica.consensus.step import StepState
+
+from .read_requests import QuorumTest, ReadRequest, ReadRequests
 
 
 class ReadIndexQueue:
@@ -33,11 +34,19 @@ class ReadIndexQueue:
         """The last round that each replica has acknowledged."""
         self.waiting = 0
         """The number of waiting reads."""
+        self.requests = ReadRequests(state, options)
+        self._broadcast_due = -inf
+
+    @property
+    def idle(self) -> bool:
+        """True if neither a local read nor a follower's request waits."""
+        return not (self.waiting or self.requests.waiting)
 
     def begin(self) -> None:
         """Start a leadership, restarting the round numbers."""
         self.round = 0
         self._acknowledged = {}
+        self.requests.clear()
 
     def on_read(self, token: int) -> None:
         """Enqueue a read, or reject it if too many are waiting."""
@@ -61,14 +70,48 @@ class ReadIndexQueue:
         self._arrived = []
         return True
 
-    def confirmed(self, suffices: Callable[[AbstractSet[ReplicaId]], bool]) -> int:
+    def assign(self, index: int, suffices: QuorumTest) -> bool:
+        """Like `begin_round`, for both local reads and followers' requests."""
+        requested = self.requests.waiting > 0 and self.requests.assign(index, self.round + 1, suffices)
+        if self.begin_round(index):
+            return True
+        if requested:
+            self.round += 1
+        return requested
+
+    def send_round(self, heartbeat: Message) -> None:
+        """Send a read round. Non-quorum followers that serve reads get only one per heartbeat interval.
+
+        They are not paced, so each round would wake them. If the quorum fails to reply, the next heartbeat makes up,
+        and a follower that has thus overtaken a quorum member is no longer skipped.
+        Measured gain: a sixth of the CPU time of a get, with one caller that takes the replicas in turn.
+        """
+        state = self._state
+        if state.now >= self._broadcast_due:
+            self._broadcast_due = state.now + self._options.heartbeat_s
+            state.broadcast(heartbeat)
+            return
+        skipped = [peer for peer in self.requests.readers if peer not in state.quorum and not self._has_overtaken(peer)]
+        if to := tuple([peer for peer in state.others if peer not in skipped]):
+            state.effects.sends.append(Send(to, heartbeat))
+
+    def _has_overtaken(self, follower: ReplicaId) -> bool:
+        """Return True if `follower` has acknowledged a round that a member of the last quorum has not."""
+        round_ = self._acknowledged.get(follower, 0)
+        return round_ > 0 and not self._state.quorum <= self._acknowledgers(round_)
+
+    def take_confirmed_requests(self, suffices: QuorumTest) -> list[ReadRequest]:
+        """Remove and return the followers' requests that the caller must answer."""
+        return self.requests.take_confirmed(self._acknowledgers, suffices) if self.requests.waiting else []
+
+    def confirmed(self, suffices: QuorumTest) -> int:
         """Return the last round acknowledged by a set that `suffices` (leader included), or 0."""
         for round_ in sorted(set(self._acknowledged.values()), reverse=True):
             if suffices(self._acknowledgers(round_)):
                 return round_
         return self.round if suffices({self._state.replica}) else 0
 
-    def grant(self, suffices: Callable[[AbstractSet[ReplicaId]], bool]) -> None:
+    def grant(self, suffices: QuorumTest) -> None:
         """Grant the reads of all confirmed rounds."""
         grants = self._state.effects.reads
         while self._indexed:
@@ -84,6 +127,7 @@ class ReadIndexQueue:
     def refuse(self, reason: str, hint: ReplicaId | None) -> None:
         """Reject all waiting reads, because the leadership or the epoch has ended."""
         self._state.effects.refused_reads.extend(RejectRead(token, reason, hint=hint) for token in self._tokens())
+        self.requests.clear()
         self._indexed.clear()
         self._arrived = []
         self.waiting = 0
@@ -98,6 +142,7 @@ class ReadIndexQueue:
 
     def check(self) -> None:
         """Assert the invariants of waiting reads."""
+        self.requests.check()
         held = len(self._tokens()) if self._indexed else len(self._arrived)
         assert held == self.waiting <= self._options.reads_max
         assert not self._acknowledged or max(self._acknowledged.values()) <= self.round

@@ -146,7 +146,8 @@ class PartitionedLogs(api.Protocol):
                     for part in self._parts:
                         part.persisted(ticket)
                 case api.TimerFired(name) if "." in name:
-                    assert any(part.timer_fired(name) for part in self._parts), f"unknown timer {name!r}"
+                    handled = any(part.timer_fired(name) for part in self._parts)
+                    assert handled, f"unknown timer {name!r}"
                 case api.TimerFired(name):
                     if name == TICK_TIMER:
                         self._tick()

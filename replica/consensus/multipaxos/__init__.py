@@ -37,7 +37,7 @@ decided prefix, proposes the highest-ballot vote of each later slot again, and f
 durable before `Accepted` is sent, and before the leader counts its own. `Accept`, heartbeats, commits and PreVotes wait
 for no write. The decided index is persisted along with other writes and may lag, since it is not a vote.
 
-**Reads** use ReadIndex at the leader; followers reject them with a leader hint. A read can also be an ordinary command.
+**Reads** use ReadIndex at the leader, which a follower asks for the index. A read can also be an ordinary command.
 
 **Reconfiguration** decides a seal in the log, which ends the epoch.
 
@@ -47,7 +47,6 @@ for no write. The decided index is persisted along with other writes and may lag
 - A replica that loses its disk must not rejoin as its former self. A new disk is admitted as a new voter (see
   `Context.voting`).
 - Progress is not guaranteed while message delays exceed the election timeout.
-- Followers do not serve linearizable reads.
 - A command in flight when its leader is deposed may be decided later or never. Its outcome is reported as unknown, and
   sessions make the retry safe.
 """

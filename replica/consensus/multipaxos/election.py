@@ -77,6 +77,8 @@ class Election:
             return
         if state.role is Role.FOLLOWER and self._timer.postpone():
             return
+        if self._timer.postpone_for_disk(campaigning=state.role is Role.PREPARING):
+            return
         if self._recovery.awaits_disk:
             # Another campaign would only add to the backlog of a slow disk.
             self._timer.reset()

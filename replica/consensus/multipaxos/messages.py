@@ -147,6 +147,27 @@ class Decided(Message, frozen=True, tag=13):
     until: int = 0
 
 
+# -------------------------------------------------------------------------------------------------------------- reads
+
+
+class ReadIndex(Message, frozen=True, tag=14):
+    """A voter's request for a read index. `ballot` is the highest that it has promised. Needs feature level 3."""
+
+    ballot: Ballot
+    incarnation: int
+    number: int
+
+
+class ReadIndexReply(Message, frozen=True, tag=15):
+    """The `index` for the reads that preceded a `ReadIndex`, with the commit index of the leader of `ballot`."""
+
+    ballot: Ballot
+    incarnation: int
+    number: int
+    index: int
+    commit: int
+
+
 AnyMessage: TypeAlias = (
     Prepare
     | Promised
@@ -161,6 +182,8 @@ AnyMessage: TypeAlias = (
     | TimeoutNow
     | CatchUp
     | Decided
+    | ReadIndex
+    | ReadIndexReply
 )
 """The union of all messages, for protocols that wrap them in their own."""
 

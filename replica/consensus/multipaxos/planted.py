@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import NO_TICKET, Context, Discard, ProtocolSpec, ReplicaId, Ticket
+from replica.consensus.leader.planted import FOLLOWER_READ_BUGS
 from replica.consensus.planting import bug, with_bugs
 from replica.consensus.quorums import Majority
 from replica.consensus.slots.window import SLOT_MAX, slot_key
@@ -38,6 +39,7 @@ BUGS: Final[dict[str, str]] = {
     "read granted before recovery": "a new leader answers reads before what it recovered is decided",
     "snapshot erases votes above it": "an acceptor that installs a snapshot forgets its votes in later slots",
     "no poll before a campaign": "a replica cut off from the leader deposes it; harms liveness, not safety",
+    **FOLLOWER_READ_BUGS,
 }
 """The effect of each bug, by name."""
 

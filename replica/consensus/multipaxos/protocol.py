@@ -14,6 +14,7 @@ from replica.consensus.interface import (
     Status,
 )
 from replica.consensus.leader.dispatch import LeaderBasedProtocol
+from replica.consensus.leader.follower_reads import FollowerReads
 from replica.consensus.planting import plant
 from replica.consensus.quorums import Quorums
 
@@ -54,6 +55,8 @@ class MultiPaxos(LeaderBasedProtocol):
         self._state = state = PaxosState(context, options, quorums)
         self._log = log = Log(state)
         self._reads = reads = Reads(state, log)
+        self._read_requests = reads.rounds.requests
+        self._follower_reads = FollowerReads(state, options, log, self._request_read_index)
         self._replication = replication = Replication(state, log)
         self._leadership = leadership = Leadership(state, replication, reads)
         self._catchups = catchups = CatchUpService(state, log)
@@ -61,7 +64,7 @@ class MultiPaxos(LeaderBasedProtocol):
         self._recovery = self._campaign = Recovery(state, log, leadership, replication, reads, catchups=catchups)
         self._election = Election(state, log, leadership, replication, reads, recovery=self._recovery)
         self._snapshots = Snapshots(state, log, leadership, catchups)
-        plant(self, bugs, __package__)
+        plant(self, bugs, __package__, "replica.consensus.leader")
 
     def start(self, now: float) -> Effects:
         """Recover from stable storage. Raises `CorruptRecord`: an acceptor must know its promise and its votes."""
@@ -92,14 +95,17 @@ class MultiPaxos(LeaderBasedProtocol):
         """Advance the log first, since recovery, proposals and reads depend on what is decided."""
         state, log = self._state, self._log
         log.advance()
+        if self._follower_reads.waiting:
+            self._follower_reads.end_step(state.leader, state.promised)
         if log.sealed is None and state.role is Role.FOLLOWER:
-            # Fast path: a follower has no recovery, proposals, reads or transfer.
+            # Fast path: a follower has no recovery, proposals, read rounds or transfer.
             if state.writes:
                 log.record_progress()
             return state.finish()
         self._recovery.end_step()
         self._replication.end_step()
         if log.sealed is None:
+            self._notify_readers()
             self._reads.end_step(self._replication.recovered_last, self._replication.sealed_at)
             self._election.end_step()
         else:
@@ -127,6 +133,10 @@ class MultiPaxos(LeaderBasedProtocol):
             self._acceptor.on_heartbeat(sender, message)
         elif isinstance(message, messages.HeartbeatAck):
             self._election.on_heartbeat_ack(sender, message)
+        elif isinstance(message, messages.ReadIndex):
+            self._reads.on_request(sender, message)
+        elif isinstance(message, messages.ReadIndexReply):
+            self._on_read_index(sender, message)
         elif isinstance(message, messages.Prepare):
             self._recovery.on_prepare(sender, message)
         elif isinstance(message, messages.Promised):
@@ -149,6 +159,18 @@ class MultiPaxos(LeaderBasedProtocol):
     def _on_read(self, event: ReadRequested) -> None:
         self._reads.rounds.on_read(event.token)
 
+    def _request_read_index(self, leader: ReplicaId, number: int) -> None:
+        state = self._state
+        self._catchups.request(leader)  # slots that are known to be missing arrive in the same round trip
+        state.send(leader, messages.ReadIndex(state.promised, state.incarnation, number))
+
+    def _on_read_index(self, sender: ReplicaId, reply: messages.ReadIndexReply) -> None:
+        self._follower_reads.on_reply(reply.incarnation, reply.number, reply.index)
+        if reply.commit > self._log.decided and reply.ballot == self._state.promised:
+            self._acceptor.on_commit(sender, messages.Commit(reply.ballot, reply.commit))
+            self._log.advance_decided()
+            self._catchups.request(sender)
+
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
@@ -156,9 +178,11 @@ class MultiPaxos(LeaderBasedProtocol):
 
     @property
     def patient(self) -> bool:
-        """True at a follower, whose replies are released without a step, and at a leader that needs more votes."""
+        """True at a follower without reads, since its replies need no step, and at a leader that needs more votes."""
         role = self._state.role
-        return role is Role.FOLLOWER or (role is Role.LEADING and self._replication.needs_others)
+        if role is Role.FOLLOWER:
+            return not self._follower_reads.waiting
+        return role is Role.LEADING and self._replication.needs_others
 
     def can_wait(self, message: Message) -> bool:
         """Return True for a vote on slots already delivered, or a heartbeat reply that no read waits for."""
@@ -166,7 +190,7 @@ class MultiPaxos(LeaderBasedProtocol):
             isinstance(message, messages.Accepted | messages.HeartbeatAck)
             and self._state.role is Role.LEADING
             and self._replication.all_delivered
-            and not self._reads.rounds.waiting
+            and self._reads.rounds.idle
         )
 
     def check(self) -> None:
@@ -174,6 +198,7 @@ class MultiPaxos(LeaderBasedProtocol):
         self._log.check()
         self._replication.check()
         self._reads.check()
+        self._follower_reads.check()
         if state.role in {Role.PREPARING, Role.RECOVERING, Role.LEADING}:
             assert state.voting
             assert state.ballot.replica == state.replica

@@ -105,6 +105,7 @@ class Recovery:
         state.promise(ballot)
         state.ballot = ballot
         state.role = Role.PREPARING
+        self._leadership.timer.on_campaign(ballot.round)
         self._asked = log.decided + 1
         self._own_ticket = state.written
         self._answers = {}
@@ -142,6 +143,8 @@ class Recovery:
         """Handle one part of a phase-1b reply."""
         state = self._state
         if message.ballot != state.ballot or state.role is not Role.PREPARING:
+            if state.leader is None:
+                self._leadership.timer.on_late_vote(message.ballot.round)
             return
         answer = self._answers.setdefault(sender, PromiseParts())
         answer.add(message)

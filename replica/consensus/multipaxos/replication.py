@@ -6,11 +6,13 @@ A new leader first proposes recovered values and no-ops, then client commands fr
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import Command, Reason, Reject, ReplicaId, Send, Ticket
 from replica.consensus.leader.pipeline import CommitNotifier, Pipeline
 from replica.consensus.slots.values import NOOP, is_seal
+from replica.consensus.slots.window import Entry
 
 from .log import Log
 from .messages import Accept, Accepted, Commit
@@ -28,6 +30,8 @@ class Replication:
 
         self._suffices = state.quorums.phase2({state.replica})
         """True if the leader's own vote is a quorum."""
+        self.may_decide: Callable[[Entry], bool] | None = None
+        """A variant's further condition for deciding a slot that has a quorum. See `recount`."""
 
         self.next_slot = 1
         """The next slot to propose in."""
@@ -208,9 +212,16 @@ class Replication:
             if entry is None or entry.acks is None or entry.decided:
                 continue
             entry.acks.add(voter)
-            if phase2(entry.acks):
+            if phase2(entry.acks) and (self.may_decide is None or self.may_decide(entry)):
                 entry.decided = True
                 state.quorum = entry.acks
+
+    def recount(self) -> None:
+        """Decide the slots in flight that `may_decide` no longer holds back."""
+        for slot, _ in self.pipeline.in_flight:
+            entry = self._log.window.entries.get(slot)
+            if entry is not None and entry.acks:
+                self._count_votes(min(entry.acks), slot, 1)  # counting a vote is idempotent
 
     # --------------------------------------------------------------------------------------------------- retransmission
 

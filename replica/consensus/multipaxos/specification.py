@@ -22,6 +22,8 @@ CAPABILITIES: Final = Capabilities(
     routing="leader",
     crash_recovery=True,
     reconfiguration=True,
+    follower_reads=True,
+    leader_transfer=True,
 )
 
 PROTOCOL: Final = ProtocolSpec(

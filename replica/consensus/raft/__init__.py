@@ -42,7 +42,7 @@ sent, and before the leader counts its own. `Append`, heartbeats, commits and Pr
 index is persisted along with other writes and may lag, since it is not a vote.
 
 **Reads** use ReadIndex at the leader, after it has committed an entry of its own term. Lease reads depend on bounded
-clock drift and are off unless `lease_s` is set. Followers reject reads with a leader hint.
+clock drift and are off unless `lease_s` is set. A follower asks the leader for the read index.
 
 **Snapshots** record the term of their last entry and the term of the replica that took them.
 
@@ -57,7 +57,6 @@ changes. A seal needs a later entry of the leader's term only if it was inherite
 - If the only replica that reaches a majority has a stale log, no leader is elected. (MultiPaxos elects it, because its
   candidates fetch what they lack.)
 - Progress is not guaranteed while message delays exceed the election timeout.
-- Followers do not serve linearizable reads.
 - A command in flight when its leader is deposed may be committed later or never. Its outcome is reported as unknown,
   and sessions make the retry safe.
 """

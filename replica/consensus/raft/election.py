@@ -81,6 +81,8 @@ class Election:
             return
         if state.role is Role.FOLLOWER and self._timer.postpone(self._grants.until):
             return
+        if self._timer.postpone_for_disk(campaigning=state.role is Role.CAMPAIGNING):
+            return
         if state.role is Role.CAMPAIGNING and self._own_ticket is not None:
             # No request has been sent yet. Another campaign would only add to the backlog of a slow disk.
             self._timer.reset()
@@ -140,6 +142,7 @@ class Election:
         self._leadership.step_down(None)
         state.adopt(self._next_term(), vote=state.replica)
         state.role = Role.CAMPAIGNING
+        self._timer.on_campaign(state.term)
         self._votes = set()
         self._own_ticket = state.written
         self._released = released
@@ -191,6 +194,8 @@ class Election:
         if state.role is Role.CAMPAIGNING and message.term == state.term:
             self._votes.add(sender)
             self._try_to_lead()
+        elif state.leader is None:
+            self._timer.on_late_vote(message.term)
 
     def _try_to_lead(self) -> None:
         state = self._state

@@ -142,6 +142,27 @@ class TimeoutNow(Message, frozen=True, tag=14):
     term: int
 
 
+# -------------------------------------------------------------------------------------------------------------- reads
+
+
+class ReadIndex(Message, frozen=True, tag=15):
+    """A voter's request for a read index. `term` is its current term. Needs feature level 3."""
+
+    term: int
+    incarnation: int
+    number: int
+
+
+class ReadIndexReply(Message, frozen=True, tag=16):
+    """The `index` for the reads that preceded a `ReadIndex`, with the commit index of the leader of `term`."""
+
+    term: int
+    incarnation: int
+    number: int
+    index: int
+    commit: int
+
+
 MESSAGES: Final = (
     Append,
     Appended,
@@ -157,6 +178,8 @@ MESSAGES: Final = (
     Vote,
     StaleTerm,
     TimeoutNow,
+    ReadIndex,
+    ReadIndexReply,
 )
 
 Poll, PollAnswer, TakeOver, Refused = PreVote, PreVoteReply, TimeoutNow, StaleTerm  # names in earlier releases

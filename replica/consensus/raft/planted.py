@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from replica.consensus.interface import NO_TICKET, GrantRead, ProtocolSpec
+from replica.consensus.leader.planted import FOLLOWER_READ_BUGS
 from replica.consensus.planting import bug, with_bugs
 
 from .election import Election
@@ -30,6 +31,7 @@ BUGS: Final[dict[str, str]] = {
     "read granted without a round": "a deposed leader answers reads from its old state",
     "read granted before the term is opened": "a new leader answers reads before it knows what was committed",
     "no poll before a campaign": "a replica cut off from the leader deposes it; harms liveness, not safety",
+    **FOLLOWER_READ_BUGS,
 }
 """The effect of each bug, by name."""
 

@@ -14,6 +14,7 @@ from replica.consensus.interface import (
     Status,
 )
 from replica.consensus.leader.dispatch import LeaderBasedProtocol
+from replica.consensus.leader.follower_reads import FollowerReads
 from replica.consensus.planting import plant
 from replica.consensus.quorums import Majority
 from replica.consensus.slots.snapshot_requests import SnapshotRequester
@@ -48,6 +49,8 @@ class Raft(LeaderBasedProtocol):
         self._state = state = RaftState(context, options, Majority(context.configuration.replicas))
         self._log = log = Log(state)
         self._reads = reads = Reads(state, log)
+        self._read_requests = reads.rounds.requests
+        self._follower_reads = FollowerReads(state, options, log, self._request_read_index)
         self._replication = replication = Replication(state, log)
         self._leadership = leadership = Leadership(state, log, replication, reads)
         self._grants = grants = LeaseGrants(state)
@@ -55,7 +58,7 @@ class Raft(LeaderBasedProtocol):
         self._follower = Follower(state, log, leadership, grants, snapshot_requests)
         self._election = self._campaign = Election(state, log, leadership, replication, reads, grants=grants)
         self._snapshots = Snapshots(state, log, leadership, self._follower, snapshot_requests)
-        plant(self, bugs, __package__)
+        plant(self, bugs, __package__, "replica.consensus.leader")
 
     def start(self, now: float) -> Effects:
         """Recover from stable storage. Raises `CorruptRecord`: a replica must know its vote and its log."""
@@ -92,8 +95,11 @@ class Raft(LeaderBasedProtocol):
         """Advance the log first, since appends and reads depend on what is committed."""
         state, log = self._state, self._log
         log.advance()
+        if self._follower_reads.waiting:
+            self._follower_reads.end_step(state.leader, state.term)
         self._replication.end_step()
         if log.sealed is None:
+            self._notify_readers()
             self._reads.end_step(self._replication.opening, self._replication.sealed_at)
             self._election.end_step()
         else:
@@ -121,6 +127,10 @@ class Raft(LeaderBasedProtocol):
         elif isinstance(message, FollowerReply):
             if self._state.leads and message.term == self._state.term:
                 self._on_reply(sender, message)
+        elif isinstance(message, messages.ReadIndex):
+            self._reads.on_request(sender, message)
+        elif isinstance(message, messages.ReadIndexReply):
+            self._on_read_index(sender, message)
         elif isinstance(message, messages.RequestVote):
             self._election.on_request_vote(sender, message)
         elif isinstance(message, messages.Vote):
@@ -151,6 +161,15 @@ class Raft(LeaderBasedProtocol):
     def _on_read(self, event: ReadRequested) -> None:
         self._reads.on_read(event.token, by_lease=event.by_lease, opening=self._replication.opening)
 
+    def _request_read_index(self, leader: ReplicaId, number: int) -> None:
+        state = self._state
+        state.send(leader, messages.ReadIndex(state.term, state.incarnation, number), state.term_ticket)
+
+    def _on_read_index(self, sender: ReplicaId, reply: messages.ReadIndexReply) -> None:
+        self._follower_reads.on_reply(reply.incarnation, reply.number, reply.index)
+        if reply.commit > self._log.decided:
+            self._follower.on_commit(sender, messages.Commit(reply.term, reply.commit))
+
     # --------------------------------------------------------------------------------------------------------- queries
 
     def status(self) -> Status:
@@ -163,14 +182,15 @@ class Raft(LeaderBasedProtocol):
 
     @property
     def patient(self) -> bool:
-        """True at a follower, whose replies are released without a step."""
-        return self._state.role is Role.FOLLOWER
+        """True at a follower without reads, since its replies are released without a step."""
+        return self._state.role is Role.FOLLOWER and not self._follower_reads.waiting
 
     def check(self) -> None:
         state = self._state
         self._log.check()
         self._replication.check()
         self._reads.check()
+        self._follower_reads.check()
         if state.role in {Role.CAMPAIGNING, Role.LEADING}:
             assert state.voting
             assert state.voted_for == state.replica, (

@@ -21,6 +21,8 @@ CAPABILITIES: Final = Capabilities(
     routing="leader",
     crash_recovery=True,
     reconfiguration=True,
+    follower_reads=True,
+    leader_transfer=True,
 )
 
 

@@ -188,12 +188,12 @@ class Disk:
 
     def corrupt(self, draw: random.Random) -> tuple[str, bytes] | None:
         """Permanently corrupt a random protocol record. Return its table and key, or None if there is none."""
-        candidates = [
-            (table, key) for table in sorted(self._durable) if table != META_TABLE for key in self._durable[table]
-        ]
-        if not candidates:
+        tables = [table for table in sorted(self._durable) if table != META_TABLE and self._durable[table]]
+        if not tables:
             return None
-        table, key = draw.choice(candidates)
+        (table,) = draw.choices(tables, [len(self._durable[table]) for table in tables])
+        keys = list(self._durable[table])
+        key = draw.choice((keys[-1], draw.choice(keys)))  # the end of a log is what the fewest peers have
         self._durable[table][key] = CORRUPT
         if key in self._view.get(table, ()):
             self._view[table][key] = CORRUPT

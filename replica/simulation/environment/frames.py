@@ -13,6 +13,8 @@ import msgspec
 from replica.consensus.interface import Frontier, ReplicaId
 from replica.driver.catch_up import CatchUpBatch
 from replica.driver.manifest import SnapshotManifest
+from replica.driver.step_down import PeerReport
+from replica.peering.handshake import RefusalCode
 from replica.storage.rollback import DiskHistory
 
 
@@ -49,11 +51,13 @@ class HandshakeAck(msgspec.Struct, frozen=True, tag=3):
 
 
 class PeerRejection(msgspec.Struct, frozen=True, tag=4):
-    """Rejects a peer whose disk is unknown or rolled back, or which is not a member in ``epoch``."""
+    """Refuses a handshake that was sent in ``epoch``."""
 
-    objection: str
-    """Why the disk is rejected; empty if the replica is not a member."""
+    code: RefusalCode
     epoch: int
+    disk: str
+    """The disk identity and, in ``peer_epoch``, the epoch of the replica that refuses."""
+    peer_epoch: int
 
 
 class EpochNotice(msgspec.Struct, frozen=True, tag=5):
@@ -68,6 +72,7 @@ class SnapshotRequest(msgspec.Struct, frozen=True, tag=6):
     epoch: int
     frontier: Frontier
     number: int
+    disk: str
 
 
 class SnapshotOffer(msgspec.Struct, frozen=True, tag=7):
@@ -98,6 +103,12 @@ class TransferAck(msgspec.Struct, frozen=True, tag=10):
 
     transfer: str
     applied: int
+
+
+class DiskProbe(msgspec.Struct, frozen=True, tag=30):
+    """Requests a report on the receiver's disk or, with ``report``, delivers the sender's."""
+
+    report: PeerReport | None = None
 
 
 # ----------------------------------------------------------------------------------------------------------- clients

@@ -1,7 +1,7 @@
 """The disk rollback fault: copy a running replica's disk, and later restore the outdated copy.
 
 The copy is restored only after every peer has recorded progress that it lacks, so the peers can detect the rollback
-(`replica.simulation.server.rollback_detector`), and the run fails if an acknowledged write is lost.
+(`replica.simulation.server.rollback_check`), and the run fails if an acknowledged write is lost.
 """
 
 from __future__ import annotations

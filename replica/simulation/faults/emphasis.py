@@ -1,4 +1,4 @@
-"""Scenarios that a fault profile requests by name, to provoke bugs that random plans reach only rarely."""
+"""Targeted scenarios. Plans draw them as moves, and a fault profile can request them by name."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ import msgspec
 
 from replica.simulation.faults.scenarios import (
     ANY,
+    DECISION,
     FOLLOWER,
     LEADER,
+    NEXT,
     OTHER,
     SAME,
     SCENARIOS,
@@ -86,6 +88,18 @@ def _corruption_after_snapshot(_draw: random.Random, timeout: float, at: float) 
     ]
 
 
+def _corrupted_vote(draw: random.Random, timeout: float, at: float) -> list[Fault]:
+    """A bare quorum decides one write. The leader is cut off before it says so, and a voter's log is corrupted."""
+    at += 2.5 * timeout  # after the bursts
+    return [
+        Fault(at=at, trigger=NEXT, kind="cut", target=FOLLOWER, detail="minority"),
+        Fault(at=at, trigger=NEXT, kind="client writes", target=LEADER, number=1.0),
+        Fault(at=at, trigger=DECISION, kind="corrupt", target=OTHER),
+        Fault(at=at, trigger=NEXT, kind="cut", target=SAME, detail="minority"),
+        *_bursts(draw, at + timeout, at + 2 * timeout, 2),
+    ]
+
+
 def _overtaken_snapshot(draw: random.Random, timeout: float, at: float) -> list[Fault]:
     """The leader keeps truncating its log under load, so a proposal that is merely late makes a follower fetch a
     snapshot. The proposal then arrives before the snapshot does.
@@ -117,7 +131,7 @@ def _busy_replacement(draw: random.Random, timeout: float, at: float) -> list[Fa
     ]
 
 
-_BY_NAME: Final = SCENARIOS | {
+TARGETED: Final = {
     "expired lease": expired_lease,
     "competing votes": _competing_votes,
     "figure 8": _figure_8,
@@ -129,6 +143,9 @@ _BY_NAME: Final = SCENARIOS | {
     "lost proposer": _lost_proposer,
     "busy replacement": _busy_replacement,
 }
+"""The scenarios that need load and an otherwise healthy cluster, by name."""
+
+_BY_NAME: Final = SCENARIOS | TARGETED | {"corrupted vote": _corrupted_vote}
 
 
 def draw_named(draw: random.Random, name: str, timeout: float, at: float) -> list[Fault]:

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from replica.consensus.interface import ReplicaId
 from replica.simulation.cluster import Cluster
 from replica.simulation.environment.network import LinkProfile
 from replica.simulation.faults.disk_rollback import DiskRollback
+from replica.simulation.faults.nemesis import Nemesis
 from replica.simulation.faults.scenarios import (
     CRASH_POINTS,
     FOLLOWER,
@@ -21,7 +24,7 @@ from replica.simulation.faults.scenarios import (
 from replica.simulation.faults.switches import decode_switch
 from replica.simulation.server.host import Host
 from replica.simulation.server.profile import PendingCrash
-from replica.simulation.server.rollback_detector import is_detectable
+from replica.simulation.server.rollback_check import is_detectable
 
 
 class FaultInjector:
@@ -39,6 +42,7 @@ class FaultInjector:
         self.injected: list[tuple[float, str]] = []
         """Time and description of each injected fault."""
         self.last_target: ReplicaId = 0
+        self._nemesis = Nemesis(cluster, self._inject_step)
 
     def _target(self, fault: Fault) -> Host | None:
         """Pick the host for a fault: the leader if it asks for that and there is one, otherwise any running host."""
@@ -61,8 +65,11 @@ class FaultInjector:
         return leader
 
     def inject(self, fault: Fault) -> None:
-        """Inject a fault, if it has a target."""
+        """Inject a fault, if it has a target. A step of a move is queued until its trigger fires."""
         if self._cluster.healed:
+            return
+        if fault.trigger:
+            self._nemesis.enqueue(fault)
             return
         target = _INJECTORS[fault.kind](self, fault)
         if target:
@@ -72,6 +79,22 @@ class FaultInjector:
             self.world.trace.log(self.world.now, "--", f"fault: {fault.kind} {fault.detail} on {target}")
         else:
             self.world.count("faults without a target")
+
+    def _inject_step(self, step: Fault, host: Host) -> None:
+        previous, self.last_target = self.last_target, host.replica
+        self.inject(replace(step, trigger="", target=SAME))
+        self.last_target = previous
+
+    def _cut(self, fault: Fault) -> str:
+        host = self._target(fault) or self._cluster.hosts.get(self.last_target)  # it may be restarting
+        if host is None:
+            return ""
+        self._nemesis.cut(host, fault.detail, hold=bool(fault.number))
+        return host.name
+
+    def _reconnect(self, fault: Fault) -> str:
+        self._nemesis.reconnect()
+        return "all"
 
     def _crash(self, fault: Fault) -> str:
         host = self._target(fault)
@@ -119,6 +142,13 @@ class FaultInjector:
             host.armed_pause = (fault.detail, fault.seconds)
         else:
             host.pause(fault.seconds, timers_last=fault.detail == TIMERS_LAST)
+        return host.name
+
+    def _resume(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None or not host.paused:
+            return ""
+        host.resume()
         return host.name
 
     def _partition(self, fault: Fault) -> str:
@@ -335,8 +365,17 @@ class FaultInjector:
 
     def _client_burst(self, fault: Fault) -> str:
         client = self.draw.choice(self._cluster.clients)
-        client.burst(client.budget + int(fault.number))
+        client.hurry(int(fault.number))
         return f"c{client.number}"
+
+    def _client_requests(self, fault: Fault) -> str:
+        host = self._target(fault)
+        if host is None:
+            return ""
+        for _ in range(int(fault.number)):
+            if clients := [client for client in self._cluster.clients if client.can_probe]:
+                self.draw.choice(clients).probe(host.replica, write=fault.kind == "client writes")
+        return host.name
 
     def _client_move(self, fault: Fault) -> str:
         client = self.draw.choice(self._cluster.clients)
@@ -374,8 +413,11 @@ _INJECTORS: Final = {
     "rolling restart": FaultInjector._rolling_restart,
     "shut down": FaultInjector._shut_down,
     "pause": FaultInjector._pause,
+    "resume": FaultInjector._resume,
     "partition": FaultInjector._partition,
     "isolate successor": FaultInjector._isolate_successor,
+    "cut": FaultInjector._cut,
+    "reconnect": FaultInjector._reconnect,
     "reset": FaultInjector._reset,
     "slow link": FaultInjector._slow_link,
     "slow disk": FaultInjector._slow_disk,
@@ -390,6 +432,8 @@ _INJECTORS: Final = {
     "yield": FaultInjector._yield,
     "client crash": FaultInjector._client_crash,
     "client burst": FaultInjector._client_burst,
+    "client reads": FaultInjector._client_requests,
+    "client writes": FaultInjector._client_requests,
     "client move": FaultInjector._client_move,
     "clock jump": FaultInjector._clock_jump,
     "clock rate": FaultInjector._clock_rate,

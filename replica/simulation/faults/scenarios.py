@@ -23,6 +23,29 @@ SAME: Final = "same"
 OTHER: Final = "other"
 """Targets any host but that one."""
 
+EVERY: Final = "every"
+"""Targets all members. Only for the steps of a move."""
+
+CUT_OFF: Final = "cut off"
+"""Targets the minority side of the current cut. Only for the steps of a move."""
+
+NEXT: Final = "next"
+"""Triggers as soon as the previous step has been injected."""
+
+NEW_BALLOT: Final = "new ballot"
+"""Triggers when a replica sends its first message after its ballot or term has changed."""
+
+ELECTION: Final = "election"
+"""Triggers when a replica sends its first message as the leader."""
+
+DECISION: Final = "decision"
+"""Triggers when a replica sends its first message after a decision that no other replica knows of."""
+
+CUTS: Final = ("minority", "minority", "minority", "minority", "mute", "alone")
+"""Shapes of the partition that a move makes: the largest minority is isolated; its sends are lost; one replica is
+isolated.
+"""
+
 CRASH_POINTS: Final = (
     "",
     "",
@@ -75,6 +98,12 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float = 0.0
     detail: str = ""
     number: float = 0.0
+    trigger: str = ""
+    """If set, the fault is a step of a move: from ``at`` on it waits for the earlier steps, and then for this event or
+    crash point.
+    """
+    delay_s: float = 0.0
+    """The time from the trigger to the injection."""
 
 
 def log_uniform(draw: random.Random, low: float, high: float) -> float:

@@ -11,7 +11,9 @@ from replica.consensus.interface import Options, ProtocolSpec
 from replica.simulation.faults.scenarios import ANY, LEADER, Fault, log_uniform
 
 SWITCHABLE: Final = ("fpaxos", "mencius", "multipaxos", "pigpaxos", "raft", "sdpaxos")
-"""The built-in protocols that a cluster of any size can switch among."""
+"""The built-in protocols that a cluster of any size can switch among, whatever its clocks. Bodega needs bounded
+drift, so only its own plans switch to and from it.
+"""
 
 SWITCHES_MAX: Final = 6
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Any
+from typing import Any, NamedTuple
 
-from replica.consensus.interface import Command, Configuration, ProtocolSpec, ReplicaId, Send, parse_options
+from replica.consensus.interface import Command, Configuration, Protocol, ProtocolSpec, ReplicaId, Send, parse_options
 from replica.simulation.violation import Violation
 
 
@@ -40,6 +40,13 @@ class Ledger:
         return False
 
 
+class ProtocolView(NamedTuple):
+    """A replica's protocol object, and the present time on its clock."""
+
+    protocol: Protocol
+    now: float
+
+
 class InvariantChecker:
     """Checks nothing by itself. Subclasses override the hooks and raise `Violation`."""
 
@@ -58,6 +65,9 @@ class InvariantChecker:
 
     def unheard(self, replica: ReplicaId, send: Send) -> None:
         """Called instead of `sent` for a replica that peers reject because its disk was rolled back."""
+
+    def inspect_leases(self, views: Mapping[ReplicaId, ProtocolView]) -> None:
+        """Called after each step of a protocol that declares `local_reads`, with all replicas that run one."""
 
     def decided(
         self,

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 
 from replica.consensus.interface import Command, Configuration, ProtocolSpec, ReplicaId, Send
-from replica.simulation.invariants.base import InvariantChecker, Ledger
+from replica.simulation.invariants.base import InvariantChecker, Ledger, ProtocolView
 from replica.simulation.invariants.registry import create_checker, default_checker_name
 
 
@@ -45,6 +45,9 @@ class EpochCheckers(InvariantChecker):
     def unheard(self, replica: ReplicaId, send: Send) -> None:
         if len(set(map(id, self._by_epoch.values()))) == 1:  # otherwise the message may be another protocol's
             self._tested.unheard(replica, send)
+
+    def inspect_leases(self, views: Mapping[ReplicaId, ProtocolView]) -> None:
+        self._tested.inspect_leases(views)
 
     def decided(
         self,

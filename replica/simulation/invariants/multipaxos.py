@@ -8,20 +8,20 @@ from typing import Final
 
 from replica.consensus.interface import Command, Configuration, Message, ReplicaId, Send
 from replica.consensus.multipaxos import FPAXOS, PROTOCOL
-from replica.consensus.multipaxos.messages import Accept, Accepted, HeartbeatAck, Prepare, Promised
+from replica.consensus.multipaxos.messages import Accept, Accepted, HeartbeatAck, Prepare, Promised, ReadIndex
 from replica.consensus.multipaxos.options import quorums_of
 from replica.consensus.quorums import Quorums
 from replica.simulation.invariants.base import InvariantChecker, Ledger, known_options, require_durable
 from replica.simulation.violation import Violation
 
 _PROMISES: Final = (Promised, Prepare)
-_ANSWERS: Final = (Accepted, HeartbeatAck)
+_ANSWERS: Final = (Accepted, HeartbeatAck, ReadIndex)
 
 
 class MultiPaxosChecker(InvariantChecker):
     """Checks that a ballot proposes one value per slot, promises are kept, and decisions are durable on a quorum."""
 
-    checks = ("one value per slot and ballot", "promises are kept", "decided implies durable")
+    checks: tuple[str, ...] = ("one value per slot and ballot", "promises are kept", "decided implies durable")
 
     def __init__(self) -> None:
         self._quorums: dict[int, Quorums] = {}

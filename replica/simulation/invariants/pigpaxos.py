@@ -5,18 +5,36 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from replica.consensus.interface import ReplicaId, Send
-from replica.consensus.pigpaxos.messages import Relay, Vote
+from replica.consensus.multipaxos.messages import Accepted
+from replica.consensus.pigpaxos.messages import Relay, Vote, Votes
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
+from replica.simulation.violation import Violation
 
 
 class PigPaxosChecker(MultiPaxosChecker):
     """Applies the MultiPaxos invariants to messages that travel through relays."""
 
+    checks = (*MultiPaxosChecker.checks, "relayed votes were cast")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._cast: set[tuple[ReplicaId, Accepted]] = set()
+
     def sent(self, replica: ReplicaId, send: Send, epoch: int) -> None:
-        """Unwrap a relay request or a vote. Aggregated votes are skipped, since other replicas cast them."""
+        """Unwrap a relay request or a vote, and check that a relay reports only votes that its group has cast."""
         message = send.message
         if isinstance(message, Relay):
             send = replace(send, message=message.message)
         elif isinstance(message, Vote):
             send = replace(send, message=message.accepted)
+            self._cast.add((replica, message.accepted))
+        elif isinstance(message, Votes):
+            for voter in message.voters:
+                if voter != replica and (voter, message.accepted) not in self._cast:
+                    raise Violation("relayed votes were cast", f"r{replica} invents r{voter}'s {message.accepted}")
         super().sent(replica, send, epoch)
+
+    def unheard(self, replica: ReplicaId, send: Send) -> None:
+        """Record the vote anyway: a relay may not have noticed the rollback yet."""
+        if isinstance(send.message, Vote):
+            self._cast.add((replica, send.message.accepted))

@@ -19,6 +19,8 @@ from replica.consensus.raft.messages import (
     HeartbeatAck,
     Mismatch,
     PreVote,
+    ReadIndex,
+    ReadIndexReply,
     RequestVote,
     Resume,
     SnapshotHint,
@@ -41,6 +43,8 @@ IN_TERM: Final = (
     Heartbeat,
     HeartbeatAck,
     Mismatch,
+    ReadIndex,
+    ReadIndexReply,
     StaleTerm,
     RequestVote,
     Resume,
@@ -73,6 +77,8 @@ class RaftChecker(InvariantChecker):
         """By leader's term and index, the term of the entry in its log, as far as its appends show."""
         self._acknowledged: dict[ReplicaId, Position] = {}
         """The highest entry that each replica has acknowledged, in Raft's log order."""
+        self._candidates: dict[tuple[int, ReplicaId], Position] = {}
+        """By term and candidate, the end of the log that it campaigned with."""
         self._decided: dict[int, tuple[int, bytes]] = {}
         """By position: the highest term of any replica when it was decided, and the value."""
         self._highest = 0
@@ -116,13 +122,21 @@ class RaftChecker(InvariantChecker):
     def _check_campaign(self, replica: ReplicaId, message: PreVote | RequestVote) -> None:
         if isinstance(message, RequestVote):
             self._check_vote(replica, message.term, replica)
+            self._candidates[message.term, replica] = (message.last_term, message.last_index)
         acknowledged = self._acknowledged.get(replica, (0, 0))
-        if (message.last_term, message.last_index) < acknowledged:
+        if (message.last_term, message.last_index) < acknowledged and not self._is_superseded(acknowledged):
             raise Violation(
                 "acknowledged entries are kept",
                 f"r{replica} has a log that ends at {message.last_index} in term {message.last_term}, after it had "
                 f"acknowledged an entry of term {acknowledged[0]} at {acknowledged[1]}",
             )
+
+    def _is_superseded(self, entry: Position) -> bool:
+        """Return True if a later leader was elected without the entry. It may replace it, even with older entries."""
+        return any(
+            term > entry[0] and self._candidates.get((term, leader), entry) < entry
+            for term, leader in self._leaders.items()
+        )
 
     def _check_vote(self, replica: ReplicaId, term: int, candidate: ReplicaId) -> None:
         known = self._votes.setdefault((replica, term), candidate)

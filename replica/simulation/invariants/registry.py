@@ -9,14 +9,16 @@ from __future__ import annotations
 import runpy
 import sys
 from collections.abc import Callable, Mapping
-from importlib.metadata import EntryPoint, entry_points
+from importlib.metadata import EntryPoint
 from pathlib import Path
 from typing import Final
 
 from replica.consensus.interface import ConfigurationError, ProtocolSpec
 from replica.consensus.registry import find_protocol
+from replica.plugins import entry_points
 from replica.simulation.invariants.abd import AbdChecker
 from replica.simulation.invariants.base import InvariantChecker, SingleReplicaChecker
+from replica.simulation.invariants.bodega import BodegaChecker
 from replica.simulation.invariants.chain import ChainChecker
 from replica.simulation.invariants.dynamo import DynamoChecker
 from replica.simulation.invariants.epaxos import EPaxosChecker
@@ -38,6 +40,7 @@ _LIBRARY: Final = Path(runpy.__file__).parent
 CHECKERS: Final[Mapping[str, Callable[[], InvariantChecker]]] = {
     "multipaxos": MultiPaxosChecker,
     "fpaxos": MultiPaxosChecker,
+    "bodega": BodegaChecker,
     "null": SingleReplicaChecker,
     "abd": AbdChecker,
     "epaxos": EPaxosChecker,

@@ -91,8 +91,12 @@ class ConvergenceOracle(RegisterOracle):
     def record(
         self, recorder: Recorder, history: Sequence[ClientOperation], faults: Sequence[tuple[float, str]]
     ) -> None:
-        """Write the history with every operation marked as stale."""
-        super().record(recorder, [msgspec.structs.replace(call, consistency="stale") for call in history], faults)
+        """Write the history with every read marked as stale."""
+        marked = [
+            msgspec.structs.replace(call, consistency="stale" if isinstance(call.operation, kv.Get) else "log")
+            for call in history
+        ]
+        super().record(recorder, marked, faults)
 
 
 def _may_have_written(call: ClientOperation) -> bool:

@@ -25,7 +25,7 @@ from replica.simulation.oracles.total_order_model import same_result
 from replica.simulation.server.state import ObjectState
 from replica.simulation.violation import Violation
 from replica.simulation.workload.history import OK, ClientOperation
-from replica.simulation.workload.history_export import record_without_revisions
+from replica.simulation.workload.history_export import record_per_object
 from replica.verification.history import Recorder
 
 DIGEST_EVERY: Final = 16
@@ -309,9 +309,7 @@ class ObjectOracle(Oracle):
     def record(
         self, recorder: Recorder, history: Sequence[ClientOperation], faults: Sequence[tuple[float, str]]
     ) -> None:
-        record_without_revisions(
-            recorder, history, lambda call: (call.session, call.sequence) in self.store.executed, faults
-        )
+        record_per_object(recorder, history, lambda call: (call.session, call.sequence) in self.store.executed, faults)
 
 
 def _sessionless_executions(call: ClientOperation) -> list[Execution]:

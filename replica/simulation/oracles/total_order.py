@@ -7,14 +7,14 @@ model's.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from replica.consensus.interface import Command, Configuration, Deliver, ReplicaId, Sealed
 from replica.kv import operations as kv
 from replica.kv.sessions import SESSIONS_MAX
 from replica.simulation.environment.world import World
-from replica.simulation.invariants.base import InvariantChecker
+from replica.simulation.invariants.base import InvariantChecker, ProtocolView
 from replica.simulation.oracles.base import Oracle, format_commands
 from replica.simulation.oracles.history_checks import check_real_time
 from replica.simulation.oracles.state_diff import first_difference
@@ -27,6 +27,8 @@ from replica.verification.history import Recorder
 
 DIGEST_EVERY = 32
 """Positions between comparisons of whole states. Revisions are compared at every position."""
+
+LOCAL_READS_CHECK = "local reads are current"
 
 Decision: TypeAlias = "tuple[Command, ...] | Configuration"
 """Commands, or the configuration that a seal decides on."""
@@ -43,6 +45,7 @@ class TotalOrderOracle(Oracle):
         "acknowledged implies durable",
         "exactly once",
         "definite refusals",
+        LOCAL_READS_CHECK,
         "linearizability",
     )
 
@@ -56,6 +59,8 @@ class TotalOrderOracle(Oracle):
         self._at: dict[ReplicaId, int] = {}
         self._revisions: dict[int, int] = {0: 0}
         self._digests: dict[int, str] = {}
+        self.local_readers: dict[ReplicaId, Callable[[], ProtocolView | None]] = {}
+        """For each running or paused replica, a probe that returns None unless its protocol reads locally."""
 
     @property
     def positions(self) -> int:
@@ -71,6 +76,23 @@ class TotalOrderOracle(Oracle):
 
     def stopped(self, replica: ReplicaId) -> None:
         self._at.pop(replica, None)
+        self.local_readers.pop(replica, None)
+
+    def check_local_reads(self) -> None:
+        """Check the leases, and that no read could miss a delivered position if it reached any replica now."""
+        views = {replica: view for replica, probe in self.local_readers.items() if (view := probe()) is not None}
+        for replica, view in views.items():
+            self._check_read_index(replica, view.protocol.local_read_index(view.now))
+        self.checker.inspect_leases(views)
+
+    def _check_read_index(self, replica: ReplicaId, index: int | None) -> None:
+        if index is None or index >= self.positions:
+            return
+        if any(isinstance(decision, Configuration) for decision in self.decisions[self._at.get(replica, 0) : index]):
+            return  # the read would wait for a seal, and be rejected there
+        raise Violation(
+            LOCAL_READS_CHECK, f"r{replica} would read at {index}, but position {self.positions} was delivered"
+        )
 
     def state_replaced(self, replica: ReplicaId, state: TotalOrderState) -> None:
         frontier = state.applied
@@ -115,6 +137,7 @@ class TotalOrderOracle(Oracle):
             self.checker.decided(position, decision, self.configuration, self.ledgers)
             self._note_decided(decision)
             self.model.execute(decision)
+        self.check_local_reads()
 
     def applied(self, replica: ReplicaId, state: TotalOrderState) -> None:
         self._compare(replica, state, whole=state.applied % DIGEST_EVERY == 0)

@@ -40,7 +40,7 @@ class Applier(Component):
     def begin_position(self, deliver: Deliver) -> Iterator[int]:
         """Forward a position to the learners, and return the steps that apply it."""
         self._announce(deliver)
-        self._transfers.add_delivery(deliver)
+        self._transfers.learners.delivered((deliver,))
         state = self.host.state
         assert isinstance(state, TotalOrderState)
         return state.apply_steps(deliver, self._replies)
@@ -131,7 +131,7 @@ class Applier(Component):
         """Take the snapshot that starts the next epoch."""
         driver, snapshots = self.process.driver, self._snapshots
         assert driver is not None
-        self._transfers.add_seal(sealed)
+        self._transfers.learners.sealed(sealed)
         self.host.oracle.sealed(self.replica, sealed)
         self.process.freeze_commits = True
         snapshots.staging = True

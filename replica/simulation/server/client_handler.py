@@ -8,9 +8,9 @@ from replica.consensus.interface import Command, Reason, Reject
 from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.simulation.environment import frames
 from replica.simulation.environment.network import Endpoint
-from replica.simulation.server.admission import Admission
 from replica.simulation.server.component import Component
 from replica.simulation.server.host import Host
+from replica.simulation.server.links import PeerLinks
 from replica.simulation.server.process_interface import ProcessInterface
 from replica.simulation.server.read_handler import PendingRead, ReadHandler
 from replica.simulation.server.state import Reply
@@ -19,9 +19,9 @@ from replica.simulation.server.state import Reply
 class ClientHandler(Component):
     """Tracks the client requests of one process."""
 
-    def __init__(self, process: ProcessInterface, host: Host, admission: Admission, reads: ReadHandler) -> None:
+    def __init__(self, process: ProcessInterface, host: Host, links: PeerLinks, reads: ReadHandler) -> None:
         super().__init__(process, host)
-        self._admission = admission
+        self._links = links
         self.reads = reads
         self.in_flight: set[tuple[int, int]] = set()
         """Session and sequence number of the commands that were proposed here and not answered yet."""
@@ -39,7 +39,7 @@ class ClientHandler(Component):
             for command in state.commands(frame):
                 self._propose(command, b"", sender)
         elif isinstance(frame, frames.OpenSession):
-            if self._mint is not None and (self.process.driver is None or not self._admission.is_recognised):
+            if self._mint is not None and (self.process.driver is None or not self._links.is_recognised):
                 # Another disk of this replica, or a later state of this one, may have issued the same session ids.
                 self.process.send(sender, frames.Rejection(0, 0, 1, Reason.NOT_LEADER, True, None, frame.nonce))
                 return
@@ -56,6 +56,16 @@ class ClientHandler(Component):
             # Where the protocol has leases, most reads use them.
             by_lease = "lease" in self.process.driver.capabilities.reads and frame.id % 4 != 0
             self.process.request_read(sender, frame, by_lease=by_lease)
+
+    def refuse(self, sender: Endpoint, frame: frames.ClientFrame) -> None:
+        """Reject a client's frame definitely, so that the client tries another replica."""
+        send, reason = self.process.send, Reason.OVERLOADED
+        if isinstance(frame, frames.Batch):
+            send(sender, frames.Rejection(frame.session, frame.first_sequence, frame.count, reason, True, None))
+        elif isinstance(frame, frames.OpenSession):
+            send(sender, frames.Rejection(0, 0, 1, reason, True, None, frame.nonce))
+        else:
+            send(sender, frames.ReadRejection(frame.id, reason, None))
 
     def _new_session_id(self, mint: SessionIdGenerator) -> int:
         mint.observe(self.host.state.newest_session or 0)

@@ -31,7 +31,7 @@ from replica.simulation.invariants.base import Ledger
 from replica.simulation.oracles.base import Oracle
 from replica.simulation.server.process_interface import ProcessInterface
 from replica.simulation.server.profile import HOST_GROUP, HostProfile, InjectedCrash, PendingCrash, ProtocolCatalog
-from replica.simulation.server.rollback_detector import start_token
+from replica.simulation.server.rollback_check import start_token
 from replica.simulation.server.state import HostState, create_state
 
 
@@ -100,12 +100,17 @@ class Host:
         """A pending pause: its crash point ("" for any) and its duration."""
         self.on_leading: Callable[[Host], None] | None = None
         """A pending fault, which is called before this replica sends anything as a leader."""
+        self.on_boundary: Callable[[Host, str], None] | None = None
+        """Observes the crash points that this replica passes, while a fault waits for its trigger."""
         self._timers_last = False
         self._deferred: list[tuple[ProcessInterface, Callable[..., None], tuple[Any, ...]]] = []
         self.resume_at = 0.0
         self._power_lost = False
         self.sync_factor = 1.0
         self.fail_next_sync = False
+        self.sync_delay_s = 0.0
+        """Added to every sync; infinite while the disk hangs."""
+        self.low_space = False
         self.healed = False
         """True once the faults have ended. Stalls of the disk and of the event loop end with them."""
         network.register(replica, self._receive)
@@ -243,6 +248,11 @@ class Host:
         self.world.trace.log(self.world.now, self.name, f"pauses for {seconds:.3f} s")
         self.world.after(seconds, self._resume, self.process)
 
+    def resume(self) -> None:
+        """End a pause early."""
+        if self.process is not None:
+            self._resume(self.process)
+
     def _resume(self, process: ProcessInterface) -> None:
         if self.process is not process or not self.paused:
             return
@@ -264,6 +274,8 @@ class Host:
         self.armed_pause = None
         self.fail_next_sync = False
         self.sync_factor = 1.0
+        self.sync_delay_s = 0.0
+        self.low_space = False
         self.healed = True
         self.clock.set_rate(self.world.now, 1.0)
 
@@ -295,6 +307,8 @@ class Host:
 
         A pending pause starts here: whatever the iteration still sends leaves when the pause ends.
         """
+        if self.on_boundary is not None:
+            self.on_boundary(self, name)
         if self.armed_pause is not None and self.armed_pause[0] in {"", name}:
             seconds = self.armed_pause[1]
             self.armed_pause = None

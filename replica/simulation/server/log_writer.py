@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 from replica.simulation.environment.disk import EncodedWrite
 from replica.simulation.server.component import Component
@@ -23,6 +24,13 @@ class LogWriter(Component):
         self._events = events
         self._on_committed = on_committed
         self._waiting: list[Callable[[], None]] = []
+        self._last_sync_s = 0.0
+        self._syncing_since = inf
+
+    @property
+    def stall_s(self) -> float:
+        """The age of the commit in progress or the duration of the last one, whichever is longer."""
+        return max(self._last_sync_s, self.world.now - self._syncing_since)
 
     def submit(self, group: int, writes: list[EncodedWrite], completion: Callable[[], None] | None = None) -> None:
         """Submit a write group. ``completion`` is called once it is durable, after ``on_committed``."""
@@ -34,6 +42,7 @@ class LogWriter(Component):
 
     def _begin(self) -> None:
         count = self.disk.begin()
+        self._syncing_since = self.world.now
         completions, self._waiting = self._waiting, []
         if count > 1:
             self.world.count("groups merged into one transaction", count)
@@ -52,6 +61,13 @@ class LogWriter(Component):
 
     def _finish(self, completions: list[Callable[[], None]]) -> None:
         host = self.host
+        seconds = self.world.now - self._syncing_since
+        if seconds < host.sync_delay_s:  # polled, because the fault may be lifted
+            self.world.after(self.profile.sync_max_s / 8, self.process.enter, self._finish, completions)
+            return
+        self._last_sync_s, self._syncing_since = seconds, inf
+        if self.process.driver is not None:
+            self.process.driver.disk.sync_s = seconds
         host.boundary("before a commit is reported")
         failed, host.fail_next_sync = host.fail_next_sync, False
         if failed:

@@ -14,6 +14,8 @@ from replica.driver.read_grants import ReadGrants
 from replica.driver.scheduler import Probes, SchedulerLimits
 from replica.simulation.environment.disk import encode_writes
 from replica.simulation.environment.world import TraceCode
+from replica.simulation.invariants.base import ProtocolView
+from replica.simulation.oracles.total_order import TotalOrderOracle
 from replica.simulation.planted import planted_scheduler
 from replica.simulation.server.applier import Applier
 from replica.simulation.server.client_handler import ClientHandler
@@ -50,6 +52,9 @@ class MainLoop(Component):
         self._writer = writer
         self._on_progress = on_progress
         self._steps = 0
+        self._oracle = host.oracle if isinstance(host.oracle, TotalOrderOracle) else None
+        if self._oracle is not None:
+            self._oracle.local_readers[self.replica] = self._view_local_reader
         self._timer_at = inf
         """When the protocol timer fires, in simulation time."""
         self._at_boundary: list[Callable[[], None]] = []
@@ -63,7 +68,11 @@ class MainLoop(Component):
             driver,
             self.queue,
             SchedulerLimits(
-                profile.events_max, profile.operations_max, profile.backlog_bytes_max, profile.eager_apply_operations
+                profile.events_max,
+                profile.operations_max,
+                profile.backlog_bytes_max,
+                profile.eager_apply_operations,
+                profile.unsynced_bytes_max,
             ),
             Probes(
                 has_local_writes=lambda: profile.apply_first or clients.in_flight,
@@ -111,6 +120,13 @@ class MainLoop(Component):
         self._steps += 1
         if self._steps % self.profile.check_every == 0:
             self._driver.protocol.check()
+        if self._oracle is not None and self._driver.capabilities.local_reads:
+            self._oracle.check_local_reads()
+
+    def _view_local_reader(self) -> ProtocolView | None:
+        if not self._driver.capabilities.local_reads:
+            return None
+        return ProtocolView(self._driver.protocol, self.host.clock.read(self.world.now))
 
     def _commit(self) -> None:
         group, writes, _ = self.scheduler.take_writes()

@@ -25,23 +25,25 @@ from replica.consensus.interface import (
 )
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver
+from replica.kv.features import SUPPORTED_LEVEL
+from replica.kv.footprints import BatchFootprints
 from replica.kv.layout import CorruptState
 from replica.simulation.environment import frames
 from replica.simulation.environment.disk import DiskReader, EncodedWrite
 from replica.simulation.environment.network import Endpoint
 from replica.simulation.environment.world import TraceCode
 from replica.simulation.planted import planted_driver
-from replica.simulation.server.admission import PROGRESS_INTERVAL_HANDSHAKES, Admission
 from replica.simulation.server.applier import Applier
 from replica.simulation.server.client_handler import ClientHandler
+from replica.simulation.server.disk_watchdog import DiskWatchdog
 from replica.simulation.server.event_loop import EventLoop
 from replica.simulation.server.host import Host
+from replica.simulation.server.links import PROGRESS_INTERVAL_HANDSHAKES, PeerLinks, load_validator
 from replica.simulation.server.log_writer import LogWriter
 from replica.simulation.server.main_loop import MainLoop
 from replica.simulation.server.outbox import Outbox
 from replica.simulation.server.profile import HOST_GROUP, InjectedCrash
 from replica.simulation.server.read_handler import PendingRead, ReadHandler
-from replica.simulation.server.rollback_detector import ROLLED_BACK, STALE_START
 from replica.simulation.server.snapshots import SnapshotManager
 from replica.simulation.server.state import StateImage
 from replica.simulation.server.state_transfer import StateTransfer
@@ -68,16 +70,18 @@ class Process:
         self.driver: ProtocolDriver | None = None
         """None, like `loop`, until the replica has a manifest and has booted."""
         self.loop: MainLoop | None = None
+        self._watchdog: DiskWatchdog | None = None
         self._last_now = 0.0
         self.freeze_commits = False
         self.events = EventLoop(self, host)
         self.writer = LogWriter(self, host, self.events, self._on_committed)
         self.outbox = Outbox(self, host, self.events)
         self.reads = ReadHandler(self, host, self.events)
-        self.snapshots = SnapshotManager(self, host)
+        validator = load_validator(self, host)
+        self.snapshots = SnapshotManager(self, host, validator)
         self.transfers = StateTransfer(self, host, self.snapshots)
-        self.admission = Admission(self, host, self.transfers, self.snapshots)
-        self.client_handler = ClientHandler(self, host, self.admission, self.reads)
+        self.links = PeerLinks(self, host, validator, self.transfers, self.snapshots)
+        self.client_handler = ClientHandler(self, host, self.links, self.reads)
         self.applier = Applier(self, host, self.client_handler, self.snapshots, self.transfers)
 
     def collect_counters(self) -> None:
@@ -167,8 +171,10 @@ class Process:
             incarnation=self.incarnation,
             applied=host.state.applied,
             voting=self.disk.admitted,
+            footprints=BatchFootprints(),
             registers=host.state.registers,
             objects=host.state,
+            feature_level=lambda: SUPPORTED_LEVEL,
         )
         self.loop = loop = MainLoop(
             self,
@@ -181,20 +187,23 @@ class Process:
             clients=self.client_handler,
             on_progress=self.snapshots.switch_when_idle,
         )
-        self.admission.send_handshakes()
-        self.world.after(PROGRESS_INTERVAL_HANDSHAKES * self.profile.handshake_s, self.enter, self.admission.note)
+        self.links.enter_epoch()
+        self.world.after(
+            PROGRESS_INTERVAL_HANDSHAKES * self.profile.handshake_s, self.enter, self.links.exchange_progress
+        )
+        self._watchdog = DiskWatchdog(self, host, driver, loop=loop, events=self.events, writer=self.writer)
         loop.execute(loop.scheduler.start(now))
         driver.protocol.check()
 
     def resume_from(self, manifest: SnapshotManifest, *, installed: bool) -> None:
         """Continue once a manifest is durable and the state matches it. ``installed`` means it came from a peer."""
         if installed:
-            for transfer in self.transfers.outgoing.values():
-                transfer.sender.abort("the sender installed a peer's snapshot")
+            self.transfers.learners.state_replaced()
         driver, loop = self.driver, self.loop
         if driver is None or loop is None:
             self.run(manifest)
             return
+        loop.execute(loop.scheduler.prepare_switch())
         later = manifest.configuration.epoch != driver.epoch
         if self._stop_if_removed(manifest.configuration):
             return
@@ -204,11 +213,10 @@ class Process:
         if later:
             loop.scheduler.inbox.drop_received()
             self.world.count("epoch switches")
-            self.admission.acknowledged_by.clear()
             self.collect_counters()
         loop.execute(loop.scheduler.switch(self.now(), manifest, installed=installed))
         if later:
-            self.admission.send_handshakes()
+            self.links.enter_epoch()
         self.resume()
 
     def _stable(self, spec: ProtocolSpec) -> Stable:
@@ -226,15 +234,19 @@ class Process:
         if isinstance(frame, frames.Messages):
             self._messages(sender, frame)
         elif sender < 0:
-            self.client_handler.receive(sender, frame)
+            refused = self._watchdog is not None and self._watchdog.refuses(frame)
+            (self.client_handler.refuse if refused else self.client_handler.receive)(sender, frame)
+        elif isinstance(frame, frames.DiskProbe):
+            if self._watchdog is not None:
+                self._watchdog.receive(sender, frame)
         elif isinstance(frame, frames.Handshake):
-            self.admission.on_handshake(sender, frame)
+            self.links.on_handshake(sender, frame)
         elif isinstance(frame, frames.HandshakeAck):
-            self.admission.on_handshake_ack(sender, frame)
+            self.links.on_handshake_ack(sender, frame)
         elif isinstance(frame, frames.PeerRejection):
-            self.admission.on_rejection(frame)
+            self.links.on_rejection(sender, frame)
         elif isinstance(frame, frames.EpochNotice):
-            self.admission.on_epoch_notice(sender, frame.epoch)
+            self.links.on_epoch_notice(sender, frame.epoch)
         elif isinstance(frame, frames.SnapshotRequest):
             self.snapshots.on_request(sender, frame)
         elif isinstance(frame, frames.TransferStart):
@@ -251,16 +263,10 @@ class Process:
         if driver is None or loop is None:
             return
         self.outbox.frames_received += 1
-        admission = self.admission
-        if (
-            frame.epoch == driver.epoch
-            and driver.configuration.member(sender) is not None
-            and admission.rollback_detector.accept_known_start(sender, frame.disk, frame.past)
-        ):
-            admission.peer_incarnations[sender] = frame.incarnation
-        elif not self._accepts(sender, frame, driver):
+        if not self.links.accepts(sender, frame) or not frame.messages:
             return
-        if not frame.messages:
+        if not loop.scheduler.backpressure.may_read():
+            self.world.count("frames dropped under backpressure")  # as by the sender, once its queue is full
             return
         codec = self.host.protocols.codec(driver.spec)
         messages = []
@@ -272,34 +278,7 @@ class Process:
             if self.trace.readable:
                 self.trace.log(self.world.now, self.host.name, f"<- r{sender}  {message!r}")
             messages.append(message)
-        loop.execute(loop.scheduler.on_messages(sender, messages))
-
-    def _accepts(self, sender: ReplicaId, frame: frames.Messages, driver: ProtocolDriver) -> bool:
-        """Return True if the frame's messages may be processed; otherwise drop, reject or answer the frame."""
-        objection = self.admission.rollback_detector.objection(sender, frame.disk, frame.past)
-        if objection == STALE_START or (not objection and self.admission.is_outdated(sender, frame)):
-            self.world.count("frames of an older incarnation dropped")
-            return False
-        if objection == ROLLED_BACK:
-            self.admission.refuse(sender, objection)
-            return False
-        self.admission.peer_incarnations[sender] = frame.incarnation
-        if frame.epoch != driver.epoch:
-            self._other_epoch(sender, frame.epoch)
-            return False
-        if objection or driver.configuration.member(sender) is None:
-            self.admission.refuse(sender, objection)
-            return False
-        self.admission.rollback_detector.listen(sender, frame.disk, frame.past)
-        return True
-
-    def _other_epoch(self, sender: ReplicaId, epoch: int) -> None:
-        assert self.driver is not None
-        if epoch < self.driver.epoch:
-            self.world.count("messages of an older epoch answered")
-            self.send(sender, frames.EpochNotice(self.driver.epoch))
-        else:
-            self.admission.on_epoch_notice(sender, epoch)
+        loop.execute(loop.scheduler.on_messages(sender, messages, sum(map(len, frame.messages))))
 
     def send(self, target: Endpoint, frame: Any, *, transfer_s: float = 0.0) -> None:
         """Send a frame that does not carry protocol messages."""
@@ -308,7 +287,7 @@ class Process:
 
     def reset_peer(self, peer: ReplicaId) -> None:
         """Handle the reconnection of the streams to a peer."""
-        self.admission.reset_peer(peer)
+        self.links.reset_peer(peer)
 
     def expect(self, learner: ReplicaId) -> bool:
         """Allow a state transfer to ``learner``. Return True once it is close enough to become a member."""
@@ -337,7 +316,7 @@ class Process:
         """Queue a command. Return False if the protocol is not running or too many commands are queued."""
         if (loop := self.loop) is None or len(loop.scheduler.inbox.commands) >= INBOX_COMMANDS_MAX:
             return False
-        loop.scheduler.inbox.commands.append(command)
+        loop.scheduler.inbox.add_commands((command,))
         loop.execute(loop.scheduler.wake())
         return True
 

@@ -52,9 +52,11 @@ class HostProfile(msgspec.Struct, frozen=True, kw_only=True, rename=_PLAN_FILE_K
     deferral_s: float = DEFERRAL_S
     eager_apply_operations: int = EAGER_APPLY_OPERATIONS
     events_max: int = 256
-    """This and the next two are the `replica.driver.scheduler.SchedulerLimits`."""
+    """This and the next three are the `replica.driver.scheduler.SchedulerLimits`."""
     operations_max: int = 4096
     backlog_bytes_max: int = 64 << 20
+    unsynced_bytes_max: int = 256 << 10
+    """Small like the simulated values, so that a stalled disk reaches it."""
     pace_s: float = 0.0
     """The interval between two frames to a non-quorum follower; 0 turns pacing off."""
 

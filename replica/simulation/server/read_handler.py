@@ -29,6 +29,11 @@ class PendingRead(msgspec.Struct):
     prepared: bytes = b""
     prepared_at: int = 0
 
+    @property
+    def operations(self) -> bytes:
+        """The encoded batch."""
+        return self.frame.operations
+
 
 class ReadHandler(Component):
     """The simulator's `replica.driver.read_grants.ReadServer`."""

@@ -6,9 +6,11 @@ from collections import deque
 
 import msgspec
 
-from replica.consensus.frontiers import covers, joined, reach
-from replica.consensus.interface import Configuration, Frontier, ReplicaId, SnapshotUnavailable, SnapshotWish
+from replica.consensus.frontiers import covers, reach
+from replica.consensus.interface import Configuration, Frontier, ReplicaId, SnapshotWish
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
+from replica.peering.handshake import HandshakeValidator
+from replica.peering.snapshots import Fetch, FetchTracker, InstallAction, Offer, plan_install, plan_offer
 from replica.simulation.environment import frames
 from replica.simulation.environment.disk import EncodedWrite, encode_writes
 from replica.simulation.environment.world import TraceCode
@@ -26,23 +28,25 @@ class PendingSwitch(msgspec.Struct):
     manifest: SnapshotManifest
     image: StateImage
     kind: str  # "taken", "installed", "sealed" or "inherited"
-    requested_from: ReplicaId = 0
 
 
 class SnapshotManager(Component):
     """Takes, serves, fetches and installs the snapshots of one process, including those that start an epoch."""
 
-    def __init__(self, process: ProcessInterface, host: Host) -> None:
+    def __init__(self, process: ProcessInterface, host: Host, validator: HandshakeValidator) -> None:
         super().__init__(process, host)
         self.switches: deque[PendingSwitch] = deque()
         self.switching = False
         self.staging = False
-        self.fetching = 0
-        self._fetches = 0
+        self._validator = validator
+        self._fetches = FetchTracker(self.replica)
         self._fetch_arrived = 0
         self._taken = 0
-        self._fetch_peer: ReplicaId = 0
-        self._fetch_requested = False
+
+    @property
+    def fetching(self) -> int:
+        """The number of the fetch in progress, or 0."""
+        return 0 if self._fetches.current is None else self._fetches.current.number
 
     def drop_others(self, manifest: SnapshotManifest) -> None:
         """Delete the snapshots that neither the current manifest nor a pending one names."""
@@ -50,24 +54,25 @@ class SnapshotManager(Component):
         for name in [name for name in self.disk.snapshots if name not in kept]:
             del self.disk.snapshots[name]
 
-    def fetch(self, peer: ReplicaId, epoch: int, frontier: Frontier, *, requested: bool) -> None:
-        """Request a snapshot from a peer, unless a fetch is in progress. ``requested`` means the protocol asked."""
-        if self.fetching or peer == self.replica:
-            return
-        self._fetches += 1
-        self.fetching = self._fetches
-        self._fetch_peer = peer
-        self._fetch_requested = requested
-        self.process.send(peer, frames.SnapshotRequest(epoch, frontier, self.fetching))
-        self.world.after(self.profile.fetch_timeout_s, self.process.enter, self._fetch_failed, self.fetching)
+    def on_epoch_seen(self, peer: ReplicaId, epoch: int) -> None:
+        """Fetch a snapshot from a peer if its epoch is a later one."""
+        self._fetch(self._fetches.on_epoch_seen(self.process.driver, peer, epoch))
+
+    def _fetch(self, fetch: Fetch | None) -> None:
+        if fetch is not None:
+            self.process.send(
+                fetch.peer, frames.SnapshotRequest(fetch.epoch, fetch.frontier, fetch.number, self.disk.identity)
+            )
+            self.world.after(self.profile.fetch_timeout_s, self.process.enter, self._fetch_failed, fetch.number)
 
     def _fetch_failed(self, number: int) -> None:
-        if self.fetching != number:
-            return
-        self.fetching = 0
-        self.world.count("snapshot transfers failed")
-        if self._fetch_requested:
-            self.process.post(SnapshotUnavailable(self._fetch_peer))
+        if self.fetching == number:
+            self.world.count("snapshot transfers failed")
+            self._end_fetch(advanced=False)
+
+    def _end_fetch(self, *, advanced: bool) -> None:
+        if (event := self._fetches.finish(advanced=advanced)) is not None:
+            self.process.post(event)
 
     def on_request(self, sender: ReplicaId, request: frames.SnapshotRequest) -> None:
         """Answer a peer's snapshot request."""
@@ -77,15 +82,19 @@ class SnapshotManager(Component):
         driver = self.process.driver
         state = self.host.state
         offer = frames.SnapshotOffer(request.number)
-        if driver is not None and driver.sealed is None and driver.epoch >= request.epoch:
-            manifest = driver.manifest
-            later = driver.epoch > request.epoch
-            if manifest.snapshot and (later or covers(manifest.frontier, request.frontier)):
-                image = self.disk.snapshots[manifest.snapshot]
-                offer = frames.SnapshotOffer(request.number, manifest, image)
-            elif later or covers(state.applied, request.frontier):
-                fresh = driver.manifest_at(state.applied)
-                offer = frames.SnapshotOffer(request.number, fresh, self.image(state.applied))
+        plan = plan_offer(
+            driver,
+            state.applied,
+            self._validator,
+            peer=sender,
+            disk=request.disk,
+            epoch=request.epoch,
+            frontier=request.frontier,
+        )
+        if driver is not None and plan is Offer.STORED:
+            offer = frames.SnapshotOffer(request.number, driver.manifest, self.disk.snapshots[driver.manifest.snapshot])
+        elif driver is not None and plan is Offer.FRESH:
+            offer = frames.SnapshotOffer(request.number, driver.manifest_at(state.applied), self.image(state.applied))
         self.process.send(sender, offer, transfer_s=self.profile.snapshot_s)
 
     def on_offer(self, sender: ReplicaId, offer: frames.SnapshotOffer) -> None:
@@ -110,8 +119,7 @@ class SnapshotManager(Component):
     def _stage_fetched(self, number: int, sender: ReplicaId, manifest: SnapshotManifest, image: StateImage) -> None:
         if self.fetching != number:
             return
-        driver = self.process.driver
-        if driver is not None and driver.spec.inherits and manifest.configuration.epoch > driver.epoch:
+        if self._plan_install(manifest) is InstallAction.KEEP_STATE:
             self._inherit(manifest.configuration)
             return
         self.host.boundary("before a snapshot is staged")
@@ -119,24 +127,21 @@ class SnapshotManager(Component):
         self.disk.keep_snapshot(name, image)
         self.host.boundary("after a snapshot is staged")
         manifest = msgspec.structs.replace(manifest, snapshot=name)
-        if manifest.configuration.member(self.replica) is None:
-            self.fetching = 0
-            self.host.stop_removed(manifest.configuration.epoch)
-            return
-        self.switches.append(PendingSwitch(manifest, image, "installed", sender if self._fetch_requested else 0))
+        self.switches.append(PendingSwitch(manifest, image, "installed"))
         self.switch_when_idle()
 
     def _inherit(self, configuration: Configuration) -> None:
         """Move to a later epoch while keeping the local records."""
-        self.fetching = 0
+        self._end_fetch(advanced=True)
         driver, state = self.process.driver, self.host.state
         assert driver is not None
-        if configuration.member(self.replica) is None:
-            self.host.stop_removed(configuration.epoch)
-        elif driver.sealed is None:
-            self.world.count("epochs learned of from others")
-            manifest = driver.manifest_inheriting(configuration, state.applied)
-            self.stage_local(manifest, self.image(state.applied), "inherited")
+        self.world.count("epochs learned of from others")
+        self.stage_local(
+            driver.manifest_inheriting(configuration, state.applied), self.image(state.applied), "inherited"
+        )
+
+    def _plan_install(self, manifest: SnapshotManifest) -> InstallAction:
+        return plan_install(self.process.driver, self.host.state.applied, self.replica, manifest)
 
     def image(self, frontier: Frontier) -> StateImage:
         """Return a snapshot of the state at ``frontier``."""
@@ -174,17 +179,16 @@ class SnapshotManager(Component):
         self.switch_when_idle()
 
     def switch_when_idle(self) -> None:
-        """Commit the next manifest once the main loop is quiescent. No iteration runs until it is durable."""
+        """Commit the next manifest once the main loop is quiescent. Only a local snapshot lets it run meanwhile."""
         if self.switching or not self.switches or not self.process.quiesce(applies=self.switches[0].kind != "taken"):
             return
         switch = self.switches.popleft()
         driver = self.process.driver
         if not self._is_ahead(switch):
             del self.disk.snapshots[switch.manifest.snapshot]
-            self._end_fetch(switch)
             self.world.count("snapshots overtaken before their switch")
-            if switch.requested_from:
-                self.process.post(SnapshotUnavailable(switch.requested_from))
+            if switch.kind == "installed":
+                self._end_fetch(advanced=False)
             self.process.resume()
             self.switch_when_idle()
             return
@@ -199,9 +203,15 @@ class SnapshotManager(Component):
             )
         self.host.boundary("before the anchor is committed")
         self.process.commit(encoded, lambda: self._switched(switch))
+        if switch.kind == "taken":
+            self.process.resume()
 
     def _is_ahead(self, switch: PendingSwitch) -> bool:
         """Return True if the pending manifest is still ahead of the replica."""
+        if switch.kind == "installed":
+            return self._plan_install(switch.manifest) is InstallAction.INSTALL
+        if switch.kind == "inherited":
+            return self._plan_install(switch.manifest) is InstallAction.KEEP_STATE
         driver = self.process.driver
         if driver is None:
             return True
@@ -209,19 +219,11 @@ class SnapshotManager(Component):
         current = driver.manifest.frontier
         if switch.kind == "sealed":
             return epoch == driver.epoch + 1
-        if switch.kind == "inherited":
-            return epoch > driver.epoch and driver.sealed is None
-        if switch.kind == "taken":
-            if epoch != driver.epoch or driver.sealed is not None:
-                return False
-            # A peer's snapshot may have been installed meanwhile. It can be ahead on one object and behind on another,
-            # and what it covers must not be lost.
-            return covers(frontier, current) and not covers(current, frontier)
-        return driver.is_behind(switch.manifest, self.host.state.applied)
-
-    def _end_fetch(self, switch: PendingSwitch) -> None:
-        if switch.kind == "installed":
-            self.fetching = 0
+        if epoch != driver.epoch or driver.sealed is not None:
+            return False
+        # A peer's snapshot may have been installed meanwhile. It can be ahead on one object and behind on another, and
+        # what it covers must not be lost.
+        return covers(frontier, current) and not covers(current, frontier)
 
     def _switched(self, switch: PendingSwitch) -> None:
         """Finish the switch once the manifest is durable."""
@@ -237,7 +239,8 @@ class SnapshotManager(Component):
             self.process.freeze_commits = False
         host.boundary("after the state is switched")
         self.switching = False
-        self._end_fetch(switch)
+        if switch.kind == "installed":
+            self._end_fetch(advanced=True)
         self.drop_others(manifest)
         self.process.resume_from(manifest, installed=switch.kind == "installed")
 
@@ -246,5 +249,4 @@ class SnapshotManager(Component):
         driver = self.process.driver
         assert driver is not None
         self.world.count("snapshots requested")
-        frontier = joined(request.frontier, driver.manifest.frontier)
-        self.fetch(request.peer, driver.epoch, frontier, requested=True)
+        self._fetch(self._fetches.on_request(driver, request))

@@ -1,11 +1,12 @@
-"""Simulated state transfer: a joining replica catches up as a learner before it votes (`replica.driver.catch_up`)."""
+"""Simulated state transfer: a joining replica catches up as a learner before it votes (`replica.peering.learners`)."""
 
 from __future__ import annotations
 
 import msgspec
 
-from replica.consensus.interface import Deliver, ReplicaId, Sealed
+from replica.consensus.interface import ReplicaId
 from replica.driver.catch_up import CatchUpAborted, CatchUpSender, Learner
+from replica.peering.learners import Learners
 from replica.simulation.environment import frames
 from replica.simulation.environment.world import TraceCode
 from replica.simulation.server.component import Component
@@ -38,7 +39,8 @@ class StateTransfer(Component):
     def __init__(self, process: ProcessInterface, host: Host, snapshots: SnapshotManager) -> None:
         super().__init__(process, host)
         self.snapshots = snapshots
-        self._expected: set[ReplicaId] = set()
+        self.learners = Learners()
+        self._requested: list[ReplicaId] = []
         self._requested_at = 0.0
         """When an operator last asked this replica to add a member."""
         self.outgoing: dict[ReplicaId, _OutgoingTransfer] = {}
@@ -47,10 +49,11 @@ class StateTransfer(Component):
 
     def expect(self, learner: ReplicaId) -> bool:
         """Allow a state transfer to ``learner``. Return True once it is close enough to become a member."""
-        self._expected.add(learner)
+        if learner not in self._requested:
+            self._requested.append(learner)
+            self.learners.expect(learner)
         self._requested_at = self.world.now
-        transfer = self.outgoing.get(learner)
-        return transfer is not None and transfer.sender.caught_up
+        return self.learners.is_caught_up(learner)
 
     def has_timed_out(self, since: float) -> bool:
         """Return True if the fetch timeout has passed since ``since``."""
@@ -64,9 +67,8 @@ class StateTransfer(Component):
         led = driver.capabilities.routing == "leader"
         if driver.status().leader != self.replica if led else self.has_timed_out(self._requested_at):
             # The operator's request has been rejected here, and goes to the next leader or another replica.
-            self._expected.clear()
-            for sender in [each.sender for each in self.outgoing.values() if each.sender.sealed is None]:
-                sender.abort("the request to add the member has lapsed")
+            while self._requested:
+                self.learners.abandon(self._requested.pop())
         if transfer is not None and transfer.name == handshake.transfer and not transfer.sender.problem:
             self.on_ack(learner, handshake.transfer, handshake.applied)
             transfer.sender.rewind()
@@ -81,14 +83,13 @@ class StateTransfer(Component):
         assert driver is not None
         if self.outgoing.get(learner) is not replaced:
             return  # an earlier poll has started one
-        member = driver.configuration.member(learner) is not None
-        if learner not in self._expected or member or driver.sealed is not None:
+        if not self.learners.may_begin(driver, learner):
             return
         applied = self.host.state.applied
         assert isinstance(applied, int)
         self._transfers_started += 1
         name = f"{self.replica}-{self.incarnation}-{self._transfers_started}"
-        self.outgoing[learner] = _OutgoingTransfer(name, self.world.now, CatchUpSender(learner, applied))
+        self.outgoing[learner] = _OutgoingTransfer(name, self.world.now, self.learners.begin(learner, applied))
         self.world.count("state transfers started")
         start = frames.TransferStart(name, driver.manifest_at(applied), self.snapshots.image(applied))
         self.process.send(learner, start, transfer_s=self.profile.snapshot_s)
@@ -97,16 +98,6 @@ class StateTransfer(Component):
         while transfer.sender.has_unsent or always:
             always = False
             self.process.send(learner, frames.TransferUpdate(transfer.name, transfer.sender.take()))
-
-    def add_delivery(self, delivery: Deliver) -> None:
-        """Queue a position for the learners."""
-        for transfer in self.outgoing.values():
-            transfer.sender.add_deliveries([delivery])
-
-    def add_seal(self, sealed: Sealed) -> None:
-        """Queue the epoch's seal for the learners."""
-        for transfer in self.outgoing.values():
-            transfer.sender.add_seal(sealed)
 
     def send_updates(self) -> None:
         """Send the learners what is queued for them."""
@@ -118,7 +109,8 @@ class StateTransfer(Component):
         """Record a learner's progress."""
         transfer = self.outgoing.get(learner)
         if transfer is not None and transfer.name == name and not transfer.sender.problem:
-            transfer.sender.acknowledge(applied)
+            self.learners.acknowledge(transfer.sender, applied)
+            assert not transfer.sender.problem, transfer.sender.problem
 
     def poll(self) -> None:
         """While joining, periodically ask the peers for a transfer or for the new epoch."""
@@ -128,7 +120,7 @@ class StateTransfer(Component):
         if incoming is not None and not incoming.promoting and self.has_timed_out(incoming.last_contact):
             self.incoming = incoming = None
         name, applied = ("", 0) if incoming is None else (incoming.name, incoming.learner.applied)
-        if self.snapshots.fetching == 0:
+        if not self.snapshots.fetching:
             for peer in self.host.initial_configuration.replicas:
                 if peer != self.replica:
                     handshake = frames.Handshake(
@@ -142,7 +134,7 @@ class StateTransfer(Component):
         if (
             self.process.driver is None
             and self.incoming is None
-            and self.snapshots.fetching == 0
+            and not self.snapshots.fetching
             and not self.snapshots.switches
         ):
             self.world.after(self.profile.snapshot_s, self.process.enter, self._learn, sender, start)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -32,9 +33,14 @@ TIMEOUT_FACTOR_MAX: Final = 16.0
 TIMEOUT_FACTOR_PARTITIONED: Final = 4.0
 """The limit when only one replica may reach a quorum: every client must find it within the liveness bound."""
 
+OUTSTANDING_MAX: Final = 24
+"""Maximum outstanding operations per client. All of them get an unknown outcome if it abandons its session."""
 
 FAILED_SHARE_MAX: Final = 0.25
 """Maximum share of a client's operations that it records as failed after a definite rejection."""
+
+FOLLOWER_READ_SHARE: Final = 0.6
+"""Share of the linearizable reads that first go to a random replica, if followers serve them."""
 
 
 _PLAN_FILE_KEYS: Final = {"batch_operations": "run_operations", "accept_refusal": "believe"}
@@ -110,11 +116,12 @@ class Client:
         abilities: SupportedOperations = ALL_OPERATIONS,
         exactly_once: bool = True,
         stale: bool = True,
+        follower_reads: bool = False,
     ) -> None:
         """``directory`` returns the replicas that the client may contact.
 
-        The last four arguments describe what the protocol supports: reads that bypass the log, kinds of operation,
-        idempotent retries, and stale reads.
+        The last five arguments describe what the protocol supports: reads that bypass the log, kinds of operation,
+        idempotent retries, stale reads, and linearizable reads at followers.
         """
         self._world = world
         self._network = network
@@ -126,6 +133,7 @@ class Client:
         self._history = history
         self.read_index = read_index
         """Whether the protocol has linearizable reads that bypass the log. A switch may change it."""
+        self.follower_reads = follower_reads
         self._abilities = abilities
         self._exactly_once = exactly_once
         self._stale = stale
@@ -137,6 +145,8 @@ class Client:
         self.issued = 0
         """Operations issued so far."""
         self._think_s = profile.think_s
+        self._hurry_until = 0
+        """There is no think time until this many operations have been issued."""
         self._session = 0
         self._nonce = b""
         self._openings = 0
@@ -147,6 +157,8 @@ class Client:
         self._batches: dict[int, _Batch] = {}
         self._failed = 0
         self._reads: dict[int, tuple[ClientOperation, float]] = {}
+        self._reads_elsewhere: set[int] = set()
+        """The reads that were sent to a random replica, and go to the target if that one fails."""
         self._next_read = 1
         self._target: ReplicaId = 0
         self._tried: set[ReplicaId] = set()
@@ -242,9 +254,9 @@ class Client:
             fresh = [replica for replica in replicas if replica != self._target] or list(replicas)
         self._target = fresh[self._draw.randrange(len(fresh))]
 
-    def _send(self, frame: frames.ClientFrame) -> None:
+    def _send(self, frame: frames.ClientFrame, replica: ReplicaId | None = None) -> None:
         self._world.trace.note(self._world.now, TraceCode.FRAME, self.endpoint, frames.code(frame))
-        self._network.send(self.endpoint, self._target, frame)
+        self._network.send(self.endpoint, replica or self._target, frame)
 
     def _send_batch(self, batch: _Batch) -> None:
         batch.attempts += 1
@@ -329,6 +341,30 @@ class Client:
         self._timeout_s = self.profile.attempt_s
         self._pump()
 
+    def hurry(self, operations: int) -> None:
+        """Issue the next ``operations`` without think time, even if the budget is used up."""
+        self._hurry_until = max(self._hurry_until, self.issued) + operations
+        self.budget = max(self.budget, self._hurry_until - self.issued)
+        self._timeout_s = self.profile.attempt_s
+        self._pump()
+
+    @property
+    def can_probe(self) -> bool:
+        """True if the client has a session and capacity for another operation."""
+        return bool(self._session) and self.outstanding < OUTSTANDING_MAX
+
+    def probe(self, replica: ReplicaId, *, write: bool) -> None:
+        """Send ``replica`` a put or a linearizable read now, even if the window is full or the budget used up."""
+        if not self.outstanding:
+            self._progress = self._world.now
+        budget = max(0, self.budget - 1)
+        if write or not self.read_index:
+            self.submit_via(replica, kv.Put(self._key(), self._value()) if write else kv.Get(self._key()))
+        else:
+            self._target = replica
+            self._start_read(kv.Range(b"k", b"l") if self._abilities.total_order else kv.Get(self._key()), "read-index")
+        self.budget = budget
+
     def _pump(self) -> None:
         self._pumping = False
         if not self._session:
@@ -337,7 +373,7 @@ class Client:
             self._timeout_s = self.profile.attempt_s
         while self.budget > 0 and len(self._batches) + len(self._reads) < self.profile.window:
             self._issue()
-            if self._think_s:
+            if self._think_s and self.issued >= self._hurry_until:
                 self._pump_later()
                 return
 
@@ -351,12 +387,8 @@ class Client:
         kind = draw.random()
         if kind < self.profile.read_index + self.profile.stale and self._stale:
             consistency = "stale" if kind < self.profile.stale or not self.read_index else "read-index"
-            operation = self._draw_read()
-            call = self._invoke(operation, consistency)
-            number = self._next_read
-            self._next_read += 1
-            self._reads[number] = (call, self._world.now)
-            self._send_read(number, call)
+            anywhere = self.follower_reads and consistency != "stale" and draw.random() < FOLLOWER_READ_SHARE
+            self._start_read(self._draw_read(), consistency, draw.choice(self._directory()) if anywhere else None)
             return
         count = min(self.budget, draw.randrange(1, self.profile.batch_operations + 1))
         if not self._exactly_once:
@@ -372,9 +404,24 @@ class Client:
         self._batches[batch.first] = batch
         self._send_batch(batch)
 
-    def _send_read(self, number: int, call: ClientOperation) -> None:
+    def _start_read(self, operation: kv.Get | kv.Range, consistency: str, replica: ReplicaId | None = None) -> None:
+        call = self._invoke(operation, consistency)
+        number = self._next_read
+        self._next_read += 1
+        self._reads[number] = (call, self._world.now)
+        self._send_read(number, call, replica)
+        if replica not in {None, self._target}:
+            self._reads_elsewhere.add(number)
+            self._world.after(self.profile.attempt_s, partial(self._redirect_read, number))
+
+    def _redirect_read(self, number: int) -> None:
+        if number in self._reads_elsewhere and number in self._reads:
+            self._send_read(number, self._reads[number][0])
+        self._reads_elsewhere.discard(number)
+
+    def _send_read(self, number: int, call: ClientOperation, replica: ReplicaId | None = None) -> None:
         stale = call.consistency == "stale"
-        self._send(frames.Read(number, 1, encode_operations([call.operation]), stale))
+        self._send(frames.Read(number, 1, encode_operations([call.operation]), stale), replica)
 
     def _invoke(self, operation: kv.AnyOperation, consistency: str) -> ClientOperation:
         self.budget -= 1
@@ -495,6 +542,9 @@ class Client:
                 self._close(self._reads.pop(frame.id)[0], UNKNOWN)  # it was issued before a switch
                 self._pump_later()
                 return
+            if frame.id in self._reads_elsewhere:
+                self._redirect_read(frame.id)
+                return
             if sender == self._target:
                 self._choose_target(frame.hint)
             self._resend_soon()
@@ -535,7 +585,7 @@ class Client:
             self._finish(sequence)
         if not batch.open:
             del self._batches[batch.first]
-        if self._think_s:
+        if self._think_s and self.issued >= self._hurry_until:
             self._pump_later()
         else:
             self._pump()
@@ -614,11 +664,11 @@ class Client:
         self._resend_soon()
 
     def read_via(self, replica: ReplicaId, key: bytes) -> None:
-        """Read ``key``, trying ``replica`` first. The client must be idle."""
+        """Read ``key``, trying ``replica`` first. The client must have a session."""
         self.submit_via(replica, kv.Get(key))
 
     def submit_via(self, replica: ReplicaId, operation: kv.AnyOperation) -> None:
-        """Submit an operation, trying ``replica`` first. The client must be idle."""
+        """Submit an operation, trying ``replica`` first. The client must have a session."""
         self._target = replica
         self.budget += 1
         batch = _Batch(self._next_sequence, [self._invoke(operation, "log")], encode_operations([operation]))

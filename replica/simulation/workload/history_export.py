@@ -37,14 +37,18 @@ def record_total_order(
     _finish(recorder, faults)
 
 
-def record_without_revisions(
+def record_per_object(
     recorder: Recorder,
     history: Iterable[ClientOperation],
     executed: Callable[[ClientOperation], bool],
     faults: Iterable[tuple[float, str]],
 ) -> None:
-    """Write a history without revisions. ``executed`` tells whether an operation was eventually executed."""
-    for identifier, call in _record_operations(recorder, list(history), describe_operation, _without_revisions):
+    """Write a history, with its per-key revisions if the recorder's model has those.
+
+    ``executed`` tells whether an operation was eventually executed.
+    """
+    answer = describe_result if recorder.header.model == "kv-by-key" else _without_revisions
+    for identifier, call in _record_operations(recorder, list(history), describe_operation, answer):
         if call.outcome in {UNKNOWN, PENDING} and call.session and not executed(call):
             recorder.resolved(identifier, None)
     _finish(recorder, faults)

@@ -3,20 +3,10 @@
 ``make zoo`` and `tests.simulation.test_zoo` discover new modules automatically.
 """
 
-import json
 from importlib import import_module
-from pathlib import Path
 from pkgutil import iter_modules
 
 from replica.simulation.zoo import Catch, Specimen, hunt
-
-FOUND_AT = Path(__file__).with_name("found_at.json")
-"""Seeds known to expose each bug. Tests try these first, and search only if a change has invalidated one."""
-
-
-def found_at() -> dict[str, int]:
-    """Return the known seeds, by specimen name."""
-    return json.loads(FOUND_AT.read_bytes())
 
 
 def collect() -> dict[str, Specimen]:
@@ -32,7 +22,6 @@ def collect() -> dict[str, Specimen]:
     return specimens
 
 
-def hunt_by_name(task: tuple[str, int]) -> Catch:
-    """Search for the named specimen within a number of seeds. Runs in a worker process."""
-    name, seeds = task
-    return hunt(collect()[name], range(seeds))
+def hunt_by_name(name: str, *, seeds: range, replicas: int) -> Catch:
+    """Search for the named bug with the default settings. Runs in a worker process."""
+    return hunt(collect()[name].plain(replicas), seeds)

@@ -12,11 +12,6 @@ CAUGHT_BY = {
     "stamps used again after a crash": {"linearizability", "one record per stamp"},
 }
 
-RARE: set[str] = set()
-
-RESTARTS = {"stamps used again after a crash"}
-"""Need restarts under heavy writing, so longer runs without permanent losses find them sooner."""
-
 SPECIMENS = tuple(
     Specimen(
         bug=bug,
@@ -24,9 +19,6 @@ SPECIMENS = tuple(
         caught_by=frozenset(CAUGHT_BY[bug]),
         spec=planted(bug),
         sound=PROTOCOL,
-        profile="recoverable" if bug in RESTARTS else "all",
-        operations=600 if bug in RESTARTS else 300,
-        rare=bug in RARE,
     )
     for bug, consequence in BUGS.items()
 )

@@ -18,7 +18,6 @@ SPECIMENS = tuple(
         caught_by=frozenset(CAUGHT_BY[bug]),
         spec=planted(bug),
         sound=PROTOCOL,
-        operations=300,
     )
     for bug, consequence in BUGS.items()
 )

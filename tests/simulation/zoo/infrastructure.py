@@ -71,7 +71,7 @@ SPECIMENS = (
         "a corrupt record passes for none",
         "an acceptor that cannot read its promise or vote acts as though there had been none",
         {"promises are kept", "one value per slot", "invariants of the protocol"},
-        provoked={"profile": only("corruption after a snapshot", times=2), "options": {"tail_slots": 0}, "rare": True},
+        provoked={"profile": only("corrupted vote", times=1)},
         corrupt_is_unknown=False,
     ),
     specimen(
@@ -107,6 +107,7 @@ SPECIMENS = (
         "a rolled-back disk is accepted",
         "a member that has lost its latest votes helps to decide without them",
         {"one value per slot", "one value per slot and ballot", "promises are kept", "acknowledged implies durable"},
+        provoked={"rare": True, "operations": 500},
         rollback_noticed=False,
     ),
     specimen(

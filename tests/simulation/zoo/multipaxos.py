@@ -21,13 +21,14 @@ CAUGHT_BY = {
     "read granted before recovery": {"linearizability"},
     "snapshot erases votes above it": {"one value per slot"},
     "no poll before a campaign": {"stable leadership"},
+    "follower read ignores the index": {"linearizability"},
+    "read index reused for later reads": {"linearizability"},
 }
 
 RARE = {"gaps never filled", "phase 1b counted before it is whole", "ballot used before it is durable"}
 
 PROVOKED_BY = {
     "any vote adopted": (only("competing votes", times=3), 50),
-    "gaps never filled": (only("repeated leader crashes", times=3, network=True), 50),
     "read granted without a round": (only("isolated leader", times=3), 50),
     "read granted before recovery": (only("unannounced decisions", times=3), 20),
     "log completion matched by slot only": (only("competing votes", times=3, disks=True, flips=False), 50),

@@ -8,7 +8,9 @@ SPECIMENS = tuple(
     Specimen(
         bug=bug,
         consequence=consequence,
-        caught_by=frozenset({"decided implies durable", "one value per slot", "linearizability"}),
+        caught_by=frozenset(
+            {"decided implies durable", "one value per slot", "linearizability", "relayed votes were cast"}
+        ),
         spec=planted(bug),
         sound=PROTOCOL,
         replicas=5,

@@ -19,6 +19,8 @@ CAUGHT_BY = {
     "read granted without a round": {"linearizability"},
     "read granted before the term is opened": {"linearizability"},
     "no poll before a campaign": {"stable leadership"},
+    "follower read ignores the index": {"linearizability"},
+    "read index reused for later reads": {"linearizability"},
 }
 
 SETTINGS: dict[str, dict[str, Any]] = {

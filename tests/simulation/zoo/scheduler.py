@@ -17,4 +17,11 @@ SPECIMENS = (
         {"linearizability"},
         reads_wait_for_applies=False,
     ),
+    specimen(
+        "scheduler",
+        "no step-down",
+        "a leader with a hung or nearly full disk keeps sending heartbeats, and the cluster stops",
+        {"liveness under lasting faults"},
+        steps_down=False,
+    ),
 )

@@ -15,11 +15,10 @@ CAUGHT_BY = {
 }
 
 SETTINGS = {
-    "an order believed before it is decided": {"replicas": 5, "profile": "network", "operations": 300, "rare": True},
     "what has a place is never filled": {"replicas": 5, "profile": only("lost proposer", times=1), "operations": 20},
     "a snapshot forgets half an entry of the order": {"options": {"batch_max": 1}},
 }
-"""Two bugs need a minority to receive something that the majority proceeds without, and so five replicas. The third
+"""The first needs a minority to receive something that the majority proceeds without, and so five replicas. The second
 needs an order entry that covers many commands, so each slot holds one command.
 """
 

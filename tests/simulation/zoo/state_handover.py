@@ -41,7 +41,7 @@ SPECIMENS = tuple(
         spec=package.planted(bug),
         sound=package.PROTOCOL,
         rare=True,
-        **SETTINGS.get((package.PROTOCOL.name, bug), {"operations": 300}),
+        **SETTINGS.get((package.PROTOCOL.name, bug), {}),
     )
     for package in (abd, epaxos, wpaxos)
     for bug, consequence in BUGS.items()

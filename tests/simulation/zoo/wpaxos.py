@@ -25,7 +25,6 @@ SPECIMENS = tuple(
         spec=planted(bug),
         sound=PROTOCOL,
         replicas=5 if bug in WIDE else 3,
-        operations=300,
     )
     for bug, consequence in BUGS.items()
 )

@@ -13,6 +13,8 @@ import random
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from msgspec.structs import replace
+
 from replica.consensus.codec import Codec
 from replica.consensus.interface import (
     Command,
@@ -39,6 +41,7 @@ from replica.consensus.interface import (
 from replica.consensus.multipaxos import PROTOCOL
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver, StepResult
+from replica.kv.features import SUPPORTED_LEVEL
 
 Table = dict[str, dict[bytes, bytes]]
 
@@ -175,6 +178,7 @@ class Replica:
             applied=self.applied,
             voting=self.voting,
             objects=self.objects,
+            feature_level=lambda: self.story.feature_level,
         )
         self.execute(self.driver.start(self.clock))
 
@@ -281,15 +285,19 @@ class Story:
         spec: ProtocolSpec = PROTOCOL,
         options: dict[str, int | float | str | bool] | None = None,
         zones: Iterable[str] = (),
+        regions: Iterable[str] = (),
         voting: bool = True,
         seed: int | None = None,
         replica_type: type[Replica] = Replica,
+        feature_level: int = SUPPORTED_LEVEL,
     ) -> None:
         names = [*zones] or [""] * n
-        members = tuple(Member(replica, zone=names[replica - 1]) for replica in range(1, n + 1))
+        placement = [*regions] or [""] * n
+        members = tuple(Member(index + 1, region=placement[index], zone=names[index]) for index in range(n))
         self.spec = spec
         self.codec = Codec(spec)
         self.seed = seed
+        self.feature_level = feature_level
         self.configuration = Configuration(1, members, spec.name, options or {})
         self.wires: list[tuple[int, int, int, bytes]] = []
         """Messages in flight: (sender, recipient, epoch, bytes)."""
@@ -404,3 +412,8 @@ class Story:
 def payloads(commands: Iterable[Command]) -> list[bytes]:
     """Return the payloads of the commands."""
     return [command.payload for command in commands]
+
+
+def successor_of(configuration: Configuration, *replicas: int) -> Configuration:
+    """The next epoch, with these members."""
+    return replace(configuration, epoch=configuration.epoch + 1, members=tuple(Member(replica) for replica in replicas))

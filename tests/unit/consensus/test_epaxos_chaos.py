@@ -9,10 +9,11 @@ import pytest
 from replica.consensus.epaxos import PROTOCOL
 from replica.consensus.epaxos.planted import planted
 from replica.consensus.interface import ProtocolSpec
+from tests.support.sweeps import sweep
 
 from .epaxos_cluster import ContestedRecovery, RandomFaults
 
-SEEDS = 6
+SEEDS = sweep(6)
 STEPS = 1200
 
 
@@ -36,10 +37,13 @@ def test_any_schedule_keeps_one_order_under_other_windows(window):
     run_seeds(range(SEEDS // 2), window_instances=window, batch_max=1)
 
 
-@pytest.mark.parametrize("bug", ["executes ignoring dependencies", "vote before its sync", "instance minted twice"])
-def test_random_schedules_find_planted_bugs(bug):
+@pytest.mark.parametrize(
+    ("bug", "known_seed"),
+    [("executes ignoring dependencies", 0), ("vote before its sync", 145), ("instance minted twice", 14)],
+)
+def test_random_schedules_find_planted_bugs(bug, known_seed):
     with pytest.raises(AssertionError):
-        run_seeds(range(200), planted(bug))
+        run_seeds([known_seed, *range(200)], planted(bug))
 
 
 @pytest.mark.slow
@@ -55,12 +59,13 @@ def run_contested_recoveries(seeds: Iterable[int], spec: ProtocolSpec = PROTOCOL
 
 @pytest.mark.parametrize("n", [3, 5])
 def test_an_instance_that_is_recovered_again_and_again_is_decided_once(n):
-    run_contested_recoveries(range(25), n=n)
+    run_contested_recoveries(range(sweep(25)), n=n)
 
 
 def test_contested_recoveries_find_the_single_ballot_bug():
+    known_seed = 76
     with pytest.raises(AssertionError, match="agreement"):
-        run_contested_recoveries(range(200), planted("single-ballot recovery"))
+        run_contested_recoveries([known_seed, *range(200)], planted("single-ballot recovery"))
 
 
 @pytest.mark.slow

@@ -13,6 +13,7 @@ from replica.consensus.epaxos.history import History, Trace
 from replica.consensus.epaxos.instance import Instance, Space
 from replica.consensus.epaxos.interference import AccessSet, ConflictIndex, access_set_of
 from replica.consensus.interface import Command, Footprint
+from tests.support.sweeps import sweep
 
 RANKS = range(3)
 KEYS = [b"a", b"b", b"c", b"d"]
@@ -89,7 +90,7 @@ def graph(edges: dict[int, list[int]]) -> dict[int, Instance]:
     return {number: Instance(1, number, 0, no_ballot(1), ()) for number in edges}
 
 
-@settings(max_examples=200)
+@settings(max_examples=sweep(200))
 @given(st.integers(1, 8).flatmap(lambda n: st.lists(st.lists(st.integers(1, n), max_size=4), min_size=n, max_size=n)))
 def test_components_match_reachability_and_follow_their_dependencies(rows):
     edges = dict(enumerate(rows, 1))
@@ -191,7 +192,7 @@ ahead = st.tuples(*[st.sampled_from([0, 0, 0, 2])] * 3)
 executions = st.lists(st.tuples(st.sampled_from(RANKS), footprints, ahead), max_size=8)
 
 
-@settings(max_examples=200)
+@settings(max_examples=sweep(200))
 @given(executions, executions, st.booleans(), footprints, st.data())
 def test_conflicts_are_remembered_by_key_and_across_restarts(before, after, folded, asked, data):
     world = HistoryModel()

@@ -8,16 +8,12 @@ from msgspec.structs import replace
 from replica.consensus.ballots import NEVER, Ballot
 from replica.consensus.interface import (
     Command,
-    Configuration,
     CorruptRecord,
-    Member,
     Message,
     PeerReset,
     Proposed,
-    ReadRequested,
     Reason,
     Received,
-    Reconfigure,
 )
 from replica.consensus.multipaxos import FPAXOS
 from replica.consensus.multipaxos.catchup import ANSWER_BYTES, CHUNKS_MAX, SINGLE_CHUNKS
@@ -40,26 +36,9 @@ from replica.consensus.multipaxos.messages import (
 from replica.consensus.slots.delivery import DELIVER_SLOTS_MAX
 from replica.consensus.slots.values import NOOP, Batch, Seal, decode_value, encode_batch, encode_seal, is_seal
 
-from .story import Story
-
-
-def successor_of(configuration: Configuration, *replicas: int) -> Configuration:
-    """The next epoch, with these members."""
-    return replace(configuration, epoch=configuration.epoch + 1, members=tuple(Member(replica) for replica in replicas))
-
+from .story import Story, successor_of
 
 # ------------------------------------------------------------------------------------------------------ the happy path
-
-
-def test_proposals_are_delivered_everywhere_in_one_order():
-    story = Story(3)
-    story.elect(1)
-    story[1].propose(b"a", b"b")
-    story[1].propose(b"c")
-    story.deliver_all()
-    story.wait(0.05)
-    assert story[1].log == story[2].log == story[3].log == [b"a", b"b", b"c"]
-    assert story[1].driver.status().decided == 2, "a step's commands share a slot"
 
 
 def test_a_heartbeat_syncs_the_watermarks_of_an_idle_log_once_and_of_a_busy_log_never():
@@ -139,22 +118,6 @@ def test_slots_are_in_flight_together_and_decided_in_any_order():
     assert story[1].log == [b"first", b"second"]
 
 
-def test_accepts_are_sent_before_the_leader_syncs_and_its_vote_counts_after():
-    story = Story(3)
-    story.elect(1)
-    story[1].syncs = False
-    story.isolate(3)
-    story[2].syncs = False
-    story[1].propose(b"a")
-    assert any(wire[1] == 2 for wire in story.wires)
-    story.deliver_all()
-    story[2].sync()
-    story.deliver_all()
-    assert story[1].log == []
-    story[1].sync()
-    assert story[1].log == [b"a"]
-
-
 def test_a_follower_delivers_only_locally_durable_slots():
     story = Story(3)
     story.elect(1)
@@ -192,18 +155,6 @@ def test_an_accept_piggybacks_the_commit_index():
     assert commits
 
 
-def test_a_commit_is_sent_alone_when_no_accept_follows():
-    story = Story(3)
-    story.elect(1)
-    story.wait(0.05)
-    story.lose = lambda sender, to, message: isinstance(message, Heartbeat)
-    story[1].propose(b"a")
-    story.deliver_all()
-    assert story[2].log == []
-    story.wait(0.01)
-    assert story[2].log == [b"a"]
-
-
 def test_a_follower_does_not_decode_what_it_has_not_delivered():
     story = Story(3)
     story.elect(1)
@@ -222,45 +173,7 @@ def test_a_decided_value_that_cannot_be_decoded_stops_the_replica():
         story[2].step(Received(1, Commit(ballot, 1)))
 
 
-def test_a_single_replica_leads_at_once_and_decides_after_its_sync():
-    story = Story(1)
-    assert story[1].leads()
-    story[1].syncs = False
-    story[1].propose(b"a")
-    assert story[1].log == []
-    story[1].sync()
-    assert story[1].log == [b"a"]
-    story[1].read(1)
-    assert story[1].granted == {1: 1}
-
-
 # ----------------------------------------------------------------------------------------------------------- rejections
-
-
-def test_a_follower_rejects_definitely_with_a_leader_hint():
-    story = Story(3)
-    story.elect(1)
-    story[2].propose(b"a")
-    story[2].read(1)
-    (rejection,) = story[2].rejections
-    assert (rejection.reason, rejection.definite, rejection.hint) == (Reason.NOT_LEADER, True, 1)
-    (refused,) = story[2].refused_reads
-    assert (refused.reason, refused.hint) == (Reason.NOT_LEADER, 1)
-
-
-def test_commands_that_overflow_the_queue_are_rejected_before_being_proposed():
-    story = Story(3, options={"window_slots": 2, "queue_max": 3, "batch_max": 1})
-    story.elect(1)
-    story.isolate(1)
-    story[1].propose(*(b"%d" % number for number in range(5)))
-    story[1].propose(b"5", b"6", b"7", b"8")
-    assert [rejection.command.payload for rejection in story[1].rejections] == [b"3", b"4", b"7", b"8"]
-    assert all(rejection.reason == Reason.OVERLOADED and rejection.definite for rejection in story[1].rejections)
-    assert not story[1].driver.status().accepting
-    story.heal()
-    story.wait(0.5)
-    assert story[1].log == [b"0", b"1", b"2", b"5", b"6"]
-    assert story[1].driver.status().accepting
 
 
 def test_a_queue_bounded_in_bytes_takes_one_command_however_large():
@@ -277,15 +190,6 @@ def test_a_command_too_large_for_a_frame_is_refused():
     story[1].propose(bytes((3 << 20) + 1))
     assert story[1].rejections[0].reason == Reason.UNSUPPORTED
     assert story[1].rejections[0].definite
-
-
-def test_bytes_in_flight_are_bounded():
-    story = Story(3, options={"window_bytes_max": 100, "batch_max": 1})
-    story.elect(1)
-    story.isolate(1)
-    story[1].propose(*(bytes(60) for _ in range(5)))
-    assert story[1].driver.status().in_flight == 2
-    assert story[1].driver.status().queued == 3
 
 
 def test_a_deposed_leader_rejects_proposed_commands_as_indefinite_and_queued_ones_as_definite():
@@ -340,28 +244,6 @@ def test_a_voter_rejects_pre_votes_just_after_starting():
     story[3].step()
     story.deliver_all()
     assert story[3].driver.status().role == "candidate"
-    assert story[1].leads()
-
-
-def test_a_leader_that_lost_its_phase_2_quorum_steps_down():
-    story = Story(3)
-    story.elect(1)
-    story.isolate(1)
-    story.wait(0.5, only=[1])
-    assert story[1].leads()
-    story.wait(1, only=[1])
-    assert not story[1].leads()
-    assert story[1].driver.status().leader is None
-
-
-def test_a_leader_whose_process_stalled_does_not_blame_its_followers():
-    story = Story(3)
-    story.elect(1)
-    story.wait(0.2)
-    story[1].clock += 5  # stalled: no timer fired meanwhile
-    story[1].step()
-    story.deliver_all()
-    story.wait(0.2, only=[1])
     assert story[1].leads()
 
 
@@ -470,36 +352,6 @@ def test_a_slow_disk_does_not_make_a_candidate_start_over():
     assert story[1].driver.status().ballot == "1.1.1"
 
 
-def test_leadership_is_transferred_once_the_pipeline_is_drained():
-    story = Story(3)
-    story.elect(1)
-    story[1].propose(b"a")
-    story[1].yields(3)
-    story[1].propose(b"late")
-    assert story[1].leads()
-    assert story[1].rejections[0].hint == 3
-    story.deliver_all()
-    assert story[1].log == [b"a"]
-    assert story[3].leads()
-    story[3].propose(b"b")
-    story.deliver_all()
-    story.wait(0.1)
-    assert story[1].log == [b"a", b"b"]
-    assert len(story[1].rejections) == 1
-
-
-def test_without_a_named_successor_the_most_advanced_follower_is_chosen():
-    story = Story(3)
-    story.elect(1)
-    story.lose = lambda sender, to, message: to == 2 and isinstance(message, Accept | Decided)
-    story[1].propose(b"a")
-    story.deliver_all()
-    story.wait(0.15)
-    story[1].yields()
-    story.deliver_all()
-    assert story[3].leads()
-
-
 def test_timeout_now_is_accepted_only_from_the_leader():
     story = Story(3)
     story.elect(1)
@@ -524,13 +376,6 @@ def test_a_nack_of_an_old_ballot_or_without_a_higher_promise_does_not_depose():
     assert story[1].leads()
     story[1].step(Received(2, Nack(ballot, replace(ballot, round=ballot.round + 9))))
     assert not story[1].leads()
-
-
-def test_a_sole_member_ignores_yield():
-    story = Story(1)
-    story[1].yields()
-    story[1].propose(b"a")
-    assert story[1].log == [b"a"]
 
 
 def test_a_replica_that_is_not_admitted_learns_but_neither_votes_nor_campaigns():
@@ -559,16 +404,6 @@ def test_a_replica_that_is_not_admitted_learns_but_neither_votes_nor_campaigns()
     assert story[1].log == story[3].log == [b"a", b"b"]
 
 
-def test_no_leader_is_elected_before_a_quorum_is_admitted():
-    story = Story(3, voting=False)
-    story.wait(3)
-    assert story.leader() is None
-    for replica in (1, 2):
-        story[replica].execute(story[replica].driver.admit(story[replica].clock))
-    story.wait(3)
-    assert story.leader() is not None
-
-
 # --------------------------------------------------------------------------------------------------- loss and catch-up
 
 
@@ -583,18 +418,6 @@ def test_lost_accepts_are_resent_to_the_followers_that_lack_them():
     story.wait(0.4)
     assert story[1].log == [b"a"]
     assert sorted(to for _, to, _ in sent) == [2, 3], "each once"
-
-
-def test_a_reconnected_peer_is_sent_unacknowledged_slots_at_once():
-    story = Story(3)
-    story.elect(1)
-    story.isolate(1)
-    story[1].propose(b"a")
-    story.deliver_all()
-    story.heal()
-    story[1].step(PeerReset(2))
-    story.deliver_all()
-    assert story[1].log == [b"a"]
 
 
 def test_retransmissions_are_split_to_fit_a_frame():
@@ -966,20 +789,6 @@ def test_slots_learned_out_of_order_are_reported_as_decided():
 # -------------------------------------------------------------------------------------------------------------- restart
 
 
-def test_a_replica_that_lost_its_state_replays_its_log():
-    story = Story(3)
-    story.elect(1)
-    for number in range(5):
-        story[1].propose(b"%d" % number)
-        story.deliver_all()
-    story.wait(0.1)
-    story[2].crash(state_survives=False)
-    story[2].log.clear()
-    story.isolate(2)
-    story[2].start()
-    assert story[2].log == [b"0", b"1", b"2", b"3", b"4"], "without catch-up"
-
-
 def test_a_long_replay_is_spread_over_steps():
     story = Story(3, options={"batch_max": 1})
     story.elect(1)
@@ -994,17 +803,6 @@ def test_a_long_replay_is_spread_over_steps():
     assert len(story[2].log) == DELIVER_SLOTS_MAX
     story.wait(0.1, only=[2])
     assert len(story[2].log) == 2700
-
-
-def test_a_single_replica_recovers_what_it_had_written_and_never_reuses_a_slot():
-    story = Story(1)
-    story[1].syncs = False
-    story[1].propose(b"a")
-    story[1].crash(keep_writes=1)
-    story[1].syncs = True
-    story[1].start()
-    story[1].propose(b"b")
-    assert story[1].log == [b"a", b"b"]
 
 
 def test_a_state_ahead_of_the_log_counts_as_decided():
@@ -1058,17 +856,6 @@ def test_votes_below_an_installed_snapshot_are_invalid_even_if_a_crash_kept_them
     assert answer == Decided(first=1, values=(), decided=1, floor=1), "it cannot serve those slots"
 
 
-def test_a_state_behind_the_log_is_corruption():
-    story = Story(1, options={"tail_slots": 0})
-    story[1].propose(b"a")
-    story[1].take_snapshot()
-    story[1].crash()
-    story[1].applied = 0
-    story[1].manifest = replace(story[1].manifest, frontier=0)
-    with pytest.raises(CorruptRecord, match="the log begins after"):
-        story[1].start()
-
-
 def test_a_vote_above_the_promise_is_corruption():
     story = Story(3)
     story.elect(1)
@@ -1107,17 +894,6 @@ def test_a_gap_in_a_requested_range_is_corruption(missing):
 # ---------------------------------------------------------------------------------------------------------------- reads
 
 
-def test_a_read_is_granted_at_an_index_that_a_later_round_has_confirmed():
-    story = Story(3)
-    story.elect(1)
-    story[1].propose(b"a")
-    story.deliver_all()
-    story[1].read(1)
-    assert story[1].granted == {}, "nothing was confirmed after it arrived"
-    story.deliver_all()
-    assert story[1].granted == {1: 1}
-
-
 def test_acknowledgements_of_an_earlier_round_confirm_nothing():
     story = Story(3)
     story.elect(1)
@@ -1141,15 +917,6 @@ def test_a_round_that_was_lost_is_repeated_by_heartbeats():
     story.heal()
     story.wait(0.1)
     assert story[1].granted == {1: 0}
-
-
-def test_reads_that_wait_are_bounded():
-    story = Story(3, options={"reads_max": 2})
-    story.elect(1)
-    story.isolate(1)
-    for token in (1, 2, 3):
-        story[1].read(token)
-    assert [(refused.token, refused.reason) for refused in story[1].refused_reads] == [(3, Reason.OVERLOADED)]
 
 
 # ----------------------------------------------------------------------------------------------------- flexible quorums
@@ -1230,24 +997,6 @@ def test_flexible_quorums_that_need_not_intersect_are_refused():
 # -------------------------------------------------------------------------------------------------------------- sealing
 
 
-def test_a_seal_ends_the_epoch_after_all_queued_commands():
-    story = Story(3)
-    story.elect(1)
-    following = successor_of(story.configuration, 1, 2, 3)
-    story[1].propose(b"before")
-    story[1].reconfigure(9, following)
-    story[1].propose(b"after")
-    assert story[1].rejections[0].reason == Reason.SEALED
-    assert story[1].rejections[0].definite
-    story.deliver_all()
-    story.wait(0.1)
-    for replica in (1, 2, 3):
-        assert story[replica].log == [b"before"]
-        sealed = story[replica].driver.sealed
-        assert sealed is not None
-        assert (sealed.frontier, sealed.configuration) == (2, following)
-
-
 def test_the_next_epoch_continues_after_the_seal():
     story = Story(3)
     story.elect(1)
@@ -1266,21 +1015,6 @@ def test_the_next_epoch_continues_after_the_seal():
     story[3].crash(state_survives=False)
     story[3].start()
     assert story[3].log == [b"before", b"after", b"after"], "replayed from the base of its epoch"
-
-
-def test_a_restart_before_the_switch_reaches_the_seal_again():
-    story = Story(3)
-    story.elect(1)
-    story[1].propose(b"before")
-    story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3))
-    story.deliver_all()
-    story.wait(0.1)
-    story[2].crash(state_survives=False)
-    story[2].log.clear()
-    story[2].start()
-    story.wait(0.1)
-    assert story[2].log == [b"before"]
-    assert story[2].driver.sealed is not None
 
 
 def test_a_new_leader_honours_a_seal_and_drops_later_slots():
@@ -1325,33 +1059,6 @@ def test_a_leader_that_recovered_a_seal_accepts_no_commands():
     story.deliver_all()
     assert [(r.reason, r.definite) for r in story[2].rejections] == [(Reason.SEALED, True)]
     assert not story[2].driver.status().accepting
-
-
-def test_only_a_leader_seals_once_and_only_into_the_next_epoch():
-    story = Story(3)
-    story.elect(1)
-    following = successor_of(story.configuration, 1, 2, 3)
-    story[2].reconfigure(1, following)
-    story[1].reconfigure(2, replace(following, epoch=5))
-    story.isolate(1)
-    story[1].reconfigure(3, following)
-    story[1].reconfigure(4, following)
-    assert [(r.token, r.reason) for r in story[2].refused_reads] == [(1, Reason.NOT_LEADER)]
-    assert [(r.token, r.reason) for r in story[1].refused_reads] == [(2, Reason.UNSUPPORTED), (4, Reason.SEALED)]
-    story.elect(2)
-    story.heal()
-    story.wait(0.2)
-    last = story[1].refused_reads[-1]
-    assert (last.token, last.reason, last.definite) == (3, Reason.LOST, False)
-
-
-def test_a_sealed_replica_rejects_all_requests():
-    story = Story(1)
-    following = successor_of(story.configuration, 1)
-    story[1].reconfigure(9, following)
-    effects = story[1].inner.step(1.0, [Proposed((Command(b"late"),)), ReadRequested(1), Reconfigure(2, following)])
-    assert [(r.reason, r.definite) for r in effects.rejections] == [(Reason.SEALED, True)]
-    assert [(r.token, r.reason) for r in effects.refused_reads] == [(1, Reason.SEALED), (2, Reason.SEALED)]
 
 
 def test_a_candidate_steps_down_if_the_snapshot_it_needs_is_unavailable():

@@ -11,10 +11,11 @@ from hypothesis import strategies as st
 from replica.consensus.interface import ProtocolSpec
 from replica.consensus.multipaxos import FPAXOS
 from replica.consensus.multipaxos.planted import planted
+from tests.support.sweeps import sweep
 
 from .chaos import SMALL, Chaos
 
-SEEDS = 30
+SEEDS = sweep(30)
 STEPS = 1200
 
 
@@ -30,7 +31,7 @@ def test_any_schedule_keeps_agreement_with_flexible_quorums(q1, q2):
         Chaos(seed, n=5, spec=FPAXOS, options={**SMALL, "q1": q1, "q2": q2}).run(STEPS)
 
 
-@settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=sweep(25), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(
     seed=st.integers(min_value=0, max_value=2**32),
     n=st.integers(min_value=1, max_value=5),

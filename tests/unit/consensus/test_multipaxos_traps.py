@@ -11,6 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from replica.consensus.interface import ProtocolSpec
+from replica.consensus.leader.planted import FOLLOWER_READ_BUGS
 from replica.consensus.multipaxos import PROTOCOL
 from replica.consensus.multipaxos.messages import Accept, Accepted, Commit, Decided, Heartbeat, Prepare, Promised
 from replica.consensus.multipaxos.planted import BUGS, planted
@@ -368,7 +369,7 @@ def test_a_replica_that_was_cut_off_does_not_depose_the_leader_when_it_returns(s
 
 
 def test_every_planted_bug_has_a_scenario():
-    assert told == set(BUGS)
+    assert told | set(FOLLOWER_READ_BUGS) == set(BUGS)  # those are in test_follower_reads
 
 
 def test_planted_bugs_are_out_of_reach_of_configurations():

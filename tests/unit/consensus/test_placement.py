@@ -27,6 +27,7 @@ from replica.consensus.placement.planted import planted
 from replica.consensus.quorums import find_disjoint
 from replica.consensus.vpaxos import PROTOCOL as VPAXOS
 from replica.consensus.wankeeper import PROTOCOL as WANKEEPER
+from tests.support.sweeps import sweep
 
 from .wpaxos_cluster import ObjectCluster
 
@@ -88,7 +89,7 @@ def new_locations(mark: bytes = b"", delivered: Iterable[int] = (0,) * LOGS, **o
     return KeyLocations(lambda key: MASTER, mark, list(delivered), **others)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(sweep(20)))
 def test_every_interleaving_of_the_logs_executes_each_key_in_the_same_order(seed):
     history = History(seed)
     first = history.read(new_locations())
@@ -108,7 +109,7 @@ def test_a_planted_bug_shows_in_some_interleaving(bug):
         read_all()
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(sweep(5)))
 def test_a_mark_has_the_locations_at_any_point_since_the_last_snapshot(seed):
     history = History(seed)
     reader = new_locations()

@@ -176,7 +176,7 @@ def test_a_protocol_can_be_loaded_from_a_file(tmp_path):
 def test_a_name_offered_by_two_packages_is_rejected(monkeypatch):
     intruder = importlib.metadata.EntryPoint("null", "elsewhere:PROTOCOL", "synod.protocols")
     broken = importlib.metadata.EntryPoint("broken", "nowhere.at_all:PROTOCOL", "synod.protocols")
-    monkeypatch.setattr(importlib.metadata, "entry_points", lambda group: (intruder, broken))
+    monkeypatch.setattr("replica.consensus.registry.entry_points", lambda group: (intruder, broken))
     with pytest.raises(ConfigurationError, match="more than once"):
         find_protocol("null")
     assert "broken" in available()

@@ -209,21 +209,6 @@ def test_meets_every_phase1_agrees_with_enumeration(quorums):
             assert quorums.meets_every_phase1(acks)
 
 
-@pytest.mark.parametrize(("n", "others"), [(1, 0), (2, 1), (3, 2), (4, 2), (5, 3), (7, 4)])
-def test_admission_needs_a_majority_of_the_other_members(n, others):
-    assert Majority(range(1, n + 1)).admission_others == others
-
-
-@settings(deadline=None, derandomize=True, max_examples=300)
-@given(st.integers(1, 9), st.data())
-def test_two_disks_under_one_id_cannot_both_be_admitted(n, data):
-    q1 = data.draw(st.integers(1, n))
-    q2 = data.draw(st.integers(n + 1 - q1, n))
-    others = Flexible(range(1, n + 1), q1=q1, q2=q2).admission_others
-    assert others <= n - 1
-    assert n == 1 or 2 * others > n - 1
-
-
 def test_a_custom_system_is_checked_by_enumeration():
     class Broken(Majority):
         def phase2(self, acks):

@@ -5,19 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from replica.consensus.interface import (
     Command,
-    Configuration,
     CorruptRecord,
-    Member,
     PeerReset,
-    Proposed,
     ReadRequested,
     Reason,
     Received,
-    Reconfigure,
 )
 from replica.consensus.raft import PROTOCOL
 from replica.consensus.raft.messages import (
@@ -41,7 +36,7 @@ from replica.consensus.raft.messages import (
 from replica.consensus.raft.planted import BUGS, planted
 from replica.consensus.slots.values import NOOP, encode_batch
 
-from .story import Replica, Story
+from .story import Replica, Story, successor_of
 
 
 def cluster(n: int = 3, **arguments: Any) -> Story:
@@ -62,23 +57,7 @@ def log_of(replica: Replica) -> list[tuple[int, int]]:
     return [(index, log.terms.at(index)) for index in range(log.floor + 1, log.last + 1)]
 
 
-def successor_of(configuration: Configuration, *replicas: int) -> Configuration:
-    """The next epoch, with these members."""
-    return replace(configuration, epoch=configuration.epoch + 1, members=tuple(Member(replica) for replica in replicas))
-
-
 # ------------------------------------------------------------------------------------------------------ the happy path
-
-
-def test_proposals_are_delivered_everywhere_in_one_order():
-    story = cluster()
-    story.elect(1)
-    story[1].propose(b"a", b"b")
-    story[1].propose(b"c")
-    story.deliver_all()
-    story.wait(0.05)
-    assert story[1].log == story[2].log == story[3].log == [b"a", b"b", b"c"]
-    assert story[1].driver.status().decided == 3, "an empty entry opens the term, and a step's commands share one"
 
 
 def test_entries_are_in_flight_together():
@@ -105,21 +84,6 @@ def test_a_lost_append_is_resent_when_the_next_one_mismatches():
     assert story[2].log == [b"first", b"second"], "no timeout was needed"
 
 
-def test_appends_are_sent_before_the_leader_syncs_and_its_log_counts_after():
-    story = cluster()
-    story.elect(1)
-    story[1].syncs = False
-    story.isolate(3)
-    story[2].syncs = False
-    story[1].propose(b"a")
-    story.deliver_all()
-    story[2].sync()
-    story.deliver_all()
-    assert story[1].log == []
-    story[1].sync()
-    assert story[1].log == [b"a"]
-
-
 def test_a_follower_acknowledges_and_delivers_only_locally_durable_entries():
     story = cluster()
     story.elect(1)
@@ -137,30 +101,6 @@ def test_a_follower_acknowledges_and_delivers_only_locally_durable_entries():
     assert story[2].log == [b"a"]
 
 
-def test_a_commit_is_sent_alone_when_no_append_follows():
-    story = cluster()
-    story.elect(1)
-    story.wait(0.05)
-    story.lose = lambda sender, to, message: isinstance(message, Heartbeat)
-    story[1].propose(b"a")
-    story.deliver_all()
-    assert story[2].log == []
-    story.wait(0.01)
-    assert story[2].log == [b"a"]
-
-
-def test_a_single_replica_leads_at_once_and_commits_after_its_sync():
-    story = cluster(1)
-    assert story[1].leads()
-    story[1].syncs = False
-    story[1].propose(b"a")
-    assert story[1].log == []
-    story[1].sync()
-    assert story[1].log == [b"a"]
-    story[1].read(1)
-    assert story[1].granted == {1: 2}
-
-
 def test_a_quiet_cluster_writes_nothing():
     story = cluster()
     story.elect(1)
@@ -173,41 +113,6 @@ def test_a_quiet_cluster_writes_nothing():
 
 
 # ----------------------------------------------------------------------------------------------------------- rejections
-
-
-def test_a_follower_rejects_definitely_with_a_leader_hint():
-    story = cluster()
-    story.elect(1)
-    story[2].propose(b"a")
-    story[2].read(1)
-    (rejection,) = story[2].rejections
-    assert (rejection.reason, rejection.definite, rejection.hint) == (Reason.NOT_LEADER, True, 1)
-    (refused,) = story[2].refused_reads
-    assert (refused.reason, refused.hint) == (Reason.NOT_LEADER, 1)
-
-
-def test_commands_that_overflow_the_queue_are_rejected_before_being_appended():
-    story = cluster(options={"window_slots": 2, "queue_max": 3, "batch_max": 1})
-    story.elect(1)
-    story.isolate(1)
-    story[1].propose(*(b"%d" % number for number in range(5)))
-    story[1].propose(b"5", b"6", b"7", b"8")
-    assert [rejection.command.payload for rejection in story[1].rejections] == [b"3", b"4", b"7", b"8"]
-    assert all(rejection.reason == Reason.OVERLOADED and rejection.definite for rejection in story[1].rejections)
-    assert not story[1].driver.status().accepting
-    story.heal()
-    story.wait(0.5)
-    assert story[1].log == [b"0", b"1", b"2", b"5", b"6"]
-    assert story[1].driver.status().accepting
-
-
-def test_bytes_in_flight_are_bounded():
-    story = cluster(options={"window_bytes_max": 100, "batch_max": 1})
-    story.elect(1)
-    story.isolate(1)
-    story[1].propose(*(bytes(60) for _ in range(5)))
-    assert story[1].driver.status().in_flight == 2
-    assert story[1].driver.status().queued == 3
 
 
 def test_a_deposed_leader_rejects_appended_commands_as_indefinite_and_queued_ones_as_definite():
@@ -250,28 +155,6 @@ def test_pre_vote_a_replica_that_is_cut_off_from_the_leader_alone_does_not_raise
     assert story[1].leads()
     assert term(story[1]) == term(story[3]) == 1
     assert story[3].driver.status().role == "candidate"
-
-
-def test_check_quorum_a_leader_without_a_majority_steps_down():
-    story = cluster()
-    story.elect(1)
-    story.isolate(1)
-    story.wait(0.5, only=[1])
-    assert story[1].leads()
-    story.wait(1, only=[1])
-    assert not story[1].leads()
-    assert story[1].driver.status().leader is None
-
-
-def test_a_leader_whose_process_stalled_does_not_blame_its_followers():
-    story = cluster()
-    story.elect(1)
-    story.wait(0.2)
-    story[1].clock += 5  # stalled: no timer fired meanwhile
-    story[1].step()
-    story.deliver_all()
-    story.wait(0.2, only=[1])
-    assert story[1].leads()
 
 
 def test_a_replica_in_a_later_term_rejoins_despite_pre_vote_and_check_quorum():
@@ -443,37 +326,7 @@ def test_a_replica_that_is_not_admitted_follows_but_neither_votes_nor_counts():
     assert story[1].log == story[3].log == [b"a", b"b"]
 
 
-def test_no_leader_is_elected_before_a_majority_is_admitted():
-    story = cluster(voting=False)
-    story.wait(3)
-    assert story.leader() is None
-    for replica in (1, 2):
-        story[replica].execute(story[replica].driver.admit(story[replica].clock))
-    story.wait(3)
-    assert story.leader() is not None
-
-
 # -------------------------------------------------------------------------------------------------- leadership transfer
-
-
-def test_leadership_is_transferred_once_the_pipeline_is_drained():
-    story = cluster()
-    story.elect(1)
-    story[1].propose(b"a")
-    story[1].yields(3)
-    story[1].propose(b"late")
-    assert story[1].leads()
-    assert story[1].rejections[0].hint == 3
-    polls = story.tap(PreVote)
-    story.deliver_all()
-    assert story[1].log == [b"a"]
-    assert story[3].leads()
-    assert polls == []
-    story[3].propose(b"b")
-    story.deliver_all()
-    story.wait(0.1)
-    assert story[1].log == [b"a", b"b"]
-    assert len(story[1].rejections) == 1
 
 
 def test_a_successor_that_lags_is_brought_up_to_date_first():
@@ -490,25 +343,6 @@ def test_a_successor_that_lags_is_brought_up_to_date_first():
     story.wait(0.4)
     assert story[3].leads()
     assert story[3].log == [b"a"]
-
-
-def test_without_a_named_successor_the_most_advanced_follower_is_chosen():
-    story = cluster()
-    story.elect(1)
-    story.lose = lambda sender, to, message: to == 2 and isinstance(message, Append)
-    story[1].propose(b"a")
-    story.deliver_all()
-    story.wait(0.15)
-    story[1].yields()
-    story.deliver_all()
-    assert story[3].leads()
-
-
-def test_a_sole_member_ignores_yield():
-    story = cluster(1)
-    story[1].yields()
-    story[1].propose(b"a")
-    assert story[1].log == [b"a"]
 
 
 def test_timeout_now_of_an_earlier_term_is_ignored():
@@ -653,18 +487,6 @@ def test_figure_8_an_entry_of_an_earlier_term_that_was_committed_by_counting_is_
 
 
 # --------------------------------------------------------------------------------------------------- loss and catch-up
-
-
-def test_a_reconnected_peer_is_sent_unacknowledged_entries_at_once():
-    story = cluster()
-    story.elect(1)
-    story.isolate(1)
-    story[1].propose(b"a")
-    story.deliver_all()
-    story.heal()
-    story[1].step(PeerReset(2))
-    story.deliver_all()
-    assert story[1].log == [b"a"]
 
 
 def test_a_restarted_peer_with_the_whole_log_learns_the_commit_index_without_new_writes():
@@ -847,20 +669,6 @@ def test_log_retention_before_a_snapshot_is_bounded_by_slots_and_bytes():
 # -------------------------------------------------------------------------------------------------------------- restart
 
 
-def test_a_replica_that_lost_its_state_replays_its_log():
-    story = cluster()
-    story.elect(1)
-    for number in range(5):
-        story[1].propose(b"%d" % number)
-        story.deliver_all()
-    story.wait(0.1)
-    story[2].crash(state_survives=False)
-    story[2].log.clear()
-    story.isolate(2)
-    story[2].start()
-    assert story[2].log == [b"0", b"1", b"2", b"3", b"4"], "without catch-up"
-
-
 def test_a_long_replay_is_spread_over_steps():
     story = cluster(options={"batch_max": 1})
     story.elect(1)
@@ -875,17 +683,6 @@ def test_a_long_replay_is_spread_over_steps():
     assert 0 < len(story[2].log) < 2700
     story.wait(0.1, only=[2])
     assert len(story[2].log) == 2700
-
-
-def test_a_single_replica_recovers_what_it_had_written():
-    story = cluster(1)
-    story[1].syncs = False
-    story[1].propose(b"a")
-    story[1].crash(keep_writes=1)
-    story[1].syncs = True
-    story[1].start()
-    story[1].propose(b"b")
-    assert story[1].log == [b"a", b"b"]
 
 
 def corrupted(story: Story, table: str, key: bytes) -> Replica:
@@ -923,29 +720,7 @@ def test_a_committed_value_that_cannot_be_decoded_stops_the_replica():
         story[2].step(Received(1, Commit(1, 2)))
 
 
-def test_a_state_behind_the_log_is_corruption():
-    story = cluster(1, options={"tail_slots": 0})
-    story[1].propose(b"a")
-    story[1].take_snapshot()
-    story[1].crash()
-    story[1].applied = 0
-    story[1].manifest = replace(story[1].manifest, frontier=0)
-    with pytest.raises(CorruptRecord, match="the log begins after"):
-        story[1].start()
-
-
 # ---------------------------------------------------------------------------------------------------------------- reads
-
-
-def test_a_read_is_granted_at_an_index_that_a_later_round_has_confirmed():
-    story = cluster()
-    story.elect(1)
-    story[1].propose(b"a")
-    story.deliver_all()
-    story[1].read(1)
-    assert story[1].granted == {}, "nothing was confirmed after it arrived"
-    story.deliver_all()
-    assert story[1].granted == {1: 2}
 
 
 def test_a_read_waits_for_a_commit_of_the_leaders_own_term():
@@ -983,22 +758,13 @@ def test_answers_to_an_earlier_heartbeat_confirm_nothing():
     story = cluster()
     story.elect(1)
     story.wait(0.2)
-    answered = story[1].inner._reads._rounds.round
+    answered = story[1].inner._reads.rounds.round
     story.isolate(1)
     story[1].read(1)
     story[1].step(Received(2, HeartbeatAck(1, answered)))
     assert story[1].granted == {}
     story[1].step(Received(2, HeartbeatAck(1, answered + 1)))
     assert story[1].granted == {1: 1}
-
-
-def test_reads_that_wait_are_bounded():
-    story = cluster(options={"reads_max": 2})
-    story.elect(1)
-    story.isolate(1)
-    for token in (1, 2, 3):
-        story[1].read(token)
-    assert [(refused.token, refused.reason) for refused in story[1].refused_reads] == [(3, Reason.OVERLOADED)]
 
 
 # --------------------------------------------------------------------------------------------------------------- leases
@@ -1138,23 +904,6 @@ def test_invalid_options_are_rejected_by_name(options, problem):
 # -------------------------------------------------------------------------------------------------------------- sealing
 
 
-def test_a_seal_ends_the_epoch_after_all_queued_commands():
-    story = cluster()
-    story.elect(1)
-    following = successor_of(story.configuration, 1, 2, 3)
-    story[1].propose(b"before")
-    story[1].reconfigure(9, following)
-    story[1].propose(b"after")
-    assert (story[1].rejections[0].reason, story[1].rejections[0].definite) == (Reason.SEALED, True)
-    story.deliver_all()
-    story.wait(0.1)
-    for replica in (1, 2, 3):
-        assert story[replica].log == [b"before"]
-        sealed = story[replica].driver.sealed
-        assert sealed is not None
-        assert (sealed.frontier, sealed.configuration) == (3, following)
-
-
 def test_the_next_epoch_begins_in_term_0_after_the_seal():
     story = cluster()
     story.elect(1)
@@ -1174,21 +923,6 @@ def test_the_next_epoch_begins_in_term_0_after_the_seal():
     story[3].crash(state_survives=False)
     story[3].start()
     assert story[3].log == [b"before", b"after", b"after"], "replayed from the base of its epoch"
-
-
-def test_a_restart_before_the_switch_reaches_the_seal_again():
-    story = cluster()
-    story.elect(1)
-    story[1].propose(b"before")
-    story[1].reconfigure(9, successor_of(story.configuration, 1, 2, 3))
-    story.deliver_all()
-    story.wait(0.1)
-    story[2].crash(state_survives=False)
-    story[2].log.clear()
-    story[2].start()
-    story.wait(0.1)
-    assert story[2].log == [b"before"]
-    assert story[2].driver.sealed is not None
 
 
 def test_a_new_leader_commits_an_inherited_seal_and_accepts_no_commands():
@@ -1227,28 +961,6 @@ def test_a_seal_overwritten_by_another_leader_has_no_effect():
     story.wait(0.1)
     assert story[1].log == [b"a"]
     assert story[1].driver.sealed is None
-
-
-def test_only_a_leader_seals_once_and_only_into_the_next_epoch():
-    story = cluster()
-    story.elect(1)
-    following = successor_of(story.configuration, 1, 2, 3)
-    story[2].reconfigure(1, following)
-    story[1].reconfigure(2, replace(following, epoch=5))
-    story.isolate(1)
-    story[1].reconfigure(3, following)
-    story[1].reconfigure(4, following)
-    assert [(r.token, r.reason) for r in story[2].refused_reads] == [(1, Reason.NOT_LEADER)]
-    assert [(r.token, r.reason) for r in story[1].refused_reads] == [(2, Reason.UNSUPPORTED), (4, Reason.SEALED)]
-
-
-def test_a_sealed_replica_rejects_all_requests():
-    story = cluster(1)
-    following = successor_of(story.configuration, 1)
-    story[1].reconfigure(9, following)
-    effects = story[1].inner.step(1.0, [Proposed((Command(b"late"),)), ReadRequested(1), Reconfigure(2, following)])
-    assert [(r.reason, r.definite) for r in effects.rejections] == [(Reason.SEALED, True)]
-    assert [(r.token, r.reason) for r in effects.refused_reads] == [(1, Reason.SEALED), (2, Reason.SEALED)]
 
 
 def test_an_unknown_bug_cannot_be_planted():

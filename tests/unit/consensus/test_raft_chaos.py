@@ -11,10 +11,11 @@ from hypothesis import strategies as st
 from replica.consensus.interface import ProtocolSpec
 from replica.consensus.raft import PROTOCOL
 from replica.consensus.raft.planted import planted
+from tests.support.sweeps import sweep
 
 from .chaos import SMALL, Chaos
 
-SEEDS = 20
+SEEDS = sweep(20)
 STEPS = 1200
 
 
@@ -24,7 +25,7 @@ def test_any_schedule_keeps_agreement_and_ends_in_progress(n):
         Chaos(seed, n=n, spec=PROTOCOL).run(STEPS)
 
 
-@settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=sweep(25), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(
     seed=st.integers(min_value=0, max_value=2**32),
     n=st.integers(min_value=1, max_value=5),

@@ -9,6 +9,7 @@ from replica.consensus.wpaxos.bundles import BUNDLES_MAX
 from replica.consensus.wpaxos.messages import Accepted, Decided, ObjectBallot, Prepare, Promised
 from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.operations import Add
+from tests.support.sweeps import sweep
 
 from .wpaxos_cluster import ObjectCluster
 
@@ -163,7 +164,7 @@ def test_commands_on_one_key_share_no_position_beyond_batch_max():
     assert [len(story.values["a", position]) for position in (2, 3)] == [1, 1]
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(sweep(40)))
 def test_batches_are_applied_once_despite_lost_duplicated_and_batched_messages(seed):
     dice = random.Random(seed)
     story = owning(dice.choice([3, 5]), options={"steal_rest_s": 0.0, "steal_after": 2}, seed=seed)
