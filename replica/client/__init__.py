@@ -13,9 +13,11 @@ The client runs inside applications, so it imports no server code: only `replica
 types of `replica.kv`; never the node, storage, consensus or simulation packages, nor lmdb, uvloop or prometheus_client.
 """
 
+from replica.client.auth import AsyncAuth
 from replica.client.coordination.leases import AsyncLease
 from replica.client.coordination.locks import AsyncElection, AsyncLock
 from replica.client.errors import (
+    AuthChangeFailed,
     Closed,
     Compacted,
     ConditionFailed,
@@ -51,6 +53,7 @@ from replica.client.ranges import AsyncRange
 from replica.client.session.connection import Waiter
 from replica.client.status import ReplicaStatus
 from replica.client.store import AsyncStore, connect_async
+from replica.client.sync.auth import Auth
 from replica.client.sync.locks import Election, Lease, Lock
 from replica.client.sync.ranges import RangeIterator
 from replica.client.sync.store import Store, connect
@@ -100,6 +103,9 @@ __all__ = [
     "AsyncLock",
     "Election",
     "AsyncElection",
+    # access control
+    "AsyncAuth",
+    "Auth",
     # results
     "KeyValue",
     "Written",
@@ -120,6 +126,7 @@ __all__ = [
     "Compare",
     "Unchanged",
     # errors
+    "AuthChangeFailed",
     "SynodError",
     "NotCommitted",
     "Unavailable",

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Final
 
-from replica.kv.operations import Failed, Failure
+from replica.kv.operations import AuthFailure, Failed, Failure
 
 
 class SynodError(Exception):
@@ -60,6 +60,10 @@ class Overloaded(NotCommitted):
     """Backpressure: the client's queue or the replica's is full, or a limit such as the number of leases is reached."""
 
     advice = "slow down, then try again"
+
+
+class OverloadTimeout(Overloaded, Unavailable):
+    """An overloaded replica kept refusing a write until too little time was left for another attempt."""
 
 
 class StorageFull(NotCommitted):
@@ -173,15 +177,26 @@ class WrongCluster(NotCommitted):
 
 
 class Unauthenticated(NotCommitted):
-    """The client's certificate or token is missing, invalid or expired."""
+    """The client's certificate, token or password is missing, invalid or expired."""
 
-    advice = "connect with a certificate and a token that are valid"
+    advice = "connect with a valid token, password or certificate"
 
 
 class PermissionDenied(NotCommitted):
-    """The token's role or key prefixes do not allow the operation."""
+    """The rights of the client's user or token do not allow the operation."""
 
-    advice = "use a token that allows it"
+    advice = "use a user or a token that allows it"
+
+
+class AuthChangeFailed(NotCommitted):
+    """A change of users, roles or tokens does not apply, as when a name exists already or is unknown."""
+
+    advice = "list the users, roles or tokens to see what exists"
+
+    def __init__(self, text: str, code: str = "") -> None:
+        super().__init__(text)
+        self.code = code
+        """The reason, one of `replica.kv.operations.AuthFailure`."""
 
 
 class Closed(NotCommitted):
@@ -236,6 +251,8 @@ _BY_CODE: Final[Mapping[str, Callable[[str], SynodError]]] = MappingProxyType(
         Failure.LEASE_EXISTS: LeaseExists,
         Failure.LEASES_FULL: Overloaded,
         Failure.IMPORTING: Importing,
+        Failure.UNAUTHENTICATED: Unauthenticated,
+        Failure.PERMISSION_DENIED: PermissionDenied,
     }
 )
 
@@ -247,4 +264,6 @@ def error_of(failed: Failed) -> SynodError:
         return ConditionFailed(text, failed.detail)
     if failed.code == Failure.COMPACTED:
         return Compacted(text, failed.detail)
+    if failed.code.startswith(AuthFailure.PREFIX):
+        return AuthChangeFailed(text, failed.code)
     return _BY_CODE.get(failed.code, Refused)(text)

@@ -11,6 +11,7 @@ import msgspec
 from replica.client.arguments import as_seconds
 from replica.client.errors import InvalidArgument
 from replica.client.transport.interface import PortOptions
+from replica.passwords import password_token
 from replica.wire.typed import Consistency as WireConsistency
 
 Consistency: TypeAlias = Literal["linearizable", "stale", "read-index", "log", "lease", "quorum"]
@@ -60,6 +61,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """PEM file with the certificate's private key."""
     token: str = ""
     """Access token. Sent only over TLS or to a loopback address."""
+    user: str = ""
+    """User name, in place of a token."""
+    password: str = ""
+    """The user's password. Sent only over TLS or to a loopback address."""
 
     def port_options(self) -> PortOptions:
         """Return the options that concern the transport."""
@@ -67,7 +72,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
             tls_authority=self.tls_authority,
             tls_certificate=self.tls_certificate,
             tls_key=self.tls_key,
-            token=self.token,
+            token=password_token(self.user, self.password) if self.user else self.token,
         )
 
 
@@ -88,6 +93,8 @@ class OptionFields(TypedDict, total=False):
     tls_certificate: str
     tls_key: str
     token: str
+    user: str
+    password: str
 
 
 def make_options(fields: OptionFields) -> Options:
@@ -111,6 +118,8 @@ def make_options(fields: OptionFields) -> Options:
             raise InvalidArgument(f"options: {name} must be more than 0")
     if not options.drain_s >= 0:
         raise InvalidArgument("options: drain_s must not be negative")
+    if bool(options.user) != bool(options.password) or (options.user and options.token):
+        raise InvalidArgument("options: give either a token, or both a user and a password")
     return options
 
 
@@ -123,7 +132,8 @@ def _check_text(value: str, name: str) -> str:
             return str.__str__(value)
     except UnicodeEncodeError:
         pass
-    raise InvalidArgument(f"options: {name} contains an invalid character: {value!a}")
+    shown = "" if name == "password" else f": {value!a}"
+    raise InvalidArgument(f"options: {name} contains an invalid character{shown}")
 
 
 def wire_consistency(name: Any) -> int:

@@ -7,7 +7,6 @@ states the rules for custom transports.
 
 from __future__ import annotations
 
-from importlib.metadata import entry_points
 from typing import Final
 
 from replica.client._compat import Attachment, AttachmentLost, DirectAttachment  # noqa: F401 - released names
@@ -21,6 +20,7 @@ from replica.client.transport.interface import (
     PortOptions,
     StreamLost,
 )
+from replica.plugins import entry_points
 
 __all__ = [
     "ENTRY_POINT_GROUP",

@@ -18,7 +18,7 @@ PAGE_KEYS: Final = 1000
 """Size of the first page. The replica may return fewer keys if values are large."""
 
 PAGE_KEYS_MAX: Final = 4 * PAGE_KEYS
-"""Pages double up to this size. Each costs a quorum round and blocks the replica for a few milliseconds."""
+"""Pages double up to this size. Each costs a round trip and blocks the replica for a few milliseconds."""
 
 FEW_KEYS: Final = 64
 """A range limited to this many keys is batched with other reads; a larger one is sent alone."""

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 
-from replica.client.transport.interface import Port, StreamLost
+from replica.client.transport.interface import Port, StreamLost, measuring_space
 from replica.wire.typed import StatusReply
+
+NOTABLE_BYTES: Final = 1 << 20
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,12 +50,44 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster's feature level as known to this replica; 0 from a release without feature levels."""
     supported_feature_level: int = 0
     """The highest feature level that this replica's release supports."""
+    advertised_feature_level: int = 0
+    """Releases below this level refuse the replica's data directory; 0 from a release that cannot be downgraded."""
+    held_feature_level: int = 0
+    """The level at which the operator holds the cluster; 0 without a hold."""
     options: dict[str, str] = {}
     """The protocol's options that were set explicitly."""
     read_modes: tuple[str, ...] = ()
     """The protocol's methods for linearizable reads."""
     switched: bool = False
     """True if the current epoch began with a protocol switch."""
+    warnings: tuple[str, ...] = ()
+    """Health problems that do not keep the replica from serving."""
+    keep_s: float = 0.0
+    keep_revisions: int = 0
+    """The bounds of automatic compaction; both 0 if it is off."""
+    reclaimable_bytes: int = 0
+    """While it is off, what a compaction would free, as last measured; -1 during the first measurement."""
+
+
+def describe_retention(replicas: Sequence[ReplicaStatus]) -> str:
+    """Describe automatic compaction or, if it is off, what it would free. Empty if that is negligible."""
+    leader = max(replicas, key=lambda status: (status.accepting, status.reachable))
+    bounds = [f"{leader.keep_s:,.10g} s"] if leader.keep_s else []
+    bounds += [f"{leader.keep_revisions:,} revisions"] if leader.keep_revisions else []
+    if bounds:
+        return f"automatic compaction keeps the last {' and '.join(bounds)}"
+    if leader.reclaimable_bytes >= NOTABLE_BYTES:
+        amount = f"about {leader.reclaimable_bytes >> 20:,} MiB of old revisions on each replica"
+    elif leader.reclaimable_bytes < 0 and leader.state_bytes >= NOTABLE_BYTES:
+        amount = "the old revisions, whose size is being measured"
+    else:
+        return ""
+    return f"automatic compaction is off: `synod retention on` would reclaim {amount}"
+
+
+def warnings_of(reply: StatusReply) -> tuple[str, ...]:
+    """Return the messages of a replica's health problems that are not blocking."""
+    return tuple(problem.message for problem in reply.health if not problem.blocking)
 
 
 async def collect_status(port: Port, timeout_s: float, discovered: Sequence[str] = ()) -> list[ReplicaStatus]:
@@ -93,6 +128,7 @@ async def collect_status(port: Port, timeout_s: float, discovered: Sequence[str]
 
 
 async def _fetch(port: Port, endpoint: str, timeout_s: float) -> StatusReply | str:
+    measuring_space.set(True)  # this runs as a task of its own
     try:
         async with asyncio.timeout(timeout_s):
             return await port.status(endpoint)
@@ -104,7 +140,9 @@ async def _fetch(port: Port, endpoint: str, timeout_s: float) -> StatusReply | s
 
 def _from_reply(endpoint: str, reply: StatusReply) -> ReplicaStatus:
     copied = {
-        name: getattr(reply, name) for name in ReplicaStatus.__struct_fields__ if name not in {"endpoint", "reachable"}
+        name: getattr(reply, name)
+        for name in ReplicaStatus.__struct_fields__
+        if name not in {"endpoint", "reachable", "warnings"}
     }
     copied |= {"options": dict(sorted(reply.options.items())), "read_modes": tuple(reply.read_modes)}
-    return ReplicaStatus(endpoint=endpoint, reachable=True, **copied)
+    return ReplicaStatus(endpoint=endpoint, reachable=True, warnings=warnings_of(reply), **copied)

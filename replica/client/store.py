@@ -19,6 +19,7 @@ from replica.client.arguments import (
     as_timeout,
     make_transaction,
 )
+from replica.client.auth import AsyncAuth
 from replica.client.coordination.leases import AsyncLease, LeaseRequest
 from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, AsyncElection, AsyncLock, queue_prefix
 from replica.client.errors import Closed, InvalidArgument, LeaseLost, TooLarge
@@ -27,6 +28,8 @@ from replica.client.options import Consistency, OptionFields, Options, make_opti
 from replica.client.port import Port, PortFactory, open_port
 from replica.client.ranges import FEW_KEYS, AsyncRange, Paginator, Text, as_bytes, interval
 from replica.client.session.connection import Connection, Waiter
+from replica.client.session.reads import LOCAL, MONOTONIC
+from replica.client.session.routing import ReadRouter
 from replica.client.status import ReplicaStatus, collect_status
 from replica.client.transaction import ATTEMPTS, AsyncTransaction
 from replica.client.transport.discovery import ClusterView
@@ -48,6 +51,7 @@ from replica.kv.operations import (
     Delete,
     Deleted,
     DeleteRange,
+    DescribeAuth,
     DescribeLease,
     Get,
     Got,
@@ -57,6 +61,7 @@ from replica.kv.operations import (
     LeaseGranted,
     LeaseRevoked,
     LeasesListed,
+    ListFileTokens,
     ListLeases,
     Put,
     Range,
@@ -65,6 +70,7 @@ from replica.kv.operations import (
     RevokeLease,
     Simple,
     Transacted,
+    WhoAmI,
     Written,
 )
 
@@ -101,8 +107,11 @@ class AsyncStore:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._port: Port | None = None
         self._view = ClusterView()
+        self._first_local_revision = 1
+        """Reads of earlier revisions are linearizable, so that the store sees its own compactions."""
         self._main: Connection | None = None
         self._stale: Connection | None = None
+        self._router: ReadRouter | None = None
         self._watches: WatchConnection | None = None
         self._submit: Callable[..., Future[Any]] = self._not_bound
         self._waiter_class: type = Future
@@ -205,7 +214,13 @@ class AsyncStore:
 
     def compact(self, revision: int, *, timeout_s: float | None = None) -> Future[Compacted]:
         """Discard the history that was superseded at or before ``revision``."""
-        return self.execute(Compact(as_int(revision, "revision")), timeout_s=timeout_s)
+        future = self.execute(Compact(as_int(revision, "revision")), timeout_s=timeout_s)
+        future.add_done_callback(self._record_compaction)
+        return future
+
+    def _record_compaction(self, future: Future[Compacted]) -> None:
+        if not future.cancelled() and future.exception() is None:
+            self._first_local_revision = max(self._first_local_revision, future.result().compacted)
 
     def execute(self, operation: Any, *, timeout_s: float | None = None) -> Future[Any]:
         """Send any write operation, such as `Put`, and return a future for its result."""
@@ -317,14 +332,46 @@ class AsyncStore:
     def read(
         self, operation: ReadOperation, *, consistency: Consistency | None = None, timeout_s: float | None = None
     ) -> Future[AnyResult]:
-        """Send any read-only operation, such as `Get`, and return a future for its result."""
-        if asyncio.get_running_loop() is not self._loop:
+        """Send any read-only operation, such as `Get`, and return a future for its result.
+
+        A read at a nonzero revision needs no quorum. Its result's ``revision`` is that of the replica that answered:
+        at least the requested one, but not necessarily the cluster's latest.
+        """
+        if (loop := asyncio.get_running_loop()) is not self._loop:
             self._bind()
         level = self._consistency if consistency is None else wire_consistency(consistency)
-        connection = self._stale_reader() if level == _STALE else self._main
-        assert connection is not None
-        timeout_s = self._timeout_s if timeout_s is None else as_timeout(timeout_s)
-        return connection.submit_read(operation, timeout_s, level, alone=_is_large(operation))
+        future: Future[AnyResult] = loop.create_future()
+        self._submit_read(future, operation, self._timeout_s if timeout_s is None else as_timeout(timeout_s), level)
+        return future
+
+    def read_nearby(self, operation: Get | Range, *, timeout_s: float | None = None) -> Future[AnyResult]:
+        """Read the nearest replica's state without a quorum round, and return a future for the result.
+
+        The result may be stale, but is not older than any revision that this store has seen, its own writes included.
+        On replicas of earlier releases, and under protocols without a total order, the read is linearizable.
+        """
+        if not isinstance(operation, Get | Range):
+            raise InvalidArgument(f"read_nearby takes a Get or a Range, not {type(operation).__name__}")
+        if (loop := asyncio.get_running_loop()) is not self._loop:
+            self._bind()
+        future: Future[AnyResult] = loop.create_future()
+        self._submit_read(future, operation, self._timeout_s if timeout_s is None else as_timeout(timeout_s), _NEARBY)
+        return future
+
+    def _submit_read(self, waiter: Waiter, operation: Any, timeout_s: float, level: int) -> None:
+        main, router, alone = self._main, self._router, _is_large(operation)
+        assert main is not None
+        assert router is not None
+        if level == _STALE:
+            self._stale_reader().submit_read_for(waiter, operation, timeout_s, level, alone=alone)
+            return
+        revision = getattr(operation, "revision", 0)
+        if revision.__class__ is int and revision >= self._first_local_revision:
+            level |= LOCAL
+        if router.active:
+            router.submit(waiter, operation, timeout_s, level, alone=alone)
+        else:
+            main.submit_read_for(waiter, operation, timeout_s, level, alone=alone)
 
     # ---------------------------------------------------------------------------------------------- without futures
 
@@ -351,9 +398,7 @@ class AsyncStore:
             if lease.__class__ is int and not lease and operation.if_revision is None and operation.previous is False:
                 operation = (1, operation.key, operation.value)  # as in `put`
         elif isinstance(operation, READ_ONLY):
-            connection = self._stale_reader() if self._consistency == _STALE else self._main
-            assert connection is not None
-            connection.submit_read_for(waiter, operation, timeout_s, self._consistency, alone=_is_large(operation))
+            self._submit_read(waiter, operation, timeout_s, self._consistency)
             return
         self._submit(operation, timeout_s, waiter)
 
@@ -508,6 +553,11 @@ class AsyncStore:
     # --------------------------------------------------------------------------------------------------- cluster status
 
     @property
+    def cluster(self) -> str:
+        """The identity of the cluster; empty before the first operation. A restored cluster has a new one."""
+        return self._view.cluster
+
+    @property
     def read_modes(self) -> tuple[str, ...]:
         """The methods for linearizable reads that the cluster's protocol offers, each a valid ``consistency``.
 
@@ -535,8 +585,10 @@ class AsyncStore:
             self._unbind()
             return
         connections = [each for each in (self._main, self._stale) if each is not None]
-        watching, port = self._watches, self._port
+        router, watching, port = self._router, self._watches, self._port
         self._unbind()
+        if router is not None:
+            await router.close()
         if watching is not None:
             await watching.close()
         await asyncio.gather(*(connection.close(self.options.drain_s) for connection in connections))
@@ -548,6 +600,11 @@ class AsyncStore:
 
     async def __aexit__(self, *_exc_info: object) -> None:
         await self.close()
+
+    @property
+    def auth(self) -> AsyncAuth:
+        """Users, roles and tokens, and this client's own identity."""
+        return AsyncAuth(self)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.url!r}{' closed' if self._closed else ''}>"
@@ -581,6 +638,7 @@ class AsyncStore:
         self._loop = asyncio.get_running_loop()
         self._port = self._opener(self.url, self.options.port_options())
         self._main = self._connect(follow_leader=True)
+        self._router = ReadRouter(self._main)
         self._submit = self._main.submit
 
     def _connect(self, *, follow_leader: bool) -> Connection:
@@ -631,12 +689,12 @@ class AsyncStore:
         """Do nothing; kept for compatibility."""
 
     def _unbind(self) -> None:
-        self._loop = self._port = self._main = self._stale = self._watches = None
+        self._loop = self._port = self._main = self._stale = self._router = self._watches = None
 
     def begin_anew(self) -> None:
         """Drop the session and connections without closing them. Called automatically in a forked child."""
         self._submit = self._not_bound
-        GUARD.retain((self._loop, self._port, self._main, self._stale, self._watches))
+        GUARD.retain((self._loop, self._port, self._main, self._stale, self._router, self._watches))
         self._unbind()
         self._random = random.Random()
 
@@ -665,7 +723,7 @@ def _rebuild(kind: Callable[..., R], url: str, options: Options, opener: PortFac
 
 def _is_large(read: Any) -> bool:
     """Return True if the read's result may be large, so that it must be sent alone."""
-    return (read.__class__ is Range and not 0 < read.limit <= FEW_KEYS) or read.__class__ is ListLeases
+    return (read.__class__ is Range and not 0 < read.limit <= FEW_KEYS) or read.__class__ in _SENT_ALONE
 
 
 def _bad_key(key: bytes) -> InvalidArgument:
@@ -678,4 +736,6 @@ def _bad_value(value: bytes) -> TooLarge:
     return TooLarge(f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}")
 
 
+_SENT_ALONE = frozenset({ListLeases, DescribeAuth, WhoAmI, ListFileTokens})
 _STALE = wire_consistency("stale")
+_NEARBY = wire_consistency("linearizable") | LOCAL | MONOTONIC

@@ -19,7 +19,7 @@ from replica.client.session.connection import Waiter
 from replica.consensus.interface import Reject
 from replica.consensus.leader.dispatch import LeaderBasedProtocol
 from replica.kv import batches
-from replica.kv.operations import Failed, Put
+from replica.kv.operations import Failed, OnBehalf, Put
 from replica.node.engine import Engine
 
 __all__ = ["DirectPut"]
@@ -28,7 +28,7 @@ __all__ = ["DirectPut"]
 class DirectPut:
     """Proposes one put at a time from a replica's gateway directly to its protocol."""
 
-    def __init__(self, engine: Engine, fallback: Callable[[Waiter, Put], None], timeout_s: float) -> None:
+    def __init__(self, engine: Engine, fallback: Callable[[Waiter, Put | OnBehalf], None], timeout_s: float) -> None:
         """``fallback`` resubmits a put that was definitely rejected. It may raise `SynodError`."""
         self._engine = engine
         self._fallback = fallback
@@ -38,7 +38,7 @@ class DirectPut:
         self._deadline = 0.0
         self._timer_armed = False
 
-    def try_propose(self, waiter: Waiter, put: Put) -> bool:
+    def try_propose(self, waiter: Waiter, put: Put | OnBehalf) -> bool:
         """Propose the put. Return False, having done nothing, if it needs a session."""
         engine = self._engine
         protocol = engine.driver.protocol
@@ -52,7 +52,7 @@ class DirectPut:
         if engine.loop.sealed:
             return False  # a proposal pending at an epoch change counts as lost, and only a session may retry it
         try:
-            batches.check_operation(put)
+            batches.check_operation(put.operation if isinstance(put, OnBehalf) else put)
         except batches.MalformedOperation:
             return False
         self._waiter = waiter
@@ -62,7 +62,7 @@ class DirectPut:
         engine.loop.propose_detached(batches.encode_operations((put,)), 1, partial(self._on_outcome, waiter, put))
         return True
 
-    def _on_outcome(self, waiter: Waiter, put: Put, outcome: bytes | Reject) -> None:
+    def _on_outcome(self, waiter: Waiter, put: Put | OnBehalf, outcome: bytes | Reject) -> None:
         if waiter is not self._waiter:
             return  # it has timed out
         self._waiter = None

@@ -9,38 +9,37 @@ includes every acknowledged write. A single put at the leader can skip the sessi
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 from replica.client.errors import Compacted, Importing, Refused, SynodError, Unavailable, Unsupported
 from replica.client.session.connection import Connection, Waiter
-from replica.client.transport.grpc import GrpcStream
-from replica.client.transport.interface import Listener, StreamLost
-from replica.consensus.interface import Configuration, Member, ReplicaId
+from replica.consensus.interface import Configuration
 from replica.kv.history import History
 from replica.kv.importer import IMPORTING
-from replica.kv.operations import AnyOperation, Get, KeyValue, Put, ReadOperation
+from replica.kv.operations import AnyOperation, KeyValue, Put, ReadOperation
 from replica.kv.ranges import Scan
 from replica.kv.steps import Steps
+from replica.node.clients.access import Grant
 from replica.node.clients.forwarding import Peers
+from replica.node.cluster.member_port import MemberPort
 from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
 from replica.node.slices import JobInterrupted
 from replica.node.telemetry.lag import describe_keys
-from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.wire import typed as wire
 
+from .authorizer import Authorizer
 from .barrier import ReadBarrier
 from .direct_put import DirectPut
+from .read_rounds import ReadRounds
 
 __all__ = ["Peers", "Storage", "Store"]
 
 T = TypeVar("T")
 
-_LOG = logging.getLogger(__name__)
 
 REQUEST_TIMEOUT_S: Final = 7.0
 """After this long, an operation fails with an unknown outcome."""
@@ -67,16 +66,19 @@ class Store:
     def __init__(self, engine: Engine, peers: Peers, storage: Storage) -> None:
         self.engine = engine
         self.storage = storage
+        self.authorizer = Authorizer(engine.access)
         self.acknowledged = 0
         """The highest revision reported to a client here. The leader may respond before this replica applies it."""
-        self._port = _GatewayPort(engine, peers)
+        self._port = MemberPort(engine, peers)
         self._connection: Connection | None = None
-        self._direct_put = DirectPut(engine, self.put_for, REQUEST_TIMEOUT_S)
-        self._barrier = ReadBarrier(engine, lambda: self.history, self._read_for, REQUEST_TIMEOUT_S, self._check_import)
+        self._direct_put = DirectPut(engine, self._submit_for, REQUEST_TIMEOUT_S)
+        self._rounds = ReadRounds(engine, lambda: self.history, self._read_for, REQUEST_TIMEOUT_S)
+        self._barrier = ReadBarrier(self._rounds.start, lambda: self.history, REQUEST_TIMEOUT_S, self._check_import)
 
     async def close(self) -> None:
         """Fail waiting reads and close the session."""
         self._barrier.close()
+        self._rounds.close()
         connection, self._connection = self._connection, None
         if connection is not None:
             await connection.close(0.0)
@@ -139,7 +141,7 @@ class Store:
 
     async def collect_garbage(self, revision: int) -> None:
         """Wait until this replica has garbage-collected the compaction at ``revision``. Raises `SynodError`."""
-        await self._barrier.wait_applied(revision, revision)
+        await self._rounds.wait_applied(revision, revision)
         try:
             await self.storage.collect_garbage()
         except NodeFailure as error:
@@ -160,6 +162,17 @@ class Store:
         current: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._barrier.wait(current)
         await current
+
+    async def authorize_read(
+        self, grant: Grant | None, operations: Iterable[Any] = (), *, serializable: bool = False
+    ) -> None:
+        """Wait until the state is current enough for a read, and authorize it by that state. Raises `SynodError`."""
+        if serializable:
+            await self.wait_for_acknowledged()
+            await self.authorizer.precheck(grant, () if grant is None else list(operations))
+        else:
+            await self.read_barrier()
+            self.authorizer.check(grant, operations)
 
     def get_for(self, waiter: Waiter, key: bytes, *, alone: bool) -> None:
         """Read a key linearizably, without a future: ``waiter`` gets `Got`, or a `SynodError`."""
@@ -186,181 +199,32 @@ class Store:
 
     # --------------------------------------------------------------------------------------------------- operations
 
-    def write(self, operation: AnyOperation, timeout_s: float = REQUEST_TIMEOUT_S) -> asyncio.Future[Any]:
-        """Submit an operation, exactly-once. The future resolves to its result or a `SynodError`."""
-        return self._connected().submit(operation, timeout_s)
+    def write(self, operation: AnyOperation, grant: Grant | None) -> asyncio.Future[Any]:
+        """Submit a caller's operation, exactly-once. The future resolves to its result or a `SynodError`."""
+        return self._connected().submit(self.authorizer.on_behalf(grant, operation), REQUEST_TIMEOUT_S)
 
-    def put_for(self, waiter: Waiter, put: Put, *, alone: bool = False) -> None:
+    def put_for(self, waiter: Waiter, put: Put, grant: Grant | None, *, alone: bool) -> None:
         """Submit a put without a future. ``alone``: no other write is likely to follow. Raises `SynodError`."""
-        if not (alone and self._direct_put.try_propose(waiter, put)):
-            self.write_for(waiter, put, alone=alone)
+        operation = put if grant is None else self.authorizer.on_behalf(grant, put)
+        if not (alone and self._direct_put.try_propose(waiter, operation)):
+            self._submit_for(waiter, operation, alone=alone)
 
-    def write_for(self, waiter: Waiter, operation: AnyOperation, *, alone: bool) -> None:
+    def write_for(self, waiter: Waiter, operation: AnyOperation, grant: Grant | None, *, alone: bool) -> None:
         """Like `put_for` for any write, and always in the session: exactly-once, also across a change of leader."""
+        self._submit_for(waiter, self.authorizer.on_behalf(grant, operation), alone=alone)
+
+    def _submit_for(self, waiter: Waiter, operation: AnyOperation, *, alone: bool = False) -> None:
         self._connected().submit_for(waiter, operation, REQUEST_TIMEOUT_S, at_once=alone)
 
     def read(self, operation: ReadOperation, timeout_s: float = REQUEST_TIMEOUT_S) -> asyncio.Future[Any]:
-        """Submit a linearizable read to the leader."""
+        """Submit a linearizable read to the leader, which does not authorize it."""
         return self._connected().submit_read(operation, timeout_s, _LINEARIZABLE)
 
-    def _read_for(self, waiter: Waiter, get: Get) -> None:
-        self._connected().submit_read_for(waiter, get, REQUEST_TIMEOUT_S, _LINEARIZABLE, alone=False)
+    def _read_for(self, waiter: Waiter, query: ReadOperation) -> None:
+        self._connected().submit_read_for(waiter, query, REQUEST_TIMEOUT_S, _LINEARIZABLE, alone=False)
 
     def _connected(self) -> Connection:
         if self._connection is None:
             self.check()
             self._connection = Connection(self._port, cluster=self.engine.config.cluster)
         return self._connection
-
-
-# ------------------------------------------------------------------------------------------------------------ transport
-
-
-class _GatewayPort:
-    """The client `Port` of a gateway. Endpoints are the members' advertised client addresses."""
-
-    def __init__(self, engine: Engine, peers: Peers) -> None:
-        self._engine = engine
-        self._peers = peers
-
-    @property
-    def endpoints(self) -> Sequence[str]:
-        """The members' endpoints, with this replica's first."""
-        own = self._engine.config.replica
-        members = sorted(self._engine.driver.configuration.members, key=lambda member: member.replica != own)
-        return [self._name(member) for member in members]
-
-    def _name(self, member: Member) -> str:
-        return self._engine.address_of(member)[1] or f"replica {member.replica}"
-
-    async def attach(self, endpoint: str, hello: wire.Hello) -> _LocalStream | GrpcStream:
-        """Open a stream. Raises `StreamLost`."""
-        members = self._engine.driver.configuration.members
-        member = next((each for each in members if self._name(each) == endpoint), None)
-        if member is None:
-            raise StreamLost(f"{endpoint}: no member has this address")
-        if member.replica == self._engine.config.replica:
-            return _LocalStream(self._engine, hello)
-        if not self._peers.reaches(member.replica):
-            raise StreamLost(f"{endpoint}: the replica is unreachable")
-        stream = _PeerStream(self._engine, self._peers, member.replica, endpoint)
-        stream.put(wire.ClientFrame(hello=hello))
-        return stream
-
-    async def status(self, endpoint: str) -> wire.StatusReply:
-        """Raise `StreamLost`: a gateway only follows the leader, and never requests a status."""
-        raise StreamLost(f"{endpoint}: a gateway cannot request a status")
-
-    async def close(self) -> None:
-        """Do nothing: the port holds no resources besides its streams."""
-
-
-class _LocalStream:
-    """An in-process client stream to this replica."""
-
-    def __init__(self, engine: Engine, hello: wire.Hello) -> None:
-        self._sessions = engine.sessions
-        self._stream = engine.sessions.attach(on_wake=self._on_wake)
-        self._listener: Listener | None = None
-        self._delivery_scheduled = False
-        self._in_call = False
-        """A frame is being passed in either direction, so delivery must not re-enter the listener."""
-        self._closed = False
-        self.put(wire.ClientFrame(hello=hello))
-
-    def listen(self, listener: Listener, /) -> None:
-        """Deliver frames to ``listener``."""
-        self._listener = listener
-        self._on_wake()
-
-    def put(self, frame: wire.ClientFrame, /) -> bool:
-        """Pass a frame to the replica."""
-        taking, self._in_call = self._in_call, True
-        self._sessions.receive(self._stream, frame)
-        self._in_call = taking
-        return True
-
-    def _on_wake(self) -> None:
-        if self._delivery_scheduled or self._listener is None:
-            return
-        if self._in_call:
-            self._delivery_scheduled = True
-            asyncio.get_running_loop().call_soon(self._deliver)
-            return
-        try:
-            self._deliver()
-        except Exception:  # noqa: BLE001 - the caller is the main loop, which must keep running
-            _LOG.exception("the gateway failed to handle a response from its replica")
-            self._stream.ended = self._delivery_scheduled = True
-            asyncio.get_running_loop().call_soon(self._deliver)  # the session then reconnects
-
-    def _deliver(self) -> None:
-        self._delivery_scheduled = False
-        self._in_call = True
-        try:
-            self._deliver_frames()
-        finally:
-            self._in_call = False
-
-    def _deliver_frames(self) -> None:
-        listener = self._listener
-        while listener is not None and not self._closed:
-            frame = self._stream.take()
-            if frame is None:
-                break
-            listener.received(frame)
-        if self._stream.ended and listener is not None and not self._closed:
-            self._listener = None
-            self._detach()
-            listener.lost(StreamLost("the replica has ended the stream"))
-
-    def _detach(self) -> None:
-        if not self._closed:
-            self._closed = True
-            self._stream.on_wake = None
-            self._sessions.detach(self._stream)
-
-    async def send(self, frame: wire.ClientFrame, /) -> None:
-        self.put(frame)
-
-    async def receive(self) -> wire.ServerFrame:
-        raise StreamLost("an in-process stream delivers frames only to its listener")
-
-    async def close(self) -> None:
-        self._listener = None
-        self._detach()
-
-
-class _PeerStream(GrpcStream):
-    """A client stream to another replica's peer listener."""
-
-    def __init__(self, engine: Engine, peers: Peers, peer: ReplicaId, endpoint: str) -> None:
-        self._peers = peers
-        self._peer = peer
-        frames = engine.config.limits.frame_bytes_max + FRAME_BYTES_MAX
-        super().__init__(peers.channel(peer, message_bytes_max=frames), endpoint, peers.introduction(), None)
-
-    def listen(self, listener: Listener) -> None:
-        super().listen(_FrameLimitListener(listener))
-
-    def put(self, frame: wire.ClientFrame) -> bool:
-        """Send a frame, unless an injected fault has partitioned the two replicas."""
-        if not self._peers.reaches(self._peer):
-            self._end(StreamLost(f"{self._endpoint}: the replica is no longer reachable"))
-            return False
-        return super().put(frame)
-
-
-class _FrameLimitListener:
-    """Lowers the frame size limit in the welcome to that of the peer listener, which accepts smaller frames."""
-
-    def __init__(self, listener: Listener) -> None:
-        self._listener = listener
-        self.writable: Callable[[], None] = listener.writable
-        self.lost: Callable[[StreamLost], None] = listener.lost
-
-    def received(self, frame: wire.ServerFrame, /) -> None:
-        if frame.HasField("welcome"):
-            limits = frame.welcome.limits
-            limits.frame_bytes_max = min(limits.frame_bytes_max, FRAME_BYTES_MAX)
-        self._listener.received(frame)

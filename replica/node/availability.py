@@ -18,6 +18,7 @@ class Condition(Enum):
     DAMAGED = "the replica's state is damaged"
     JOINING = "the replica waits to be made a member of the cluster"
     LOW_DISK = "the replica is paused for low disk space"
+    STALLED_DISK = "the replica has stepped down because its disk is stalled: use another"
     RECOVERING = "the cluster was recovered without its majority, and its new history has not started yet"
     DRAINED = "the replica is drained: use another"
     ISOLATED = "the replica is out of contact with the cluster"
@@ -33,6 +34,8 @@ class Availability:
         """The message for clients while the replica is unavailable; empty while it is available."""
         self.space: SpaceGuard | None = None
         """Tracks free space, once a data directory is open."""
+        self.quorum_has_space = False
+        """The other members can continue without this one, so its lack of space is no reason to refuse writes."""
         self.set(Condition.JOINING)
 
     def __contains__(self, condition: Condition) -> bool:
@@ -66,7 +69,7 @@ class Availability:
         if self.reason:
             return wire.Code.UNAVAILABLE, self.reason
         full = self.nearly_full(removing=removing)
-        return None if full is None else (wire.Code.STORAGE_FULL, full)
+        return None if full is None or self.quorum_has_space else (wire.Code.STORAGE_FULL, full)
 
     def nearly_full(self, *, removing: bool = False) -> str | None:
         """Return a message if there is too little free space for a write, else None."""

@@ -14,22 +14,27 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qs
 
+from msgspec.structs import replace
 from sortedcontainers import SortedDict
 
 from replica import __version__
 from replica.client.errors import InvalidArgument
 from replica.client.port import PortOptions, StreamLost
+from replica.client.transport.interface import measuring_space
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Configuration, Discard, ProtocolSpec, Put, Record, Send, Stable, Write
 from replica.consensus.registry import find_protocol
 from replica.driver.manifest import SnapshotManifest
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.memory import MemoryStore
+from replica.storage.data_directory import resolve_cluster
 from replica.wire import typed as wire
 
+from .administration.retention import RetentionManager
 from .availability import Condition
 from .cluster.epochs import EpochSwitcher
 from .config import MemberConfig, NodeConfig, ProtocolConfig
@@ -40,7 +45,7 @@ from .persistence.replica_storage import ReplicaStorage
 from .persistence.snapshots import Snapshotter
 from .state import make_state
 
-__all__ = ["EmbeddedPort", "file_port", "memory_port"]
+__all__ = ["EmbeddedPort", "embedded_config", "file_port", "memory_port"]
 
 CLUSTER: Final = "embedded"
 
@@ -70,6 +75,7 @@ class MemoryLog:
 
     mode = "inline"
     in_flight = 0
+    stall_s = 0.0
 
     def __init__(self) -> None:
         self._tables: dict[str, SortedDict] = {}
@@ -177,6 +183,7 @@ class FileReplica:
         self.engine = Engine(config, _StandardLogger(), on_corrupt_state=self._state_damaged)
         self.disk = ReplicaStorage(self.engine)
         self.snapshots = Snapshotter(self.engine, self.disk)
+        self.retention = RetentionManager(self.engine, self.disk, self.snapshots)
         self._epochs = EpochSwitcher(self.engine, self.disk, self.snapshots, _NoLinks(), _unreachable)
 
     async def start(self) -> None:
@@ -238,7 +245,7 @@ class EmbeddedPort:
         replica = await self._running()
         engine, machine = replica.engine, replica.engine.state.machine
         status, configuration = engine.driver.status(), engine.driver.configuration
-        return wire.StatusReply(
+        reply = wire.StatusReply(
             cluster=engine.config.cluster,
             replica=engine.config.replica,
             epoch=configuration.epoch,
@@ -258,8 +265,12 @@ class EmbeddedPort:
             version=__version__,
             feature_level=engine.features.level,
             supported_feature_level=SUPPORTED_LEVEL,
+            advertised_feature_level=engine.features.own,
             problem=engine.availability.reason,
         )
+        if isinstance(replica, FileReplica):
+            await replica.retention.report(reply, measure=measuring_space.get())
+        return reply
 
     async def close(self) -> None:
         """Close all streams and stop the replica."""
@@ -344,7 +355,7 @@ def memory_port(url: str, _options: PortOptions) -> EmbeddedPort:
     """Return a port for ``memory:``, with a new store of its own."""
     if url.partition(":")[2]:
         raise InvalidArgument(f"{url!r}: nothing follows 'memory:'")
-    return EmbeddedPort("memory:", lambda: MemoryReplica(_config("memory")))
+    return EmbeddedPort("memory:", lambda: MemoryReplica(replace(embedded_config("memory"), cluster=CLUSTER)))
 
 
 def file_port(url: str, _options: PortOptions) -> EmbeddedPort:
@@ -355,12 +366,13 @@ def file_port(url: str, _options: PortOptions) -> EmbeddedPort:
     if not path or given or durability not in {"sync", "none"}:
         raise InvalidArgument(f"{url!r}: expected file:PATH or file:PATH?durability=none")
     path = os.path.abspath(os.path.expanduser(path))
-    return EmbeddedPort(f"file:{path}", lambda: FileReplica(_config(path, durability)))
+    return EmbeddedPort(f"file:{path}", lambda: FileReplica(embedded_config(path, durability)))
 
 
-def _config(data: str, durability: str = "sync") -> NodeConfig:
+def embedded_config(data: str, durability: str = "sync") -> NodeConfig:
+    """Return the configuration of an embedded store in the directory ``data``."""
     return NodeConfig(
-        cluster=CLUSTER,
+        cluster=resolve_cluster(Path(data), CLUSTER),
         replica=1,
         data=data,
         members=(MemberConfig(replica=1, peer="embedded:1"),),

@@ -23,20 +23,26 @@ from replica.consensus.interface import (
 from replica.consensus.registry import find_protocol
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver
-from replica.kv.batches import encode_operations
+from replica.kv.batches import encode_operations, pack_payload
 from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_LEVEL, BASE_VALUE_BYTES_MAX
+from replica.kv.footprints import BatchFootprints
 from replica.kv.layout import CorruptState
 from replica.kv.objects import ObjectMachine, Part
 from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.kv.operations import KEY_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, AnyOperation, AnyResult
+from replica.peering.learners import Learners
 from replica.platforms import now
 from replica.storage.errors import StorageError
 from replica.wire import typed as wire
 
 from .availability import Availability, Condition
+from .clients.access import Tokens
+from .clients.access_control import AccessControl
+from .clients.audit import AuditLog
 from .clients.backend import PerKeyProfile
 from .clients.callers import Callers
 from .clients.epoch_pause import EpochPause
+from .clients.load_shedding import BATCH_COMMANDS
 from .clients.per_key import PerKeySessions
 from .clients.sessions import Sessions
 from .clients.watches import Watches
@@ -47,12 +53,12 @@ from .mainloop.applier import ResultCallback
 from .mainloop.interfaces import LoopHooks, Network, Writer
 from .mainloop.loop import MainLoop
 from .peers.features import FeatureGate
-from .peers.learners import Learners
 from .peers.protocols import InstalledProtocols
 from .response_budget import ResponseBudget
 from .slices import Slicer
 from .startup import to_node_failure
 from .state import ReplicatedState, abilities_of, make_registers
+from .telemetry.health_state import Check
 from .telemetry.lag import LagMonitor
 from .telemetry.logs import Logger
 from .telemetry.metrics import NodeMetrics
@@ -95,6 +101,7 @@ class Engine:
         logger: Logger,
         *,
         callers: Callers | None = None,
+        tokens: Tokens | None = None,
         on_features_changed: Callable[[], None] = lambda: None,
         on_corrupt_state: Callable[[str], None] | None = None,
     ) -> None:
@@ -102,6 +109,7 @@ class Engine:
         self.config = config
         self.log = logger
         self.metrics = metrics = NodeMetrics()
+        self.health = metrics.health
         self.failed: asyncio.Future[NodeFailure] = asyncio.get_running_loop().create_future()
         """Completes after a fatal error, once the loop has halted."""
         self.started = False
@@ -109,6 +117,7 @@ class Engine:
         self.availability = Availability()
         self.features = FeatureGate(config.replica, on_features_changed)
         self.protocols = InstalledProtocols(config.replica, config.protocol.name, on_features_changed)
+        self.access = AccessControl(tokens, self.features, self.availability, AuditLog(lambda: self.log, metrics))
         self.learners = Learners()
         self.lag = LagMonitor(metrics, logger)
         self.slicer = Slicer(self.lag, begin_slice=self._discard_cost, fail=self.fail)
@@ -139,6 +148,8 @@ class Engine:
         """Use ``state`` from now on: the recovered one at startup, or that of an installed snapshot."""
         self.slicer.interrupt()
         self.state = state
+        self.access.load_state(state.ordered)
+        self.sessions.close_unauthorized()
         self.learners.state_replaced()
         if self.started:
             self.loop.applier.state = state
@@ -178,8 +189,11 @@ class Engine:
                 incarnation=incarnation,
                 applied=self.state.machine.applied,
                 voting=voting,
+                footprints=BatchFootprints(),
                 registers=make_registers(capabilities),
                 objects=self,
+                timeout_overrides=config.protocol.timeout_overrides,
+                feature_level=lambda: self.features.level,
             )
         except ConfigurationError as error:
             raise BadDataDirectory(f"{config.data}: {error}") from error
@@ -220,6 +234,11 @@ class Engine:
         self.started = True
         self.availability.clear(Condition.JOINING)
         self.loop.start()
+
+    @property
+    def member_driver(self) -> ProtocolDriver | None:
+        """The driver, or None while the replica waits to join."""
+        return self.driver if self.started else None
 
     @property
     def running(self) -> bool:
@@ -278,10 +297,13 @@ class Engine:
 
     # ------------------------------------------------------------------------------------------------------ proposing
 
-    def propose_detached(self, operations: bytes, count: int, done: ResultCallback, *, system: bool = False) -> None:
+    def propose_detached(
+        self, operations: bytes, count: int, done: ResultCallback, *, system: bool = False, principal: bytes = b""
+    ) -> None:
         """Propose encoded operations outside any session. ``done`` receives their results or the rejection."""
         self.duties.propose_feature_level()  # so that the level precedes the first session of a new cluster in the log
-        self.loop.propose_detached(operations, count, done, system=system)
+        self.duties.propose_initial_retention()
+        self.loop.propose_payload(pack_payload(0, operations, system=system, principal=principal), count, done)
 
     def propose_part(self, part: Part, done: ResultCallback) -> None:
         """Like `propose_detached`, for one per-key part of a batch."""
@@ -297,6 +319,12 @@ class Engine:
             return ""
         status = self.driver.status()
         return f"{self.driver.epoch}/{status.ballot}" if status.accepting else ""
+
+    def expiry_term(self) -> str:
+        """Like `leader_term`, but also empty where a leaderless protocol accepts commands that it cannot decide."""
+        term = self.leader_term()
+        leaderless = term and self.driver.capabilities.routing != "leader"
+        return "" if leaderless and self.health.why_not_ready(ignoring=[Check.CERTIFICATE]) else term
 
     @property
     def may_issue_session_ids(self) -> bool:
@@ -334,6 +362,11 @@ class Engine:
         """The current protocol's methods for linearizable reads."""
         return sorted(self.driver.capabilities.reads)
 
+    @property
+    def serves_follower_reads(self) -> bool:
+        """Whether this replica serves linearizable reads even if it does not lead."""
+        return self.started and self.driver.serves_follower_reads
+
     def is_leader(self) -> bool:
         """Return True if the protocol names this replica as the leader."""
         return self.driver.status().leader == self.config.replica
@@ -368,6 +401,8 @@ class Engine:
         configuration = self.driver.configuration
         limits = self.config.limits
         leader, leader_address = self.leader()
+        unbatched = not self._total_order and configuration.options.get("batch_max") == 1
+        batch_max = 1 if unbatched else self.config.batch_max
         return wire.ServerFrame.Welcome(
             wire_version=wire.WIRE_VERSION,
             cluster=self.config.cluster,
@@ -377,7 +412,7 @@ class Engine:
             limits=wire.Limits(
                 key_bytes_max=KEY_BYTES_MAX if self.features.level > BASE_LEVEL else BASE_KEY_BYTES_MAX,
                 value_bytes_max=VALUE_BYTES_MAX if self.features.level > BASE_LEVEL else BASE_VALUE_BYTES_MAX,
-                run_operations_max=limits.run_operations_max,
+                run_operations_max=min(limits.run_operations_max, BATCH_COMMANDS * batch_max),
                 frame_bytes_max=limits.frame_bytes_max,
                 session_window=limits.session_operations_max,
                 transaction_operations_max=TRANSACTION_OPERATIONS_MAX,
@@ -386,6 +421,7 @@ class Engine:
             exactly_once=self.driver.capabilities.exactly_once,
             routing=self.driver.capabilities.routing,
             read_modes=self.read_modes,
+            local_reads=self._total_order,
             leader=leader,
             leader_address=leader_address,
             endpoints=self.endpoints_of(configuration),

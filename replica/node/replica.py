@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias, cast
 
 from replica.consensus.interface import Yield
 from replica.rpc import Server
@@ -15,19 +15,23 @@ from replica.transport import PLAIN, AddressUnavailable, Security, bind, create_
 from replica.transport.security import Credentials, TlsFiles
 from replica.wire import typed as wire
 
+from .administration.guard import AdminGuard
 from .administration.service import AdminService
 from .administration.switch_preparation import SwitchParticipant
 from .availability import Condition
-from .clients.access import AdminGuard, TokenFileError, Tokens
+from .clients.access import TokenFileError, Tokens
 from .clients.callers import Callers
 from .clients.forwarding import Forwarder
 from .clients.service import SessionService
+from .cluster.auth_client import AuthClient
+from .cluster.disk_watchdog import DiskWatchdog
 from .cluster.epochs import EpochSwitcher
 from .cluster.host import PeerHost
 from .cluster.join import Joiner
 from .cluster.links import PeerLinks
 from .cluster.snapshot_fetcher import SnapshotFetcher
 from .cluster.snapshot_server import SnapshotServer
+from .cluster.upgrade import Upgrader
 from .config import NodeConfig, TlsConfig
 from .engine import Engine
 from .errors import BadSecurity, CannotListen
@@ -37,7 +41,7 @@ from .maintenance.integrity import IntegrityMonitor
 from .maintenance.quarantine import Quarantine
 from .persistence.replica_storage import ReplicaStorage
 from .persistence.snapshots import Snapshotter
-from .telemetry.health import HealthService, HttpProbes, MetricsServer
+from .telemetry.health import HealthService, HttpProbes, MetricsServer, ReadinessProbes
 from .telemetry.logs import Logger
 
 __all__ = ["Gateway", "GatewayFactory", "Replica"]
@@ -86,23 +90,32 @@ def _load_tls(name: str, tls: TlsConfig) -> Security:
 class Replica:
     """One replica of a cluster. Create, start and stop it on the same event loop."""
 
-    def __init__(self, config: NodeConfig, logger: Logger, make_gateway: GatewayFactory | None = None) -> None:
-        """Raises `BadSecurity`."""
+    def __init__(
+        self,
+        config: NodeConfig,
+        logger: Logger,
+        make_gateway: GatewayFactory | None = None,
+        *,
+        finalize_upgrades: bool = True,
+    ) -> None:
+        """Without ``finalize_upgrades`` the data directory keeps its feature level. Raises `BadSecurity`."""
         assert make_gateway is not None or not config.etcd.enabled, "etcd.enabled needs a gateway factory"
         self._make_gateway = make_gateway
+        self._finalize_upgrades = finalize_upgrades
         self._peer_security = _load_tls("peer", config.security.peer)
         self._client_security = _load_tls("client", config.security.client)
         try:
             self.tokens = Tokens(config.security.tokens) if config.security.tokens else None
         except TokenFileError as error:
             raise BadSecurity(f"security.tokens: {error}") from error
-        callers = Callers(self.tokens, operations_per_s_max=config.limits.client_operations_per_s_max)
+        callers = Callers(operations_per_s_max=config.limits.client_operations_per_s_max)
 
         # Components depend on those created before them. The three lambdas are the only references forward.
         self.engine: Engine = Engine(
             config,
             logger,
             callers=callers,
+            tokens=self.tokens,
             on_features_changed=lambda: self.links.features_changed(),  # noqa: PLW0108
             on_corrupt_state=lambda problem: self._quarantine.state_damaged(problem),  # noqa: PLW0108
         )
@@ -117,9 +130,11 @@ class Replica:
         self._joiner = Joiner(engine, disk, snapshots, links, epochs=self.epochs, fetcher=self.fetcher)
         self._quarantine: Quarantine = Quarantine(engine, disk)
         self.checker = checker = ConsistencyChecker(engine, disk, snapshots, links, self._quarantine)
-        server = SnapshotServer(engine, disk, snapshots)
+        server = SnapshotServer(engine, disk, snapshots, links)
         participant = SwitchParticipant(engine, snapshots, otherwise=checker.handle_request)
-        self.host = PeerHost(engine, disk, links, self.fetcher, server, handle_request=participant.handle_request)
+        self._watchdog = DiskWatchdog(engine, disk, links, otherwise=participant.handle_request)
+        self.upgrader = Upgrader(engine, disk, links, otherwise=self._watchdog.handle_request)
+        self.host = PeerHost(engine, disk, links, self.fetcher, server, handle_request=self.upgrader.handle_request)
         self.integrity = IntegrityMonitor(engine, disk, snapshots, links, checker=checker, quarantine=self._quarantine)
         self._health = HealthService()
         self.housekeeper = Housekeeper(engine, disk, links, checker, self._health)
@@ -130,14 +145,15 @@ class Replica:
             links,
             checker=checker,
             housekeeper=self.housekeeper,
-            callers=callers,
             participant=participant,
+            upgrader=self.upgrader,
         )
 
         self.client_port = 0
         self.metrics_server: MetricsServer | None = None
         self._server: Server | None = None
         self._gateway: Gateway | None = None
+        self._auth_client: AuthClient | None = None
 
     @property
     def config(self) -> NodeConfig:
@@ -157,6 +173,10 @@ class Replica:
                 self.epochs.start(manifest)
                 self.engine.spawn(self.links.run_rollback_check())
             self.engine.spawn(self.housekeeper.run())
+            self.engine.spawn(self.housekeeper.monitor.run())
+            self.engine.spawn(self._watchdog.run())
+            if self._finalize_upgrades:
+                self.engine.spawn(self.upgrader.run())
             self.integrity.start()
             self.housekeeper.refresh_gauges()  # a scrape may come at once
         except BaseException:
@@ -166,15 +186,15 @@ class Replica:
     async def _listen(self) -> None:
         """Start the client and metrics listeners. Raises `CannotListen`."""
         config = self.config
+        self.engine.access.cluster = self._auth_client = AuthClient(self.engine, self.links.transport)
         gateway = self._gateway = None if self._make_gateway is None else self._make_gateway(self)
         server = create_server(
             config.limits.frame_bytes_max + (1 << 20),
-            guard=None if self.tokens is None else AdminGuard(self.tokens),
             **({} if gateway is None else gateway.http_handlers()),
         )
         forwarder = Forwarder(self.engine, self.links.transport)
         SessionService(self.engine.sessions, self.engine.frame_failed, forwarder=forwarder).add_to(server)
-        wire.add_admin_servicer(self._admin, server)
+        wire.add_admin_servicer(cast("wire.AdminServicer", AdminGuard(self._admin, self.engine.access)), server)
         self._health.add_to(server)
         await self._health.set(False)
         if gateway is not None:
@@ -185,7 +205,7 @@ class Replica:
             raise CannotListen(f"listen.client: {error}") from error
         self._server = server
         if config.listen.metrics:
-            probes = None if gateway is None else gateway.probes
+            probes = ReadinessProbes(self.engine.health) if gateway is None else gateway.probes
             self.metrics_server = MetricsServer(config.listen.metrics, self.engine.metrics, probes)
 
     async def stop(self) -> None:
@@ -198,12 +218,18 @@ class Replica:
             await self._transfer_leadership()
         if self._gateway is not None:
             await self._gateway.close()
+        if self._auth_client is not None:
+            await self._auth_client.close()
         engine.sessions.close_all(wire.Code.UNAVAILABLE, Condition.STOPPING.value)
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
         await engine.cancel_tasks()
+        await engine.access.passwords.close()
         await self.snapshots.scans.cancel_all()
         if engine.running:
+            if engine.driver.capabilities.local_reads:
+                engine.loop.post(Yield())  # during a slow shutdown the replica takes new leases
+                await asyncio.sleep(0)
             self.links.persist()
             try:
                 async with asyncio.timeout(FLUSH_TIMEOUT_S):
@@ -217,9 +243,10 @@ class Replica:
         self.disk.close()
 
     async def _transfer_leadership(self) -> None:
-        """Step down, so that the other members need not wait for an election timeout."""
+        """Step down, so that the other members need not wait for an election timeout, or for a read lease to expire."""
         engine = self.engine
-        if not engine.is_leader() or len(engine.driver.configuration.members) == 1:
+        awaited = engine.is_leader() or engine.driver.capabilities.local_reads
+        if not awaited or len(engine.driver.configuration.members) == 1:
             return
         engine.loop.post(Yield())
         await engine.loop.until_timeout(lambda: not engine.is_leader(), HAND_OVER_S)

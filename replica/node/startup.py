@@ -6,28 +6,25 @@ mistaken for the replica's data. The request is ignored for a directory that is 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 
 from replica.consensus.interface import Configuration, ConfigurationError, Options, ProtocolSpec
 from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable
 from replica.driver.manifest import SnapshotManifest
-from replica.kv.history_origin import REVISION_GAP, origin_after
-from replica.kv.long_keys import LongKeyStore
-from replica.kv.restore import restore
-from replica.kv.store import Store
+from replica.kv.history_origin import REVISION_GAP
 from replica.storage import errors
-from replica.storage.data_directory import Identity, is_formatted, read_identity
+from replica.storage.data_directory import Identity, has_partial_restore, is_formatted, read_identity
 from replica.storage.disk.environment import is_exhausted, is_full
 from replica.storage.errors import CorruptStorage, DiskRolledBack, NotFormatted, StorageError
 from replica.storage.recovery import Storage, format_storage, open_storage
-from replica.storage.snapshots.backup import BackupError, BackupReader
+from replica.storage.snapshots.backup import BackupError
 
 from .config import NodeConfig
 from .errors import BadDataDirectory, DataDamaged, NodeFailure, WrongIdentity
+from .seeding import Seed, VerifiedBackup
 
-__all__ = ["to_node_failure", "describe_differences", "open_data", "format_data_directory"]
+__all__ = ["format_seeded", "to_node_failure", "describe_differences", "open_data", "format_data_directory"]
 
 
 _MISMATCHES = (
@@ -49,50 +46,35 @@ def format_data_directory(
     With a ``backup``, the new cluster starts with the backup's contents, ``revision_gap`` revisions later
     (`replica.kv.history_origin`). All replicas must be given the same backup and gap.
     """
-    fill = None if backup is None else _make_restorer(config, backup, revision_gap)
-    path = Path(config.data)
-    manifest = SnapshotManifest(configuration=config.initial_configuration()) if config.bootstrap else None
+    if backup is None:
+        return format_seeded(config, None)
+    if not config.bootstrap:
+        raise BadDataDirectory("restore: a joining replica receives its state from the cluster")
     try:
-        return format_storage(path, cluster=config.cluster, replica=config.replica, manifest=manifest, fill=fill)
+        seed = Seed(VerifiedBackup(backup), config.cluster, find_protocol(config.protocol.name), revision_gap)
+    except BackupError as error:
+        raise BadDataDirectory(f"restore: {error}") from error
+    return format_seeded(config, seed)
+
+
+def format_seeded(config: NodeConfig, seed: Seed | None) -> Identity:
+    """Format the data directory with the contents of ``seed``, or empty. Raises `NodeFailure`."""
+    path = Path(config.data)
+    if seed is None and config.bootstrap and has_partial_restore(path):
+        raise BadDataDirectory(f"{path}: a restore into it has not finished: run `synod restore` again, or empty it")
+    try:
+        return format_storage(
+            path,
+            cluster=config.cluster,
+            replica=config.replica,
+            manifest=SnapshotManifest(configuration=config.initial_configuration()) if config.bootstrap else None,
+            fill=seed.fill if seed is not None and seed.has_state else None,
+            records=None if seed is None else seed.log_writes(),
+        )
     except StorageError as error:
         raise to_node_failure(error) from error
     except OSError as error:
         raise BadDataDirectory(f"{path}: cannot be formatted: {error.strerror or error}") from error
-
-
-def _make_restorer(config: NodeConfig, backup: Path, revision_gap: int) -> Callable[[Store], object]:
-    """Verify a backup and return a function that restores it into a new store. Raises `BadDataDirectory`."""
-    if not config.bootstrap:
-        raise BadDataDirectory("restore: a joining replica receives its state from the cluster")
-    spec = find_protocol(config.protocol.name)
-    if not spec.capabilities.total_order:
-        raise BadDataDirectory(
-            f"restore: protocol {config.protocol.name!r} orders by object and has no revisions to restore; restore "
-            "into a cluster with a total order, for example multipaxos or raft"
-        )
-    try:
-        with BackupReader(backup) as reader:
-            header = reader.header
-            reader.verify()
-    except BackupError as error:
-        raise BadDataDirectory(f"restore: {error}") from error
-    if header.cluster == config.cluster:
-        raise BadDataDirectory(
-            f"restore: {backup} was taken from cluster {header.cluster!r}, and a restored cluster needs a new "
-            "identity: choose another cluster name"
-        )
-
-    try:
-        beginning = origin_after(header.revision, revision_gap, config.cluster)
-    except ValueError as error:
-        raise BadDataDirectory(f"restore: {error}") from error
-
-    def fill(store: Store) -> None:
-        with BackupReader(backup) as again:
-            tables = LongKeyStore(store)
-            restore(tables, revision=header.revision, items=again.items(), leases=header.leases, origin=beginning)
-
-    return fill
 
 
 def open_data(config: NodeConfig) -> Storage:

@@ -10,6 +10,12 @@ FRAME_BYTES_MAX: Final = 1 << 20
 WRITE_BATCH_BYTES_MAX: Final = 256 * 1024
 """Output that is batched within one event loop iteration before it is written to the socket."""
 
+BULK_READ_BYTES: Final = 64 * 1024
+READ_BURST_BYTES_MAX: Final = 512 * 1024
+"""After this much in reads of at least `BULK_READ_BYTES`, a connection is not read until the next event loop iteration.
+uvloop would read 8 MB from each connection in a row, while timers wait.
+"""
+
 JOINED_BYTES_MAX: Final = 64 * 1024
 """Batches up to this size are joined into one buffer, which is cheaper than a vectored write."""
 

@@ -7,6 +7,8 @@ import socket
 import ssl
 from typing import Any, Self
 
+from replica.addresses import split_address
+
 from .bounds import CLOSE_TIMEOUT_S, CONNECT_TIMEOUT_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S, MESSAGE_BYTES_MAX
 from .call import Call
 from .headers import request_block, timeout_field
@@ -46,11 +48,12 @@ class Channel:
             ValueError: The address or the TLS files are invalid.
             OSError: The TLS files cannot be read.
         """
-        host, _, port = address.rpartition(":")
-        self._host = host[1:-1] if host.startswith("[") and host.endswith("]") else host
-        if not self._host or not port.isdecimal() or not 0 < int(port) < 1 << 16 or (":" in host and host[0] != "["):
-            raise ValueError(f"cannot read the address {address!r}: expected host:port, with [] around an IPv6 address")
-        self._port = int(port)
+        try:
+            self._host, self._port = split_address(address, port_min=1)
+        except ValueError:
+            raise ValueError(
+                f"cannot read the address {address!r}: expected host:port, with [] around an IPv6 address"
+            ) from None
         self._address = address
         self._contexts = tls if tls is None or isinstance(tls, Contexts) else Contexts(tls, server=False)
         self._name = name or self._host

@@ -113,6 +113,8 @@ class Connection(Sender):
         self._stream_class = stream_class
         self.accept_http: Callable[[HttpStream, Request], None] | None = None
         """Server: handles requests that are not gRPC. If None, they are rejected."""
+        self.on_ping: Callable[[bytes], None] = self.acknowledge_ping
+        """Handles a PING, and must see to it that `acknowledge_ping` is called."""
         self._received = 0
         """Bytes received since the last connection-level WINDOW_UPDATE."""
         self._granted = 0
@@ -415,7 +417,7 @@ class Connection(Sender):
                     )
                 if not flags & ACK:
                     self._count_control_frame()
-                    self.emit(frames.frame(frames.PING, ACK, 0, payload))
+                    self.on_ping(payload)
                 elif payload == SHUTDOWN_PING and self.going_away:
                     self._refusing = True
                     self._go_away(self._last_stream_id, ErrorCode.NO_ERROR, "")

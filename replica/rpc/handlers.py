@@ -135,6 +135,8 @@ class Context:
                 self._call.end(error.status, error.details(), error.trailers)
         except asyncio.CancelledError:
             self._call.end(Status.CANCELLED, "the handler was cancelled")
+        except NotImplementedError:  # what a generated servicer does for a method that is not overridden
+            self._call.end(Status.UNIMPLEMENTED, f"{self._call.path} is not implemented")
         except Exception:  # noqa: BLE001 - a handler may raise anything
             if not self._call.done:
                 _LOG.exception("%s: the handler failed", self._call.path)

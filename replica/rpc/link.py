@@ -12,12 +12,15 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final, cast
 
+from .bdp import BdpPingThrottle
 from .bounds import (
+    BULK_READ_BYTES,
     CLOSE_TIMEOUT_S,
     HANDSHAKE_TIMEOUT_S,
     JOINED_BYTES_MAX,
     KEEPALIVE_INTERVAL_S,
     KEEPALIVE_TIMEOUT_S,
+    READ_BURST_BYTES_MAX,
     TICK_S,
     UNREAD_BYTES_MAX,
     WRITE_BATCH_BYTES_MAX,
@@ -56,6 +59,7 @@ class Link(asyncio.Protocol):
         self.connection = Connection(
             self, client=client, emit=self._emit, message_bytes_max=message_bytes_max, stream_class=stream_class
         )
+        self.connection.on_ping = BdpPingThrottle(loop, self._acknowledge_ping).on_ping
         self.lost: asyncio.Future[None] = loop.create_future()
         """Resolved when an established connection has closed."""
         self._transport: asyncio.Transport | None = None
@@ -70,6 +74,7 @@ class Link(asyncio.Protocol):
         self._received_since_check = True
         self._arrived = 0
         """The size of the last read."""
+        self._burst_bytes = 0
         self._handshake_deadline = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -106,6 +111,20 @@ class Link(asyncio.Protocol):
             self.flush()
         if self.connection.failure is not None:
             self.close()
+        elif self._arrived >= BULK_READ_BYTES:
+            self._limit_burst()
+
+    def _limit_burst(self) -> None:
+        self._burst_bytes += self._arrived
+        transport = self._transport
+        if self._burst_bytes >= READ_BURST_BYTES_MAX and transport is not None and not transport.is_closing():
+            self._burst_bytes = 0
+            transport.pause_reading()
+            self.loop.call_soon(self._resume_reading)
+
+    def _resume_reading(self) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.resume_reading()
 
     def pause_writing(self) -> None:
         self.connection.transport_full()
@@ -206,6 +225,10 @@ class Link(asyncio.Protocol):
         else:
             self.connection.ping()
             self._timer = self.loop.call_later(self._keepalive_timeout_s, self._check_ping_timeout)
+
+    def _acknowledge_ping(self, payload: bytes) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            self.connection.acknowledge_ping(payload)
 
     def _check_ping_timeout(self) -> None:
         if self._received_since_check:

@@ -273,6 +273,11 @@ class Sender:
         """Send a keepalive PING."""
         self.emit(frames.frame(frames.PING, 0, 0, b"are you?"))
 
+    def acknowledge_ping(self, payload: bytes) -> None:
+        """Answer the peer's PING, unless the connection has ended."""
+        if self.failure is None:
+            self.emit(frames.frame(frames.PING, frames.ACK, 0, payload))
+
     def keep(self, stream: Stream, size: int) -> None:
         """Adjust the count of buffered bytes by ``size``, and fail the stream if it exceeds the limit."""
         self.buffered += size

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from replica.addresses import PORT_MAX, split_address
+
 from .bounds import (
     ACCEPT_PAUSE_S,
     CLOSE_TIMEOUT_S,
@@ -37,8 +39,6 @@ AcceptHttp = Callable[[Link, HttpStream, Request], Receiver]
 """Returns the receiver for a new HTTP/2 request that is not gRPC."""
 
 BACKLOG: Final = 1024
-
-PORT_MAX: Final = 65535
 
 
 class ListenError(OSError):
@@ -130,9 +130,10 @@ class Server:
 
     def bind(self, address: str, tls: Any = None) -> int:
         """The synchronous form of `listen`. Resolving a local address is fast enough not to need a thread."""
-        host, _, port = address.rpartition(":")
-        if not host or not port.isdecimal() or int(port) > PORT_MAX:
-            raise ListenError(f"{address}: expected host:port with a port from 0 to {PORT_MAX}")
+        try:
+            host, number = split_address(address)
+        except ValueError:
+            raise ListenError(f"{address}: expected host:port with a port from 0 to {PORT_MAX}") from None
         # In the order of preference. A proxy offers both, and needs HTTP/2 for the gRPC calls that it passes on.
         protocols = (HTTP2, HTTP1) if self._http1 is not None else (HTTP2,)
         try:
@@ -141,9 +142,8 @@ class Server:
             raise ListenError(f"{address}: the certificate files cannot be used: {error}") from None
         loop = asyncio.get_running_loop()
         made: list[socket.socket] = []
-        number = int(port)
         try:
-            found = socket.getaddrinfo(host.strip("[]"), number, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+            found = socket.getaddrinfo(host, number, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
             for family, kind, protocol, _, target in dict.fromkeys(found):
                 listener = socket.socket(family, kind, protocol)
                 made.append(listener)

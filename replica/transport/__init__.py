@@ -4,6 +4,8 @@
 `replica.consensus` for messages and `replica.wire` for frames, but never `replica.node`.
 """
 
+from replica.peering.handshake import RefusalCode, Refuse
+
 from ._compat import Learning, LessonSource, PeerGreeting
 from .channels import PLAIN, Security, bind, check_address, create_server, open_channel
 from .errors import (
@@ -30,8 +32,6 @@ from .host import (
     PeerDeparted,
     PeerEnteredEpoch,
     PeerHandshake,
-    RefusalCode,
-    Refuse,
     SnapshotQuery,
     SnapshotSink,
     SnapshotSource,

@@ -10,6 +10,9 @@ GRPC_MESSAGE_BYTES_MAX: Final = 4 * 1024 * 1024
 FRAME_BYTES_MAX: Final = GRPC_MESSAGE_BYTES_MAX - 64 * 1024
 """The payload of one frame; the margin is for the frame's own fields."""
 
+FRAME_TARGET_BYTES: Final = 256 * 1024
+"""Only a single message makes a frame larger. A frame is delivered whole, so its first message waits for its last."""
+
 MESSAGE_OVERHEAD_BYTES: Final = 8
 """The tag and length of one message inside a frame, at most."""
 
@@ -19,6 +22,10 @@ MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX - MESSAGE_OVERHEAD_BYTES
 QUEUE_MESSAGES_MAX: Final = 16 * 1024
 QUEUE_BYTES_MAX: Final = 16 * 1024 * 1024
 """The send queue for a slow peer. Further messages are dropped and counted: protocols retransmit."""
+
+SMALL_MESSAGE_BYTES: Final = 256
+QUEUE_RESERVE_BYTES: Final = 256 * 1024
+"""The part of a send queue that only small messages may use, so that bulk data displaces no heartbeat or vote."""
 
 LINE_MESSAGES_MAX: Final = 64 * 1024
 LINE_BYTES_MAX: Final = 64 * 1024 * 1024

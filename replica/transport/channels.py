@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Sequence
-from typing import Final
 
 import msgspec
 
+from replica.addresses import PORT_MAX, split_address
 from replica.consensus.interface import ReplicaId
 from replica.rpc import Call, Channel, ListenError, Server
 from replica.rpc.server import AcceptHttp
@@ -33,8 +33,6 @@ class Security(msgspec.Struct, frozen=True, kw_only=True):
 
 
 PLAIN = Security()
-
-PORT_MAX: Final = 65535
 
 
 def create_server(
@@ -96,13 +94,12 @@ def open_channel(
 
 def check_address(address: str) -> None:
     """Raise `AddressUnavailable`, with the system's reason, if the address cannot be bound now."""
-    host, _, port = address.rpartition(":")
-    if not host or not port.isdecimal() or int(port) > PORT_MAX:
-        raise AddressUnavailable(address, f"expected host:port with a port from 0 to {PORT_MAX}")
     try:
-        for family, kind, protocol, _, target in socket.getaddrinfo(
-            host.strip("[]"), int(port), type=socket.SOCK_STREAM
-        ):
+        host, port = split_address(address)
+    except ValueError:
+        raise AddressUnavailable(address, f"expected host:port with a port from 0 to {PORT_MAX}") from None
+    try:
+        for family, kind, protocol, _, target in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
             with socket.socket(family, kind, protocol) as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 probe.bind(target)

@@ -7,18 +7,18 @@ must return quickly without blocking.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from enum import IntEnum
 from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 
 from replica.consensus.interface import Frontier, ReplicaId
 from replica.kv.features import BASE_LEVEL
+from replica.peering.handshake import RefusalCode, Refuse
 from replica.storage.rollback import DiskHistory, Start
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """This replica's identity, constant for the life of the process."""
+    """This replica's identity. Only the advertised feature level changes while the process runs."""
 
     cluster: str
     replica: ReplicaId
@@ -31,23 +31,15 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     starts: tuple[Start, ...] = ()
     """The starts recorded on this disk, the current one last."""
     supported_feature_level: int = BASE_LEVEL
+    """The level that the replica advertises (`replica.node.peers.features`)."""
     protocols: tuple[str, ...] = ()
     """The names of the installed consensus protocols."""
-
-
-class RefusalCode(IntEnum):
-    """Why a handshake was refused. The numbers are those of the wire."""
-
-    UNSPECIFIED = 0
-    WRONG_CLUSTER = 1
-    WRONG_RECIPIENT = 2
-    NOT_A_MEMBER = 3
-    DIFFERENT_DISK = 4
-    VERSION = 5
-    STALE_CONNECTION = 6
-    PROTOCOL = 7
-    CERTIFICATE = 8
-    WENT_BACK = 9
+    release_feature_level: int = BASE_LEVEL
+    """The highest level that the running release supports."""
+    protections: tuple[str, ...] = ()
+    """The security settings of the client listener that are set."""
+    founding_options: dict[str, str] = {}
+    """See `replica.consensus.agreement`; empty if the replica started after the first epoch."""
 
 
 class PeerHandshake(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,6 +60,8 @@ class PeerHandshake(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster's, as far as the peer knows."""
     protocols: tuple[str, ...] = ()
     """The peer's installed protocols; empty from releases that cannot switch."""
+    release_feature_level: int = BASE_LEVEL
+    founding_options: dict[str, str] = {}
 
     @property
     def start(self) -> bytes:
@@ -79,13 +73,6 @@ class Accept(msgspec.Struct, frozen=True):
     """The handshake is accepted. ``admitted``: this replica has durably recorded the peer's disk under its id."""
 
     admitted: bool = True
-
-
-class Refuse(msgspec.Struct, frozen=True):
-    """The handshake is refused; both sides log ``message``."""
-
-    code: RefusalCode
-    message: str
 
 
 Verdict: TypeAlias = Accept | Refuse
@@ -137,6 +124,8 @@ class LinkRefused(msgspec.Struct, frozen=True):
     """The epoch of the handshake that was refused."""
     disk: str = ""
     """The refusing peer's disk id; empty if it sent none."""
+    feature_level: int = BASE_LEVEL
+    """The cluster's, as far as the peer knows."""
 
 
 class PeerArrived(msgspec.Struct, frozen=True):
@@ -184,6 +173,8 @@ class SnapshotQuery(msgspec.Struct, frozen=True, kw_only=True):
     """The format of state layer files that the peer can install unconverted; empty for none."""
     supported_feature_level: int = BASE_LEVEL
     protocols: tuple[str, ...] = ()
+    release_feature_level: int = BASE_LEVEL
+    protections: tuple[str, ...] = ()
 
 
 class SnapshotSource(Protocol):

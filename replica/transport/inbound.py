@@ -23,6 +23,7 @@ from google.protobuf.message import DecodeError
 
 from replica.consensus.interface import ReplicaId
 from replica.kv.features import BASE_LEVEL
+from replica.peering.handshake import RefusalCode, Refuse
 from replica.rpc import Call, Metadata, Status
 from replica.storage.rollback import STARTS_MAX, TOKEN_BYTES, DiskHistory, Start
 from replica.wire.hot import Messages, read_messages
@@ -47,8 +48,6 @@ from .host import (
     PeerDeparted,
     PeerEnteredEpoch,
     PeerHandshake,
-    RefusalCode,
-    Refuse,
     TransportHost,
     outdated_reason,
 )
@@ -173,7 +172,7 @@ class Inbound:
     ) -> None:
         """With ``mutual``, a peer's certificate must name the replica that it claims to be."""
         self.counters = InboundCounters()
-        self._identity = identity
+        self.identity = identity
         self._host = host
         self._randomness = randomness
         self._timers = timers
@@ -249,10 +248,14 @@ class Inbound:
             past=_past(frame.greeting),
             supported_feature_level=frame.greeting.supported_feature_level or BASE_LEVEL,
             feature_level=frame.greeting.feature_level or BASE_LEVEL,
+            founding_options=dict(frame.greeting.founding_options),
             protocols=tuple(frame.greeting.protocols),
+            release_feature_level=max(
+                frame.greeting.release_feature_level, frame.greeting.supported_feature_level, BASE_LEVEL
+            ),
         )
         refusal = (
-            validate_handshake(frame.greeting, self._identity)
+            validate_handshake(frame.greeting, self.identity)
             or self._check_certificate(stream.call, handshake)
             or self._check_feature_level(handshake)
             or (self._check_order(handshake) if self._starts.get(handshake.replica) == handshake.start else None)
@@ -284,10 +287,10 @@ class Inbound:
             previous.end("a newer stream has replaced this one")
         welcome = Welcome(
             epoch=self._host.epoch(),
-            disk=self._identity.disk,
-            incarnation=self._identity.incarnation,
+            disk=self.identity.disk,
+            incarnation=self.identity.incarnation,
             admitted=admitted,
-            supported_feature_level=self._identity.supported_feature_level,
+            supported_feature_level=self.identity.supported_feature_level,
             feature_level=self._feature_level(),
         )
         stream.reply(PeerReply(welcome=welcome))
@@ -307,7 +310,10 @@ class Inbound:
         )
 
     def _check_feature_level(self, handshake: PeerHandshake) -> Refuse | None:
-        problem = outdated_reason(handshake.replica, handshake.supported_feature_level, self._feature_level())
+        level = self._feature_level()
+        problem = outdated_reason(handshake.replica, handshake.release_feature_level, level)
+        if not problem and handshake.supported_feature_level < level:
+            problem = f"replica {handshake.replica} has not advertised feature level {level} yet, and will now"
         return Refuse(RefusalCode.VERSION, problem) if problem else None
 
     def _check_order(self, handshake: PeerHandshake) -> Refuse | None:
@@ -327,7 +333,8 @@ class Inbound:
     def _refuse(self, stream: _Stream, refusal: Refuse) -> None:
         self.counters.refused += 1
         _LOG.warning("refused a stream from %s (%s): %s", stream.call.peer, refusal.code.name, refusal.message)
-        refusal_message = Refusal(code=int(refusal.code), message=refusal.message, disk=self._identity.disk)  # type: ignore[arg-type]
+        refusal_message = Refusal(code=int(refusal.code), message=refusal.message, disk=self.identity.disk)  # type: ignore[arg-type]
+        refusal_message.feature_level = self._feature_level()
         stream.reply(PeerReply(refusal=refusal_message))
         stream.call.end()
 

@@ -36,6 +36,7 @@ from google.protobuf.message import DecodeError
 from replica.consensus.interface import ReplicaId
 from replica.driver.pacing import Pacer
 from replica.kv.features import BASE_LEVEL
+from replica.peering.handshake import RefusalCode
 from replica.rpc import Call, Metadata, Status
 from replica.wire.hot import encode_messages
 from replica.wire.typed import PEER, WIRE_VERSION, Greeting, PeerFrame, PeerReply, Start, method_path
@@ -43,27 +44,19 @@ from replica.wire.typed import PEER, WIRE_VERSION, Greeting, PeerFrame, PeerRepl
 from .bounds import (
     BACKOFF_FIRST_S,
     BACKOFF_MAX_S,
-    FRAME_BYTES_MAX,
+    FRAME_TARGET_BYTES,
     HANDSHAKE_TIMEOUT_S,
     MESSAGE_OVERHEAD_BYTES,
     QUEUE_BYTES_MAX,
     QUEUE_MESSAGES_MAX,
+    QUEUE_RESERVE_BYTES,
     ROUND_TRIP_GAIN,
     ROUND_TRIPS_KEPT,
+    SMALL_MESSAGE_BYTES,
 )
 from .channels import Security, open_channel
 from .faults import NO_FAULT, DelayPump, LinkFault, Randomness, Shaper
-from .host import (
-    EpochSeen,
-    Identity,
-    LinkDown,
-    LinkRefused,
-    LinkUp,
-    LogPositions,
-    RefusalCode,
-    TransportHost,
-    outdated_reason,
-)
+from .host import EpochSeen, Identity, LinkDown, LinkRefused, LinkUp, LogPositions, TransportHost, outdated_reason
 from .timers import FineTimers
 
 _LOG = logging.getLogger(__name__)
@@ -123,7 +116,7 @@ class PeerLink:
         """The latest samples, in seconds, under the link's current shaping."""
         self.problem = "connecting"
         """Why the link is down, in words; empty while it is up."""
-        self._identity = identity
+        self.identity = identity
         self._host = host
         self._security = security
         self._randomness = randomness
@@ -256,7 +249,8 @@ class PeerLink:
                 self._drop_queue()
             self._queue_epoch = epoch
         size = len(data) + MESSAGE_OVERHEAD_BYTES
-        if len(self._queue) >= QUEUE_MESSAGES_MAX or self._queue_bytes + size > QUEUE_BYTES_MAX:
+        bytes_max = QUEUE_BYTES_MAX if size <= SMALL_MESSAGE_BYTES else QUEUE_BYTES_MAX - QUEUE_RESERVE_BYTES
+        if len(self._queue) >= QUEUE_MESSAGES_MAX or self._queue_bytes + size > bytes_max:
             self.counters.dropped_full += 1
             return
         self._queue.append(data)
@@ -269,14 +263,14 @@ class PeerLink:
     def _take(self) -> bytes:
         """Encode as much of the queue as fits in one frame."""
         batch = self._queue
-        if self._queue_bytes <= FRAME_BYTES_MAX:
+        if self._queue_bytes <= FRAME_TARGET_BYTES:
             self._queue = []
             self._queue_bytes = 0
         else:
             size, count = 0, 0
             for data in batch:
                 size += len(data) + MESSAGE_OVERHEAD_BYTES
-                if size > FRAME_BYTES_MAX:
+                if count and size > FRAME_TARGET_BYTES:
                     size -= len(data) + MESSAGE_OVERHEAD_BYTES
                     break
                 count += 1
@@ -363,7 +357,7 @@ class PeerLink:
         return accepted
 
     def _build_handshake(self, stream: _Stream) -> Greeting:
-        identity = self._identity
+        identity = self.identity
         stream.epoch = self._host.epoch()
         return Greeting(
             wire_version=WIRE_VERSION,
@@ -380,7 +374,9 @@ class PeerLink:
             commits=self._positions.log.last_promise,
             supported_feature_level=identity.supported_feature_level,
             feature_level=self._feature_level(),
+            founding_options=identity.founding_options,
             protocols=identity.protocols,
+            release_feature_level=identity.release_feature_level,
         )
 
     def answered(self, stream: _Stream, data: bytes) -> bool:
@@ -394,7 +390,8 @@ class PeerLink:
         if kind == "refusal":
             code = _refusal_code(reply.refusal.code)
             self.problem = f"refused ({code.name}): {reply.refusal.message}"
-            self._host.notified(LinkRefused(self.peer, code, reply.refusal.message, stream.epoch, reply.refusal.disk))
+            refusal, level = reply.refusal, reply.refusal.feature_level or BASE_LEVEL
+            self._host.notified(LinkRefused(self.peer, code, refusal.message, stream.epoch, refusal.disk, level))
             return False
         if kind != "welcome":
             self._set_problem(f"expected a handshake reply, got {kind or 'nothing known'}")

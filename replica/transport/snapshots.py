@@ -193,7 +193,9 @@ class SnapshotServer:
             epoch=request.epoch,
             layers=request.layers,
             supported_feature_level=request.supported_feature_level or BASE_LEVEL,
+            protections=tuple(request.protections),
             protocols=tuple(request.protocols),
+            release_feature_level=max(request.release_feature_level, request.supported_feature_level, BASE_LEVEL),
         )
 
     async def _send(
@@ -314,7 +316,9 @@ def _request(identity: Identity, frontier: Frontier, epoch: int) -> SnapshotRequ
         epoch=epoch,
         layers=identity.layers,
         supported_feature_level=identity.supported_feature_level,
+        protections=identity.protections,
         protocols=identity.protocols,
+        release_feature_level=identity.release_feature_level,
     )
 
 

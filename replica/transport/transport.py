@@ -199,6 +199,13 @@ class Transport:
                 link.start()
         self._inbound.retain(frozenset(wanted), f"not a peer of replica {self._identity.replica}")
 
+    def advertise(self, level: int) -> None:
+        """Advertise a higher feature level from now on, and retry the links that were refused."""
+        self._identity = self._inbound.identity = msgspec.structs.replace(self._identity, supported_feature_level=level)
+        for link in self._links.values():
+            link.identity = self._identity
+            link.reconnect_now()
+
     def greet_again(self, peers: frozenset[ReplicaId]) -> None:
         """Make these peers reconnect, because their handshake data may be stale."""
         self._inbound.retain(frozenset(self._links) - peers, "a new handshake is needed")

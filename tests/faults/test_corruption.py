@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import grpc
 import pytest
+from click.testing import CliRunner
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from deploy import Cluster, ClusterError, admin
+from replica.cli import main
 from replica.client import connect
 from replica.kv.layout import HISTORY, prefix_of
 from replica.storage.recovery import open_storage
+from tests.support.marks import slow
 
 TIMEOUT_S = 60.0
 
@@ -116,6 +117,8 @@ def assert_quarantined(cluster: Cluster, victim: int) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("layered", [False, True], ids=["top", "layer"])
+@pytest.mark.replica_failure("CorruptState|status 6")
+@pytest.mark.heavy
 def test_a_value_corrupted_on_disk_is_not_served(cluster: Cluster, layered: bool) -> None:
     fill(cluster)
     victim = follower(cluster)
@@ -157,6 +160,7 @@ def test_the_scrubber_finds_a_corrupt_value_that_is_never_read(tmp_path: Path) -
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.replica_failure("CorruptState")
 def test_a_running_replica_reports_a_truncated_state_file(cluster: Cluster) -> None:
     fill(cluster)
     victim = follower(cluster)
@@ -168,7 +172,7 @@ def test_a_running_replica_reports_a_truncated_state_file(cluster: Cluster) -> N
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("share", [None, 0.0, 0.5], ids=["missing", "empty", "half"])
+@pytest.mark.parametrize("share", [slow(None), slow(0.0), 0.5], ids=["missing", "empty", "half"])
 def test_a_replica_rebuilds_a_truncated_state_at_startup(cluster: Cluster, share: float | None) -> None:
     fill(cluster)
     victim = follower(cluster)
@@ -197,12 +201,12 @@ def make_diverge(data: Path, key: bytes, value: bytes) -> None:
 
 def verify(cluster: Cluster) -> tuple[int, str]:
     """Return the exit status and output of `synod verify`."""
-    command = [sys.executable, "-m", "replica.cli", "verify", "--endpoints", ",".join(cluster.endpoints)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    return done.returncode, done.stdout + done.stderr
+    result = CliRunner().invoke(main, ["verify", "--endpoints", ",".join(cluster.endpoints)], prog_name="synod")
+    return result.exit_code, result.output
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.replica_failure("status 6")
 def test_a_diverged_replica_is_identified_and_stops_serving(cluster: Cluster) -> None:
     fill(cluster)
     status, output = verify(cluster)

@@ -73,7 +73,7 @@ CASES = {
     "vpaxos": Case("vpaxos", 3),
     "vpaxos-of-nine": Case("vpaxos", 9, {"zones": 3}, together=3),
     "wankeeper": Case("wankeeper", 3),
-    **{name: Case(name, 3) for name in ("pigpaxos", "mencius", "kpaxos", "chain", "craq", "caspaxos")},
+    **{name: Case(name, 3) for name in ("pigpaxos", "bodega", "mencius", "kpaxos", "chain", "craq", "caspaxos")},
     "m2paxos": Case("m2paxos", 3, takeover_counter="steals"),
     "partitioned": Case("partitioned", 3, stays_available=False),
 }
@@ -258,6 +258,7 @@ async def kills_under_load(cluster: Cluster, case: Case, kills: int) -> Load:
 
 @pytest.mark.parametrize("kills", [3, pytest.param(20, marks=pytest.mark.slow)])
 @pytest.mark.timeout(600)
+@pytest.mark.heavy
 def test_the_history_is_linearizable_whichever_replica_is_killed(cluster: Cluster, case: Case, kills: int) -> None:
     load = asyncio.run(kills_under_load(cluster, case, kills))
     report = check(load.recorder.history())

@@ -17,6 +17,7 @@ from deploy import Cluster, admin
 from replica.client import InvalidArgument, connect_async
 from replica.kv.operations import prefix_end
 from replica.wire.etcd import rpc_pb2 as pb
+from tests.support.peers import BUSY_MACHINE_TIMEOUTS
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
@@ -25,12 +26,22 @@ MIB = 1 << 20
 SLICE_RECORDS_MAX = 2048
 """The budget of a slice, one step beyond it, and the change record of a large delete, rounded up to a bucket."""
 
-scales = pytest.mark.parametrize("scale", [1, 10], ids=["once", "tenfold"])
+# Whether the leader lasts at the default timeouts depends on the machine's load too, so that case gates no change.
+scales = pytest.mark.parametrize(
+    ("scale", "options"),
+    [
+        pytest.param(1, BUSY_MACHINE_TIMEOUTS, id="once, long election timeouts", marks=pytest.mark.peers),
+        pytest.param(1, {}, id="once"),
+        pytest.param(10, {}, id="tenfold"),
+    ],
+)
 
 
 @pytest.fixture
-def cluster(tmp_path):
-    made = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0, node={"etcd": {"enabled": True}})
+def cluster(tmp_path, options):
+    made = Cluster.create(
+        tmp_path / "cluster", replicas=3, base_port=0, options=options, node={"etcd": {"enabled": True}}
+    )
     try:
         made.up()
         yield made

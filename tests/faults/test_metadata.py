@@ -24,6 +24,7 @@ from tests.support import metadata_writers
     [(3, 15, 2), pytest.param(16, 60, 8, marks=pytest.mark.slow)],
     ids=["three processes", "sixteen processes"],
 )
+@pytest.mark.heavy
 def test_invariants_hold_after_concurrent_writes_while_replicas_are_killed(
     tmp_path: Path, processes: int, rounds: int, kills: int
 ) -> None:

@@ -1,18 +1,15 @@
 """A rolling upgrade across a feature level, under load, with real replicas of the last release at the base level."""
 
 import asyncio
-import contextlib
-import subprocess
-import sys
 
 import pytest
 
 from deploy import Cluster, ClusterError, admin
 from replica.client import TooLarge, connect
 from replica.consensus.registry import find_protocol
-from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_VALUE_BYTES_MAX
+from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_VALUE_BYTES_MAX, SUPPORTED_LEVEL
 from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX
-from tests.support.releases import LAST_AT_BASE_LEVEL, environment_of, released_sources
+from tests.support.releases import LAST_AT_BASE_LEVEL, released_sources, run_cli, using_release
 
 from .test_kill import digests_at_one_position
 from .test_kill_keyed import Load
@@ -31,13 +28,6 @@ class Upgrade:
         self.sources = sources
         self.capabilities = find_protocol(cluster.layout.protocol).capabilities
         self.written = {}
-
-    @contextlib.contextmanager
-    def old_release(self):
-        with pytest.MonkeyPatch.context() as patch:
-            patch.chdir(self.sources)
-            patch.setenv("PYTHONPATH", str(self.sources))
-            yield
 
     def connect(self, *replicas):
         return connect(",".join(self.cluster.layout.replica(each).client for each in replicas), timeout_s=60)
@@ -86,14 +76,14 @@ class Upgrade:
 
         self.cluster.restart(2)
         self.leave_behind(3)
-        with self.old_release():
+        with using_release(self.sources):
             self.catch_up(3)  # still old, from the snapshot of an upgraded replica
         assert self.levels() == [1, 1, 0]
         self.assert_new_limits_rejected()
         self.assert_data_intact()
 
         self.cluster.restart(3)
-        while self.levels() != [2, 2, 2]:
+        while self.levels() != [SUPPORTED_LEVEL] * 3:
             self.cluster.wait_ready()
         with self.connect(1, 2, 3) as store:
             for key, value in NEW.items():
@@ -102,7 +92,7 @@ class Upgrade:
         self.assert_data_intact()
 
         if self.capabilities.reconfiguration:
-            with self.old_release(), pytest.raises(ClusterError, match="replica 4 runs an earlier release"):
+            with using_release(self.sources), pytest.raises(ClusterError, match="replica 4 runs an earlier release"):
                 self.cluster.add()
 
 
@@ -112,8 +102,7 @@ class Upgrade:
 async def test_new_limits_wait_for_the_last_replica_and_snapshots_pass_both_ways(tmp_path, protocol):
     sources = released_sources(tmp_path / "sources", LAST_AT_BASE_LEVEL)
     up = ["cluster", "up", "--folder", str(tmp_path / "cluster"), "--protocol", protocol, "--base-port", "0"]
-    command = [sys.executable, "-m", "replica.cli", *up]
-    await asyncio.to_thread(subprocess.run, command, cwd=sources, env=environment_of(sources), check=True)
+    await asyncio.to_thread(run_cli, sources, *up)
     cluster = Cluster.open(tmp_path / "cluster")
     load = Load(cluster, 1)
     workers = [asyncio.create_task(load.work(number)) for number in range(WORKERS)]

@@ -26,6 +26,7 @@ TOUR = [
     ("mencius", {}, "other", "epoch sealed"),
     ("sdpaxos", {}, "coordinator", "snapshot taken"),
     ("pigpaxos", {"relay_groups": 1}, "all", "epoch sealed"),
+    ("bodega", {}, "other", "protocol switched"),
     ("fpaxos", {"q2": 1}, "", ""),
     ("fpaxos", {"q2": 0}, "other", "protocol switched"),
     ("mencius", {}, "coordinator", "protocol switched"),
@@ -139,7 +140,7 @@ def run_and_verify(cluster, steps):
         assert not [line for line in log.read_text().splitlines() if "Traceback" in line or "not decode" in line]
 
 
-@pytest.mark.parametrize("replicas", [3, 5])
+@pytest.mark.parametrize("replicas", [pytest.param(3, marks=pytest.mark.peers), 5])
 def test_a_tour_of_all_protocols_with_kills_during_the_switches_loses_nothing(cluster):
     run_and_verify(cluster, [lambda stop=stop: switch_and_kill(cluster, *stop) for stop in TOUR])
     assert {(each.protocol, each.epoch) for each in cluster.status()} == {("multipaxos", 1 + len(TOUR))}

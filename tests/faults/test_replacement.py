@@ -44,6 +44,7 @@ def verify(cluster: Cluster, outcome: Outcome) -> None:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.heavy
 def test_a_replica_that_was_down_during_log_truncation_catches_up_by_snapshot(cluster: Cluster) -> None:
     late = follower(cluster)
     with IncrementClient(cluster, "load", in_flight=32) as client:
@@ -66,6 +67,8 @@ def test_a_replica_that_was_down_during_log_truncation_catches_up_by_snapshot(cl
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.replica_failure("format it first|is on record here with disk")
+@pytest.mark.heavy
 def test_a_wiped_disk_is_refused_under_its_old_id_and_replaced_with_one_call(cluster: Cluster) -> None:
     victim = follower(cluster)
     layout = cluster.layout.replica(victim)

@@ -40,7 +40,7 @@ CASES = {
     "epaxos": Case("epaxos", running=True),
     "abd": Case("abd"),
 }
-QUICK = ("multipaxos", "the leader", "epaxos")
+QUICK = ("the leader", "epaxos")
 
 
 @pytest.fixture(params=[pytest.param(name, marks=() if name in QUICK else pytest.mark.slow) for name in CASES])
@@ -75,6 +75,8 @@ def has(cluster: Cluster, name: str) -> bool:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.replica_failure("status 5")
+@pytest.mark.heavy
 def test_a_rolled_back_disk_is_rejected_permanently_and_nothing_is_lost(
     cluster: Cluster, case: Case, tmp_path: Path
 ) -> None:

@@ -10,6 +10,7 @@ from contextlib import suppress
 import pytest
 
 from deploy import Cluster
+from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import Workstation, stop_local_replica, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

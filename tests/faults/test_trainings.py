@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import Workstation, stop_local_replica, wait_until
 
 slow = pytest.mark.slow

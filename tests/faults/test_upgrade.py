@@ -1,4 +1,4 @@
-"""Rolling upgrade under load, from the first release to this checkout.
+"""Rolling upgrade under load, from the first and from the previous release to this checkout.
 
 Clients of both releases run throughout. No acknowledged write may be lost or duplicated, and the history must be
 linearizable.
@@ -7,45 +7,49 @@ linearizable.
 from __future__ import annotations
 
 import asyncio
-import subprocess
+import base64
+import json
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from bench.load.increments import audit
-from deploy import Cluster
-from replica.client import connect_async
-from replica.storage.data_directory import FORMAT_VERSION, read_identity
+from deploy import Cluster, admin, etcd
+from replica.client import connect, connect_async
+from replica.kv.features import LEVEL_2, SUPPORTED_LEVEL
+from replica.metadata import Metadata
+from replica.metadata.check import check as check_metadata
+from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION, read_identity
 from replica.verification import Verdict, check
+from tests.support import metadata_writers
 from tests.support.load import IncrementClient
-from tests.support.releases import environment_of, released_sources
+from tests.support.nodes import RawSession, RequestRejected, eventually
+from tests.support.releases import PREVIOUS, RELEASED, environment_of, released_sources, run_cli
 
 from .test_kill import digests_at_one_position
 from .test_kill_keyed import Load
+
+RELEASES = {"first": (RELEASED, 1), "previous": (PREVIOUS, COMPATIBLE_FORMAT)}
+"""The commit and the data format of each."""
 
 WORKERS = 4
 ACKNOWLEDGED_BETWEEN = 300
 
 
 @pytest.fixture
-def sources(tmp_path: Path) -> Path:
-    return released_sources(tmp_path / "sources")
+def sources(tmp_path: Path, release: str) -> Path:
+    return released_sources(tmp_path / "sources", RELEASES[release][0])
 
 
 @pytest.fixture
 def cluster(tmp_path: Path, sources: Path, protocol: str) -> Iterator[Cluster]:
-    """Three replicas of the first release, started by that release's CLI."""
+    """Three replicas of an earlier release, started by that release's CLI."""
     directory = tmp_path / "cluster"
     up = ["cluster", "up", "--folder", str(directory), "--protocol", protocol, "--base-port", "0"]
-    subprocess.run(
-        [sys.executable, "-m", "replica.cli", *up],
-        cwd=sources,
-        env=environment_of(sources),
-        check=True,
-        stdout=subprocess.DEVNULL,
-    )
+    run_cli(sources, *up)
     found = Cluster.open(directory)
     try:
         yield found
@@ -54,13 +58,20 @@ def cluster(tmp_path: Path, sources: Path, protocol: str) -> Iterator[Cluster]:
 
 
 def formats(cluster: Cluster) -> set[int]:
-    """Return the format versions of the data directories. Each has that of the last release that ran on it."""
+    """Return the format versions of the data directories."""
     return {
         read_identity(cluster.folder / f"replica-{each.replica}" / "data").format for each in cluster.layout.replicas
     }
 
 
-async def upgrade_under_load(cluster: Cluster) -> Load:
+def levels(cluster: Cluster) -> set[int]:
+    return {admin.status(endpoint).feature_level for endpoint in cluster.endpoints}
+
+
+async def upgrade_under_load(
+    cluster: Cluster, at_each_stage: Callable[[int], Awaitable[None]] = lambda _upgraded: asyncio.sleep(0)
+) -> Load:
+    """Upgrade the replicas in order. ``at_each_stage`` receives the number of those that are upgraded."""
     load = Load(cluster, 1)
     workers = [asyncio.create_task(load.work(number)) for number in range(WORKERS)]
 
@@ -71,11 +82,14 @@ async def upgrade_under_load(cluster: Cluster) -> Load:
                 await asyncio.gather(*workers)
             await asyncio.sleep(0.01)
 
-    for entry in cluster.layout.replicas:
+    for upgraded, entry in enumerate(cluster.layout.replicas):
         await progress()
+        await at_each_stage(upgraded)
         await asyncio.to_thread(cluster.restart, entry.replica)
         await asyncio.to_thread(cluster.wait_ready)
+    await eventually(lambda: levels(cluster) == {SUPPORTED_LEVEL}, "the feature level rises")
     await progress()
+    await at_each_stage(len(cluster.layout.replicas))
     load.stopping = True
     await asyncio.gather(*workers)
     await load.end()
@@ -88,14 +102,20 @@ def assert_linearizable(load: Load) -> None:
     assert not load.torn
 
 
-def slow(*protocols: str) -> list[object]:
-    return [pytest.param(name, marks=pytest.mark.slow) for name in protocols]
-
-
-@pytest.mark.parametrize("protocol", ["multipaxos", *slow("raft", "fpaxos", "epaxos")])
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("release", "protocol"),
+    [
+        pytest.param(release, protocol, marks=[pytest.mark.peers] if protocol == "multipaxos" else [])
+        for release in RELEASES
+        for protocol in ("multipaxos", "raft", "fpaxos", "epaxos")
+    ],
+)
 @pytest.mark.timeout(600)
-def test_replicas_are_upgraded_one_by_one_while_clients_of_both_releases_run(cluster: Cluster, sources: Path) -> None:
-    assert formats(cluster) == {1}
+def test_replicas_are_upgraded_one_by_one_while_clients_of_both_releases_run(
+    cluster: Cluster, sources: Path, release: str
+) -> None:
+    assert formats(cluster) == {RELEASES[release][1]}
     with (
         IncrementClient(cluster, "old", in_flight=8, sources=sources) as old,
         IncrementClient(cluster, "new", in_flight=8) as new,
@@ -118,10 +138,85 @@ def test_replicas_are_upgraded_one_by_one_while_clients_of_both_releases_run(clu
     assert len(set(digests_at_one_position(cluster))) == 1
 
 
-@pytest.mark.parametrize("protocol", slow("wpaxos", "abd"))
+@pytest.mark.slow
+@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("protocol", ["wpaxos", "abd"])
 @pytest.mark.timeout(600)
-def test_replicas_without_transactions_across_keys_are_upgraded_one_by_one_under_load(cluster: Cluster) -> None:
-    assert formats(cluster) == {1}
+def test_replicas_without_transactions_across_keys_are_upgraded_one_by_one_under_load(
+    cluster: Cluster, release: str
+) -> None:
+    assert formats(cluster) == {RELEASES[release][1]}
     load = asyncio.run(upgrade_under_load(cluster))
     assert formats(cluster) == {FORMAT_VERSION}
     assert_linearizable(load)
+
+
+async def read_natively(endpoint: str, key: bytes) -> bytes | None:
+    """Ask one replica for a follower read. If it refuses, as it may below level 3, let the client find the leader."""
+    try:
+        async with await RawSession.open(endpoint, follower_reads=True, nonce=b"") as session:
+            return await session.get(key)
+    except RequestRejected:
+        async with connect_async(endpoint, timeout_s=60) as store:
+            item = await store.get(key)
+            return None if item is None else item.value
+
+
+async def read_through_etcd(endpoint: str, key: bytes) -> bytes | None:
+    request = {"key": base64.b64encode(key).decode()}
+    reply = await asyncio.to_thread(etcd.call, endpoint, "kv/range", request, timeout_s=60)
+    return base64.b64decode(reply["kvs"][0]["value"])
+
+
+async def assert_fresh_reads(cluster: Cluster, leader: int) -> None:
+    """Make a replica the leader, and read each write back at once, at every replica and through both APIs."""
+    while (current := await asyncio.to_thread(cluster.leader)) != leader:
+        if current is not None:
+            await asyncio.to_thread(cluster.transfer_leadership, current, leader)
+    async with connect_async(",".join(cluster.endpoints), timeout_s=60) as store:
+        for endpoint in cluster.endpoints * 3:
+            for read in (read_natively, read_through_etcd):
+                value = b"%d" % time.monotonic_ns()
+                await store.put(b"fresh", value)
+                assert await read(endpoint, b"fresh") == value
+
+
+async def write_metadata(cluster: Cluster, sources: Path | None, writer: int) -> list[int]:
+    """Run a metadata client of the release in ``sources``, and return the ids of the objects that it wrote."""
+    arguments = ("-P", metadata_writers.__file__, ",".join(cluster.endpoints), str(writer), str(writer), "20")
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, *arguments, env=environment_of(sources), stdout=asyncio.subprocess.PIPE
+    )
+    output, _ = await process.communicate()
+    outcomes = list(map(json.loads, output.splitlines()))
+    assert process.returncode == 0
+    assert not [outcome for outcome in outcomes if "lost" in outcome]
+    assert sum("did" in outcome for outcome in outcomes) > len(outcomes) / 2, outcomes
+    return [identity for outcome in outcomes for identity in outcome.get("ids", [])]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", ["previous"])
+@pytest.mark.parametrize("protocol", [pytest.param("multipaxos", marks=pytest.mark.peers), "raft"])
+@pytest.mark.timeout(600)
+def test_follower_reads_and_metadata_clients_of_both_releases_work_at_every_stage(
+    cluster: Cluster, sources: Path
+) -> None:
+    written: set[int] = set()
+
+    async def exercise(upgraded: int) -> None:
+        releases = enumerate((sources, None), start=2 * upgraded)
+        writers = asyncio.gather(*(write_metadata(cluster, tree, writer) for writer, tree in releases))
+        for leader in (1, 3):  # in a mixed cluster, one of each release
+            await assert_fresh_reads(cluster, leader)
+        written.update(*await writers)
+        assert levels(cluster) == {SUPPORTED_LEVEL if upgraded == 3 else LEVEL_2}
+
+    with connect(",".join(cluster.endpoints), timeout_s=60) as store:
+        store.put("md/layout", "2")  # as the previous release creates it; a new store would lock that release out
+        store.put("md/summarised", "")
+        metadata_writers.prepare(Metadata(store))
+        assert_linearizable(asyncio.run(upgrade_under_load(cluster, exercise)))
+        report = store.call(lambda inner: check_metadata(inner, present=written))
+    assert not report.count, report.faults
+    assert len(set(digests_at_one_position(cluster))) == 1

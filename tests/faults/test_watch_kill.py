@@ -91,6 +91,7 @@ async def run(cluster: Cluster, kills: int, rng: random.Random) -> None:
 @pytest.mark.parametrize(
     "kills", [2, pytest.param(15, marks=[pytest.mark.slow, pytest.mark.timeout(400)])], ids=["twice", "fifteen times"]
 )
+@pytest.mark.heavy
 def test_watchers_see_each_revision_once_while_leaders_are_killed(tmp_path: Path, monkeypatch, kills):
     monkeypatch.setattr(replica.client.watches.engine, "BUFFERED_BYTES_MAX", 10_000)
     cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0)

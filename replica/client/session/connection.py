@@ -12,19 +12,20 @@ import asyncio
 import logging
 import os
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import copy
 from math import inf
-from operator import methodcaller
+from operator import attrgetter, methodcaller
 from threading import get_ident
 from typing import Any, Final, Protocol, overload
 
 from replica import __version__
-from replica.client.errors import Closed, MaybeCommitted, SynodError, error_of
+from replica.client.errors import Closed, MaybeCommitted, SynodError, Unavailable, error_of
 from replica.client.session.batching import LARGE_BATCH
 from replica.client.session.engine import SessionEngine
 from replica.client.session.frames import QUEUE_OPERATIONS_MAX
+from replica.client.session.pings import Pings
 from replica.client.transport.adapter import as_callback_stream
 from replica.client.transport.background import spawn_background
 from replica.client.transport.connector import Connector
@@ -33,7 +34,7 @@ from replica.client.transport.idle_backoff import IdleBackoff
 from replica.client.transport.interface import CallbackStream, ClientStream, Port, StreamLost
 from replica.client.transport.reconnect import Reconnect, reconnect_after
 from replica.kv.operations import Failed
-from replica.wire.typed import ServerFrame
+from replica.wire.typed import ClientFrame, ServerFrame
 
 logger = logging.getLogger("replica.client")
 
@@ -57,6 +58,8 @@ PROBE_INTERVAL_MAX_S: Final = 8.0
 """The interval between probes of unreachable addresses doubles from the first value to this one."""
 
 Future = asyncio.Future
+
+_REVISION: Final = attrgetter("revision")
 
 
 class Waiter(Protocol):
@@ -84,6 +87,7 @@ class Connection:
         stall_s: time to wait for a replica to open a stream or respond before trying another.
         follow_leader: prefer the leader, as writes and linearizable reads must; otherwise use any replica.
         view: cluster identity and endpoints, shared with the client's other connections.
+        pinned: open a single stream for reads, to this endpoint. When it ends, they fail with `Unavailable`.
     """
 
     def __init__(
@@ -96,6 +100,7 @@ class Connection:
         stall_s: float = 3.0,
         follow_leader: bool = True,
         view: ClusterView | None = None,
+        pinned: str = "",
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._port = port
@@ -111,7 +116,12 @@ class Connection:
             follow_leader=follow_leader,
         )
         self._view = view or ClusterView()
-        self._connector = Connector(port, self._view, timeout_s=stall_s, shuffle=not follow_leader)
+        self._pinned = pinned
+        members = ClusterView() if pinned else self._view  # a pinned replica may lag, and announce former members
+        self._connector = Connector(port, members, timeout_s=stall_s, shuffle=not follow_leader)
+        self.pings = Pings(self._wake, stall_s)
+        self.on_cluster_change: Callable[[], None] = lambda: None
+        """Called when the connected replica, the members or the protocol may have changed."""
         self._idle_backoff = IdleBackoff()
         self._create_future = self._loop.create_future
         self._writes = self.engine.writes.queue
@@ -138,7 +148,21 @@ class Connection:
         self._probe_interval_s = PROBE_INTERVAL_FIRST_S
         self._stall_s = stall_s
         self._drained: Future[None] | None = None
-        self._supervisor = spawn_background(self._loop, self._supervise(), "synod-client")
+        self._supervisor = spawn_background(
+            self._loop, self._run_pinned() if pinned else self._supervise(), "synod-client"
+        )
+
+    def open_pinned(self, endpoint: str) -> Connection:
+        """Return a read connection to ``endpoint``, which must belong to the same cluster."""
+        cluster, stall_s = self.engine.cluster, self._stall_s
+        return Connection(
+            self._port, cluster=cluster, stall_s=stall_s, follow_leader=False, view=self._view, pinned=endpoint
+        )
+
+    @property
+    def reachable_endpoints(self) -> Sequence[str]:
+        """The seeds, and the members' advertised addresses if those are known to work from here."""
+        return self._connector.discovery.known if self._view.direct else self._port.endpoints
 
     # ------------------------------------------------------------------------------------------------- operations
 
@@ -256,6 +280,8 @@ class Connection:
         self._after_engine()
         if not self.engine.idle:
             self._schedule_sweep()
+        elif self._stream is None:
+            self._awake = False  # the supervisor may be connecting for long; the next operation must restart the sweeps
 
     def _after_engine(self) -> None:
         """Deliver completions and act on a reconnect request. Must follow every engine call that can produce them."""
@@ -274,6 +300,7 @@ class Connection:
                     # Copy the exception for each caller: raising it attaches a traceback.
                     self._notify(tokens, [copy(outcome) for _ in tokens], failed=True)
                 else:
+                    self._view.revision = max((self._view.revision, *map(_REVISION, outcome)))
                     self._notify(tokens, outcome, failed=False)
             finally:
                 self.notifying_thread = 0
@@ -324,6 +351,17 @@ class Connection:
             if (error := self._connector.disconnected(endpoint, reconnect)) is not None:
                 self.engine.fail_all(error, MaybeCommitted(reconnect.reason))
             self._after_engine()
+
+    async def _run_pinned(self) -> None:
+        hello = self.engine.begin_attach(self._loop.time())
+        hello.follower_reads = True
+        opened = await self._connector.open(self._pinned, hello)
+        reconnect = opened if isinstance(opened, Reconnect) else await self._run_stream(opened, self._pinned)
+        reason = reconnect.describe(self._pinned)
+        self.pings.restart(supported=False)
+        self.engine.detached(reason)
+        self.engine.fail_all(Unavailable(reason), MaybeCommitted(reason))
+        self._after_engine()
 
     async def _run_stream(self, opened: ClientStream, endpoint: str) -> Reconnect:
         """Use the stream until it ends or the engine requests another, and return the reason."""
@@ -419,12 +457,16 @@ class Connection:
             self._answers_before = None
             self._connector.discovery.progress(engine.leader_address)
             self._connector.mismatches.clear()
-        if frame.endpoints or (welcome and engine.attached):
+        if self.pings.reply is not None and frame.HasField("pong"):
+            self.pings.received(frame.pong, self._loop.time())
+        if (frame.endpoints or (welcome and engine.attached)) and not self._pinned:
+            self.on_cluster_change()
             self._connector.discovery.learn(engine.endpoints)
             self._view.read_modes = tuple(frame.read_modes or frame.welcome.read_modes) or self._view.read_modes
         if welcome and engine.attached:
             self._view.cluster = self._view.cluster or engine.cluster
             self._idle_backoff.reset()
+            self.pings.restart(supported=frame.welcome.local_reads and len(engine.endpoints) > 1)
             if engine.seeks_nearest and not self._measured and len(engine.endpoints) > 1:
                 self._measured = True
                 self._measuring = spawn_background(self._loop, self._find_nearest(), "synod-nearest")
@@ -460,5 +502,9 @@ class Connection:
         if stream is None:
             return
         engine.tick(now)
+        engine.reads.min_revision = self._view.revision
+        if self.pings.due and engine.attached and not self._full:
+            self.pings.sent(now)
+            self._full = not stream.put(ClientFrame(ping=True))
         while not self._full and (frame := engine.next_frame(now)) is not None:
             self._full = not stream.put(frame)

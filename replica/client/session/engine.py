@@ -49,7 +49,7 @@ from typing import Final, Generic, TypeVar
 
 from replica.client.errors import Indefinite, NotCommitted, SessionLost, Unavailable
 from replica.client.session.frames import Completion, FrameBuilder, Limits, decode_results
-from replica.client.session.reads import ReadTracker
+from replica.client.session.reads import LOCAL, ReadTracker
 from replica.client.session.rejections import PERMANENT, reason_of
 from replica.client.session.writes import WriteTracker
 from replica.client.transport.reconnect import MISMATCHES, Reconnect, nearer_endpoint
@@ -125,6 +125,8 @@ class SessionEngine(Generic[T]):
         self._overload_pauses = 0
         self._last_received = 0.0
         self._reconnect: Reconnect | None = None
+        self._nearer_address = ""
+        """The replica to switch to once the writes in flight are answered."""
         self._leaving = False
         self.answers = 0
         """Number of responses received so far."""
@@ -177,6 +179,7 @@ class SessionEngine(Generic[T]):
         """Handle the end of the stream. Unanswered writes are now in doubt."""
         self._attaching = self.attached = self._leaving = False
         self._reconnect = None
+        self._nearer_address = ""
         self._paused_until = 0.0
         self.writes.detached(reason)
         self.reads.detached()
@@ -184,10 +187,13 @@ class SessionEngine(Generic[T]):
     def _request_reconnect(self, reconnect: Reconnect) -> None:
         """Request another stream and stop sending on this one: without exactly-once, a sent write cannot be retried."""
         self._reconnect = reconnect
+        self._nearer_address = ""
         self._leaving = True
 
     def take_reconnect(self) -> Reconnect | None:
         """Return and clear the pending reconnect request."""
+        if self._nearer_address and not any(batch.sent for batch in self.writes.batches.values()):
+            self._request_reconnect(Reconnect("another replica is nearer", self._nearer_address, nearer=True))
         reconnect, self._reconnect = self._reconnect, None
         return reconnect
 
@@ -252,7 +258,8 @@ class SessionEngine(Generic[T]):
 
     def received(self, frame: ServerFrame, now: float) -> None:
         """Handle a frame. Raises `ValueError` if it is invalid; the caller must then close the stream."""
-        self._last_received = now
+        if frame.results or self._shows_progress(frame):
+            self._last_received = now
         if frame.HasField("welcome"):
             self._welcome(frame.welcome)
         if frame.endpoints:
@@ -283,6 +290,16 @@ class SessionEngine(Generic[T]):
             self._rejected(rejection, now)
         if frame.HasField("closing"):
             self._closing(frame.closing.code, frame.closing.message)
+
+    def _shows_progress(self, frame: ServerFrame) -> bool:
+        """Return False for a frame that a replica cut off from its quorum could send while operations wait for one."""
+        if not (answers := frame.read_results):
+            return not frame.HasField("pong")
+        reads = self.reads.batches
+        for answer in answers:
+            if (batch := reads.get(answer.id)) is None or not batch.consistency & LOCAL:
+                return True
+        return not self.writes.batches and all(batch.consistency & LOCAL for batch in reads.values())
 
     def _welcome(self, welcome: ServerFrame.Welcome) -> None:
         if welcome.wire_version != WIRE_VERSION:
@@ -326,10 +343,13 @@ class SessionEngine(Generic[T]):
         return self._follow_leader and self.routing in {"nearest", "owner"} and not self._region
 
     def switch_to_nearer(self, address: str) -> bool:
-        """Request a reconnect to a nearer replica. Return False if that is not safe now; try again later."""
+        """Request a reconnect to a nearer replica. Return False if that is not safe now; try again later.
+
+        The writes in flight are answered first. Else they would be in doubt, and be ordered a second time.
+        """
         if not self.attached or self._leaving or (self.writes.batches and not self.writes.exactly_once):
             return False
-        self._request_reconnect(Reconnect("another replica is nearer", address, nearer=True))
+        self._nearer_address, self._leaving = address, True
         return True
 
     def _prefer_nearby(self, welcome: ServerFrame.Welcome) -> None:

@@ -33,6 +33,12 @@ READ_OPERATIONS_FIRST: Final = 16
 READ_RESULT_BYTES: Final = 1 << 20
 """Target response size, to which the batch size adapts."""
 
+LOCAL: Final = 1 << 8
+"""Flag on a consistency level: a replica that has applied the read's revision may answer without a quorum."""
+
+MONOTONIC: Final = 1 << 9
+"""Flag in addition to `LOCAL`: the replica must also have applied `ReadTracker.min_revision`."""
+
 
 class ReadBatch(Generic[T]):
     """Reads that are sent and answered together."""
@@ -75,6 +81,8 @@ class ReadTracker(Generic[T]):
         """True if an outstanding batch must be sent on the current stream."""
         self.batching: defaultdict[int, BatchingPolicy] = defaultdict(BatchingPolicy)
         """By consistency level."""
+        self.min_revision = 0
+        """The highest revision that the client has seen."""
         self._next_id = 1
         self._outstanding = 0
         self._batch_size = READ_OPERATIONS_FIRST
@@ -96,8 +104,9 @@ class ReadTracker(Generic[T]):
         for (consistency, alone), queue in self.queues.items():
             if not queue.operations:
                 continue
-            batching = None if alone or consistency == Consistency.STALE else self.batching[consistency]
-            # Stale and large reads are answered individually, so lingering gains nothing.
+            is_local = consistency == Consistency.STALE or consistency & LOCAL
+            batching = None if alone or is_local else self.batching[consistency]
+            # Local and large reads are answered individually, so lingering gains nothing.
             if batching is None or not batching.should_linger(self._frames.now):
                 capacity = self._send(frame, capacity, consistency, queue, batching, alone=alone)
         return capacity
@@ -125,7 +134,7 @@ class ReadTracker(Generic[T]):
             if not taken.operations:
                 continue
             batch = ReadBatch(consistency, taken.tokens, taken.marks, payload)
-            _put(frame, self._register(batch), batch)
+            _put(frame, self._register(batch), batch, self.min_revision)
             if batching is not None:
                 batch.frame = frames.number
                 batching.sent(batch.frame, frames.now)
@@ -142,7 +151,7 @@ class ReadTracker(Generic[T]):
                 continue
             if len(batch.payload) > capacity and (frame.runs or frame.reads):
                 return capacity
-            _put(frame, read_id, batch)
+            _put(frame, read_id, batch, self.min_revision)
             capacity -= len(batch.payload)
         self.unsent = False
         return capacity
@@ -253,6 +262,10 @@ class ReadTracker(Generic[T]):
             batch.frame = 0
 
 
-def _put(frame: ClientFrame, read_id: int, batch: ReadBatch[T]) -> None:
+def _put(frame: ClientFrame, read_id: int, batch: ReadBatch[T], min_revision: int) -> None:
     batch.sent = True
-    frame.reads.add(id=read_id, consistency=batch.consistency, count=len(batch.tokens), operations=batch.payload)
+    level = batch.consistency & ~(LOCAL | MONOTONIC)
+    read = frame.reads.add(id=read_id, consistency=level, count=len(batch.tokens), operations=batch.payload)
+    if batch.consistency & LOCAL:
+        read.local = True
+        read.min_revision = min_revision if batch.consistency & MONOTONIC else 0

@@ -41,7 +41,7 @@ PER_OPERATION: Final = frozenset({Code.INVALID, Code.TOO_LARGE, Code.UNSUPPORTED
 CLUSTER_WIDE: Final = frozenset({Code.UNSUPPORTED})
 """Rejections due to the kind of protocol, which a cluster never changes: earlier attempts were rejected too."""
 
-NOT_RECORDED: Final = frozenset({Failure.CROWDED, Failure.WINDOW})
+NOT_RECORDED: Final = frozenset({Failure.CROWDED, Failure.WINDOW, Failure.UNAUTHENTICATED})
 """Failures that the session does not record as executed: another attempt may still take effect."""
 
 

@@ -6,9 +6,18 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from itertools import groupby
 from typing import Any, Final, Generic, TypeVar
 
-from replica.client.errors import Indefinite, MaybeCommitted, NotCommitted, Overloaded, SynodError, Unavailable
+from replica.client.errors import (
+    Indefinite,
+    MaybeCommitted,
+    NotCommitted,
+    Overloaded,
+    OverloadTimeout,
+    SynodError,
+    Unavailable,
+)
 from replica.client.session.batching import BatchingPolicy
 from replica.client.session.frames import (
     ENCODER,
@@ -21,12 +30,18 @@ from replica.client.session.frames import (
 )
 from replica.client.session.rejections import CLUSTER_WIDE, NOT_RECORDED, PER_OPERATION, PERMANENT
 from replica.kv.operations import AnyResult, Failed
-from replica.wire.typed import ClientFrame, Rejection
+from replica.wire.typed import ClientFrame, Code, Rejection
 
 T = TypeVar("T")
 
 INFLIGHT_BYTES_MAX: Final = 32 << 20
 """No new batch is sent while this many encoded bytes are in flight."""
+
+BATCH_OVERHEAD_BYTES: Final = 40
+"""The size of a batch in a frame besides its operations, at most."""
+
+RETRY_MARGIN_S: Final = 3.0
+"""A write that is refused for overload is not retried this close to its deadline, unless over half its time is left."""
 
 
 class WriteBatch(Generic[T]):
@@ -36,17 +51,22 @@ class WriteBatch(Generic[T]):
         "count",
         "in_doubt",
         "first",
+        "first_sent_at",
         "frame",
         "marks",
         "open",
+        "overload_reason",
         "payload",
         "rejected_offsets",
         "sent",
         "tokens",
     )
 
-    def __init__(self, first: int, tokens: list[T | None], marks: list[tuple[int, float]], payload: bytes) -> None:
+    def __init__(
+        self, first: int, tokens: list[T | None], marks: list[tuple[int, float]], payload: bytes, first_sent_at: float
+    ) -> None:
         self.first = first
+        self.first_sent_at = first_sent_at
         self.count = len(tokens)
         self.tokens = tokens
         self.marks = marks
@@ -56,6 +76,8 @@ class WriteBatch(Generic[T]):
         self.frame = 0
         """The frame it was sent in."""
         self.in_doubt = False
+        self.overload_reason = ""
+        """Why the last transmission was refused, if it was for overload."""
         self.rejected_offsets: set[int] = set()
         """Offsets definitely rejected since the last transmission. A replica splits a long batch into commands, and may
         reject one while another is in flight.
@@ -70,29 +92,27 @@ class WriteBatch(Generic[T]):
             token is not None and offset not in self.rejected_offsets for offset, token in enumerate(self.tokens)
         )
 
-    def trim(self) -> None:
-        """Drop the leading completed operations, which are at or below the watermark."""
-        completed = 0
-        while self.tokens[completed] is None:
-            completed += 1
-        if completed == 0:
-            return
-        operations = RAW_DECODER.decode(self.payload)
-        self.payload = ENCODER.encode(operations[completed:])
-        self.first += completed
-        self.count -= completed
-        self.tokens = self.tokens[completed:]
-        self.rejected_offsets = {offset - completed for offset in self.rejected_offsets if offset >= completed}
-        self.marks = split_marks(self.marks, completed)[1]
+    def without_completed(self) -> list[WriteBatch[T]]:
+        """Return a batch for each stretch of uncompleted operations. One that has failed must not be sent again."""
+        groups = groupby(range(self.count), lambda offset: self.tokens[offset] is not None)
+        stretches = [list(offsets) for uncompleted, offsets in groups if uncompleted]
+        return self._parts([(offsets[0], offsets[-1] + 1) for offsets in stretches], in_doubt=self.may_commit)
 
     def split(self) -> list[WriteBatch[T]]:
         """Return a single-write batch for each uncompleted operation."""
+        bounds = [(offset, offset + 1) for offset, token in enumerate(self.tokens) if token is not None]
+        return self._parts(bounds, in_doubt=self.in_doubt)
+
+    def _parts(self, bounds: list[tuple[int, int]], *, in_doubt: bool) -> list[WriteBatch[T]]:
         operations = RAW_DECODER.decode(self.payload)
-        return [
-            WriteBatch(self.first + index, [token], split_marks(self.marks, index)[1][:1], ENCODER.encode([operation]))
-            for index, (token, operation) in enumerate(zip(self.tokens, operations, strict=True))
-            if token is not None
-        ]
+        parts = []
+        for start, end in bounds:
+            marks = split_marks(split_marks(self.marks, start)[1], end - start)[0]
+            payload = ENCODER.encode(operations[start:end])
+            part = WriteBatch(self.first + start, self.tokens[start:end], marks, payload, self.first_sent_at)
+            part.in_doubt = in_doubt
+            parts.append(part)
+        return parts
 
 
 class WriteTracker(Generic[T]):
@@ -154,30 +174,30 @@ class WriteTracker(Generic[T]):
                 break
             if not taken.operations:
                 continue
-            batch = WriteBatch(self._next_sequence, taken.tokens, taken.marks, payload)
+            batch = WriteBatch(self._next_sequence, taken.tokens, taken.marks, payload, frames.now)
             self._next_sequence += batch.count
             self.batches[batch.first] = batch
             self._inflight_bytes += len(payload)
-            capacity -= len(payload)
+            capacity -= len(payload) + BATCH_OVERHEAD_BYTES
             self._put(frame, batch, acknowledged)
         self.batching.full = bool(queue.operations)
         return capacity
 
     def resend(self, frame: ClientFrame, capacity: int) -> int:
         """Add unsent outstanding batches to ``frame``, clear `unsent` if all fit, and return the remaining capacity."""
-        acknowledged = self.acknowledged
         for batch in list(self.batches.values()):
+            if batch.overload_reason and not batch.may_commit:
+                self._give_up_late(batch)
+            if not batch.sent and 0 < batch.open < batch.count:
+                self._replace(batch, batch.without_completed())
+        acknowledged = self.acknowledged
+        for batch in self.batches.values():
             if batch.sent:
                 continue
             if len(batch.payload) > capacity and frame.runs:
                 return capacity
-            if batch.tokens[0] is None:
-                self._inflight_bytes -= len(batch.payload)
-                batch.trim()
-                self._inflight_bytes += len(batch.payload)
-                self.batches = {other.first: other for other in self.batches.values()}
             self._put(frame, batch, acknowledged)
-            capacity -= len(batch.payload)
+            capacity -= len(batch.payload) + BATCH_OVERHEAD_BYTES
         self.unsent = False
         return capacity
 
@@ -247,13 +267,20 @@ class WriteTracker(Generic[T]):
         for batch, start, end in self._overlapping(rejection.first_sequence, rejection.count):
             self._reject(batch, start, end, rejection, reason)
 
+    def _give_up_late(self, batch: WriteBatch[T]) -> None:
+        """Fail refused writes that are near their deadline: a retry would likely end with an unknown outcome."""
+        now = self._frames.now
+        for start, end, deadline in spans(batch.marks, batch.count):
+            if deadline - now < min(RETRY_MARGIN_S, now - batch.first_sent_at):
+                self._fail(batch, start, end, OverloadTimeout(batch.overload_reason))
+
     def _reject(self, batch: WriteBatch[T], start: int, end: int, rejection: Rejection, reason: str) -> None:
         whole = start == 0 and end == batch.count
         if not rejection.definite:
             self._mark_in_doubt(batch, reason)
         elif rejection.code in PERMANENT:
             if whole and rejection.code in PER_OPERATION and batch.count > 1:
-                self._split(batch)
+                self._replace(batch, batch.split())  # to isolate the invalid operation
             elif batch.in_doubt and rejection.code not in CLUSTER_WIDE:
                 self._fail(
                     batch, start, end, MaybeCommitted(f"an earlier attempt has an unknown outcome, then: {reason}")
@@ -262,6 +289,7 @@ class WriteTracker(Generic[T]):
                 self._fail(batch, start, end, PERMANENT[rejection.code](reason))
         elif self.exactly_once or (whole and batch.open == batch.count):
             batch.rejected_offsets.update(range(start, end))
+            batch.overload_reason = reason if rejection.code == Code.OVERLOADED else ""
             batch.sent = False
             self._close(batch)
             self.unsent = True
@@ -269,20 +297,17 @@ class WriteTracker(Generic[T]):
             # One part was rejected and another may have committed, so the batch cannot be resent.
             self._fail(batch, start, end, Unavailable(reason))
 
-    def _split(self, batch: WriteBatch[T]) -> None:
-        """Resend the operations of ``batch`` individually, to isolate the invalid one."""
-        singles = batch.split()
+    def _replace(self, batch: WriteBatch[T], parts: list[WriteBatch[T]]) -> None:
+        """Resend ``parts`` instead of ``batch``."""
         self._close(batch)
-        for single in singles:
-            single.in_doubt = batch.in_doubt
         outstanding: dict[int, WriteBatch[T]] = {}
         for first, other in self.batches.items():
             if other is batch:
-                outstanding.update((single.first, single) for single in singles)
+                outstanding.update((part.first, part) for part in parts)
             else:
                 outstanding[first] = other
         self.batches = outstanding
-        self._inflight_bytes += sum(len(single.payload) for single in singles) - len(batch.payload)
+        self._inflight_bytes += sum(len(part.payload) for part in parts) - len(batch.payload)
         self.unsent = True
 
     # ------------------------------------------------------------------------------------------- failures and deadlines

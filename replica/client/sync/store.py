@@ -17,6 +17,7 @@ from replica.client.options import Consistency, OptionFields, Options, make_opti
 from replica.client.port import PortFactory, open_port
 from replica.client.ranges import Text
 from replica.client.store import AsyncStore, _rebuild
+from replica.client.sync.auth import Auth
 from replica.client.sync.locks import Election, Lease, Lock
 from replica.client.sync.ranges import RangeIterator
 from replica.client.sync.runner import StoreRunner
@@ -126,6 +127,7 @@ class Store:
 
     count = blocking(AsyncStore.count)
     read = blocking(AsyncStore.read)
+    read_nearby = blocking(AsyncStore.read_nearby)
 
     # ------------------------------------------------------------------------------------------------- transactions
 
@@ -228,6 +230,15 @@ class Store:
     status = blocking(AsyncStore.status)
 
     @property
+    def cluster(self) -> str:
+        """See `AsyncStore.cluster`."""
+
+        async def read(store: AsyncStore) -> str:
+            return store.cluster
+
+        return self.call(read)
+
+    @property
     def read_modes(self) -> tuple[str, ...]:
         """See `AsyncStore.read_modes`."""
 
@@ -235,6 +246,11 @@ class Store:
             return store.read_modes
 
         return self.call(read)
+
+    @property
+    def auth(self) -> Auth:
+        """Users, roles and tokens, and this client's own identity."""
+        return Auth(self.call)
 
     def call(self, start: Callable[[AsyncStore], Awaitable[R]]) -> R:
         """Run ``start`` with the underlying `AsyncStore` on the background thread, and return its result.

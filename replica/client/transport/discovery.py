@@ -42,6 +42,8 @@ class ClusterView:
         """Id of the first cluster found, to which the client stays bound: a later cluster at the same addresses may
         have been restored from a backup that lacks the client's writes.
         """
+        self.revision = 0
+        """The highest revision in any response to the client."""
         self.direct = False
         """True once advertised addresses are known to work: one is a seed, or has responded to the client."""
         self.forwarded = False
@@ -173,6 +175,9 @@ class Discovery:
 
     def hint(self, endpoint: str) -> None:
         """Try ``endpoint`` next, as a replica suggested. An empty hint means that the attempt failed without one."""
+        upcoming = (self._position + 1) % len(self.known)
+        if self._following and not endpoint and self._known[upcoming] == self._current:
+            self._position = upcoming  # skip it in this round: each attempt at a dead host takes the whole timeout
         failed = self._following and not endpoint and not self.at_seed
         misleads = endpoint == self._current  # a follower answers at the leader's address
         has_all = 0 < len(self._learned) <= len(self._seeds)

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from replica.addresses import join_address, lacks_brackets, split_address
 from replica.client.errors import InvalidArgument, NotCommitted, PermissionDenied, Unauthenticated
 from replica.client.transport import tls
 from replica.client.transport.addresses import Addresses
-from replica.client.transport.interface import Listener, PortOptions, StreamLost
+from replica.client.transport.interface import Listener, PortOptions, StreamLost, measuring_space
 from replica.rpc import Call, Channel, Metadata, RpcError, Status, TlsFiles
 from replica.wire.typed import (
     ADMIN,
@@ -37,12 +37,6 @@ FRAMES_UNREAD_MAX: Final = 64
 
 _ATTACH: Final = method_path(SESSION, "Attach")
 _STATUS: Final = method_path(ADMIN, "Status")
-
-_HOST: Final = re.compile(r"""\[[0-9A-Fa-f:.]+(?:%[\w.-]+)?\]|[^\s\[\]:;,/@'"]+""")
-"""A name or an IPv4 address, or an IPv6 address in brackets."""
-
-_SEPARATORS: Final = re.compile(r"""[\s;/@'"]""")
-"""Characters that users put between or around endpoints by mistake."""
 
 
 class GrpcStream:
@@ -176,12 +170,21 @@ class GrpcPort:
         channel = self._channel(endpoint)
         try:
             return StatusReply.FromString(
-                await channel.unary(_STATUS, StatusRequest().SerializeToString(), metadata=metadata)
+                await channel.unary(
+                    _STATUS, StatusRequest(measure_space=measuring_space.get()).SerializeToString(), metadata=metadata
+                )
             )
         except RpcError as error:
             raise stream_error(endpoint, error.status, error.details()) from None
         finally:
             await channel.close()
+
+    async def call_admin(self, endpoint: str, method: str, request: bytes) -> AsyncGenerator[bytes, None]:
+        """Yield the encoded responses of a method of `Admin`. Raises `RpcError`, `StreamLost`."""
+        metadata = self._metadata(endpoint)
+        async with self._channel(endpoint) as channel:
+            async for response in channel.unary_stream(method_path(ADMIN, method))(request, metadata=metadata):
+                yield response
 
     async def close(self) -> None:
         """Do nothing: the streams own the connections."""
@@ -199,7 +202,8 @@ class GrpcPort:
             return ()
         if self._files is None and not tls.is_loopback(endpoint):
             raise StreamLost(
-                f"{endpoint}: a token is not sent to another host in plain text: give tls_authority", Unauthenticated
+                f"{endpoint}: a password or a token is not sent to another host in plain text: give tls_authority",
+                Unauthenticated,
             )
         return (("authorization", f"Bearer {token}"),)
 
@@ -214,15 +218,13 @@ def parse_endpoints(url: str) -> tuple[str, ...]:
 
 
 def _endpoint(text: str) -> str:
-    host, colon, port = text.rpartition(":")
-    if not colon or text.endswith("]"):
-        host, port = text, str(DEFAULT_PORT)
-    if _HOST.fullmatch(host) and port.isascii() and port.isdecimal() and 0 < int(port) < 1 << 16:
-        return f"{host}:{port}"
-    hint = "expected host:port, with commas between several"
-    if ":" in host and not _SEPARATORS.search(text):
-        hint = f"expected host:port, with [] around an IPv6 address, as in [::1]:{DEFAULT_PORT}"
-    raise InvalidArgument(f"invalid endpoint {text!r}: {hint}")
+    try:
+        return join_address(*split_address(text, default_port=DEFAULT_PORT, port_min=1))
+    except ValueError:
+        hint = "commas between several"
+        if lacks_brackets(text):
+            hint = f"[] around an IPv6 address, as in [::1]:{DEFAULT_PORT}"
+        raise InvalidArgument(f"invalid endpoint {text!r}: expected host:port, with {hint}") from None
 
 
 def stream_error(endpoint: str, status: Status, details: str) -> StreamLost:

@@ -23,7 +23,8 @@ If a stream also implements `CallbackStream`, which is cheaper, the client uses 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeAlias, runtime_checkable
+from contextvars import ContextVar
+from typing import Final, Protocol, TypeAlias, runtime_checkable
 
 import msgspec
 
@@ -97,6 +98,10 @@ class Port(Protocol):
 
     async def close(self) -> None:
         """Close what `attach` and `status` opened, and stop what this port started."""
+
+
+measuring_space: Final = ContextVar("measuring_space", default=False)
+"""Whether `Port.status` also requests the reclaimable space. Liveness probes do not, because it costs a scan."""
 
 
 class PortOptions(msgspec.Struct, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
+from replica.addresses import host_of, split_address
 from replica.client.errors import InvalidArgument
 from replica.client.transport.interface import PortOptions
 from replica.rpc import TlsFiles
@@ -44,7 +45,7 @@ def check_options(options: PortOptions) -> TlsFiles | None:
 
 def is_loopback(endpoint: str) -> bool:
     """Return True if ``host:port`` is a loopback address."""
-    host = endpoint.rpartition(":")[0].strip("[]")
+    host = host_of(endpoint)
     if host == "localhost":
         return True
     try:
@@ -65,10 +66,10 @@ async def explain(endpoint: str, files: TlsFiles | None) -> str:
     if files is None:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-    host, _, port = endpoint.rpartition(":")
+    host, port = split_address(endpoint)
     try:
         async with asyncio.timeout(PROBE_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=context)
+            reader, writer = await asyncio.open_connection(host, port, ssl=context)
             try:
                 if files is None:
                     return "it speaks TLS, and the client was given no tls_authority"

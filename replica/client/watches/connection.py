@@ -58,6 +58,10 @@ class WatchConnection:
         self.engine.close(watch)
         self.wake()
 
+    def observe(self, revision: int) -> None:
+        """Record a revision that a watch has reported, so that nearby reads are not older."""
+        self._view.revision = max(self._view.revision, revision)
+
     def taken(self, watch: WatchState) -> None:
         """Resume a paused watch once its consumer has drained the buffer."""
         if self.engine.taken(watch):
@@ -186,6 +190,7 @@ class WatchHandle:
             if batch is not None:
                 if watch.paused:
                     self.connection.taken(watch)
+                self.connection.observe(batch.revision)
                 return batch
             self._check()
             await self._wait()

@@ -1,32 +1,37 @@
 """Admission control for etcd calls: authentication, write rate limits and stream limits.
 
-A unary call is checked once. A stream ends when its token expires or is revoked, and counts toward its client's stream
-limit like a Synod client stream.
+A caller is identified by its token, or else by its client certificate. A stream ends when its caller is no longer
+authenticated or the replica is cut off, and counts toward its client's stream limit like a Synod client stream.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import aclosing, closing, suppress
 from typing import Any, Final
 
-from replica.client.errors import SynodError
+from replica.client.errors import SynodError, Unauthenticated
+from replica.gateways.authorizer import Authorizer, to_client_error
 from replica.gateways.store import Store
 from replica.node.availability import Condition
-from replica.node.clients.access import Grant
+from replica.node.clients.access import AccessDenied, Grant, TooManyAttempts
 from replica.rpc import RpcError, Status
+from replica.transport.security import common_name
 
 from . import errors
-from .access import AuthService
-from .services import Caller, Method, retrieve_exception
+from .services import Caller, Method
 
 __all__ = ["AdmissionController"]
 
 REQUIRE_LEADER: Final = ("hasleader", "true")
 """Metadata with which a client asks to fail fast if there is no leader, so that it can try another replica."""
 
+TOKEN_FIELDS: Final = frozenset({"token", "authorization"})
+"""The metadata keys that hold a token: the first for gRPC, the second for HTTP."""
+
 TOKEN_CHECK_INTERVAL_S: Final = 1.0
-"""How often the token of an idle stream is revalidated."""
+"""How often the caller of an idle stream is revalidated."""
 
 RATE_LIMIT_POLL_S: Final = 0.05
 """How often a throttled stream rechecks its rate limit."""
@@ -35,16 +40,57 @@ RATE_LIMIT_POLL_S: Final = 0.05
 class AdmissionController:
     """Admits or rejects the calls to one replica."""
 
-    def __init__(self, store: Store, access: AuthService) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
-        self._access = access
+        self._access = store.engine.access
+        self._recent: tuple[object, object, Grant | None] = None, None, None
+        """The last caller's metadata, certificate and grant. Calls with the same headers share their metadata."""
 
     def admit(self, method: Method, caller: Caller) -> Grant | None:
-        """Return the caller's grant (None: unrestricted). Raises `RpcError` or `SynodError`."""
+        """Admit a call without waiting, and return its grant. After `AccessDenied`, use `run_unary`."""
+        self._check_available(caller)
+        return self._charge(method, caller, self._identify(caller))
+
+    async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
+        """Admit a unary call and return its response. Raises `RpcError` or `SynodError`."""
+        self._check_available(caller)
+        if method.open:
+            return await method.handler(request, caller)
+        return await method.handler(request, self._charge(method, caller, await self.authenticate(caller)))
+
+    async def authenticate(self, caller: Caller) -> Grant | None:
+        """Return the caller's grant, catching up before a denial. Raises `RpcError` or `SynodError`."""
+        with suppress(AccessDenied):
+            return self._identify(caller)
+        if not self._access.required:
+            await self._access.try_catch_up()
+        try:
+            return await self._access.authenticate(_token_of(caller), common_name(caller.auth), caller.peer)
+        except TooManyAttempts as denied:
+            raise errors.too_many_attempts(denied) from None
+        except AccessDenied as denied:
+            raise to_client_error(denied) from None
+
+    def _identify(self, caller: Caller) -> Grant | None:
+        access = self._access
+        if access.required:
+            metadata, certificate, grant = self._recent
+            if not (grant and metadata is caller.metadata and certificate is caller.auth and access.is_current(grant)):
+                token = _token_of(caller)
+                grant = access.identify(token, "" if token else common_name(caller.auth))
+                self._recent = caller.metadata, caller.auth, grant
+            return grant
+        if access.state is not None and access.state.changes and _token_of(caller):
+            raise AccessDenied("authentication may have been enabled at another replica", known=False)
+        return None
+
+    def _check_available(self, caller: Caller) -> None:
         self._store.check()
         if self._store.engine.availability.message(Condition.ISOLATED) and REQUIRE_LEADER in caller.metadata:
             raise errors.NO_LEADER.error()
-        grant = None if method.open else self._access.admit(caller.metadata)
+
+    def _charge(self, method: Method, caller: Caller, grant: Grant | None) -> Grant | None:
+        """Return the grant, unless the call exceeds the caller's write rate limit."""
         if method.writes and not self._allow_write(caller, grant):
             raise errors.TOO_MANY_REQUESTS.error()
         return grant
@@ -67,7 +113,14 @@ class AdmissionController:
         streams_max = self._store.engine.config.limits.client_streams_max
         client = None
         try:
-            grant = self.admit(method, caller)
+            self._check_available(caller)
+            try:
+                grant = self._store.authorizer.outlive_login(await self.authenticate(caller))
+            except Unauthenticated as error:
+                if method.rejection is not None and await anext(request, None) is not None:
+                    yield method.rejection(errors.to_rpc_error(error))
+                raise
+            self._charge(method, caller, grant)
             if callers is not None:
                 client = callers.enter(caller.auth, caller.peer, grant)
                 if client.streams > streams_max:
@@ -75,36 +128,60 @@ class AdmissionController:
                     raise RpcError(Status.RESOURCE_EXHAUSTED, problem)
             if method.writes and method.takes_stream:
                 request = self._throttle(request, caller, grant)
-            responses = method.handler(request, grant)
-            try:
-                async for message in responses if grant is None else self._while_authorized(grant, responses):
-                    yield message
-            finally:
-                await responses.aclose()
+            with closing(_StreamGuard(self._store.authorizer, grant)) as guard:
+                async with aclosing(method.handler(request, grant)) as responses:
+                    while (message := await guard.next(responses)) is not None:
+                        yield message
         except SynodError as error:
             raise errors.to_rpc_error(error) from None
         finally:
             if callers is not None and client is not None:
                 callers.leave(client)
 
-    async def _while_authorized(self, grant: Grant, responses: AsyncIterator[Any]) -> AsyncIterator[Any]:
-        """Yield the responses. Raises `RpcError` once the token expires or is revoked."""
-        while True:
-            pending = asyncio.ensure_future(_next(responses))
-            pending.add_done_callback(retrieve_exception)
+
+class _StreamGuard:
+    """Revalidates a stream's caller before each response, and periodically while the stream is idle."""
+
+    def __init__(self, authorizer: Authorizer, grant: Grant | None) -> None:
+        self._authorizer = authorizer
+        self._grant = grant
+        self._denial: SynodError | None = None
+        self._waiting: asyncio.Timeout | None = None
+        self._loop = asyncio.get_running_loop()
+        self._timer = self._loop.call_later(TOKEN_CHECK_INTERVAL_S, self._poll)
+
+    async def next(self, responses: AsyncIterator[Any]) -> Any:
+        """Return the next response, or None at the end. Raises `SynodError`."""
+        try:
+            async with asyncio.timeout(None) as self._waiting:
+                message = await anext(responses, None)
+        except TimeoutError as error:
+            raise self._denial or error from None
+        finally:
+            self._waiting = None
+        self._check()
+        return message
+
+    def close(self) -> None:
+        """Stop the periodic check."""
+        self._timer.cancel()
+
+    def _check(self) -> None:
+        self._authorizer.check_contact()
+        self._grant = self._authorizer.refresh(self._grant) or self._grant
+
+    def _poll(self) -> None:
+        self._timer = self._loop.call_later(TOKEN_CHECK_INTERVAL_S, self._poll)
+        if self._waiting is not None and self._denial is None:
             try:
-                while not pending.done():
-                    await asyncio.wait([pending], timeout=TOKEN_CHECK_INTERVAL_S)
-                    self._access.check(grant)
-            finally:
-                if not pending.done():
-                    pending.cancel()
-                    await asyncio.wait([pending])
-            message = pending.result()
-            if message is None:
-                return
-            yield message
+                self._check()
+            except SynodError as error:
+                self._denial = error
+                self._waiting.reschedule(0)
 
 
-async def _next(responses: AsyncIterator[Any]) -> Any:
-    return await anext(responses, None)
+def _token_of(caller: Caller) -> str:
+    for name, value in caller.metadata:
+        if name in TOKEN_FIELDS:
+            return str(value).removeprefix("Bearer ").strip()
+    return ""

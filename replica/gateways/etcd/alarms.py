@@ -18,12 +18,11 @@ from replica.consensus.interface import Reject
 from replica.gateways.store import REQUEST_TIMEOUT_S, Peers, Store
 from replica.kv import operations as kv
 from replica.kv.batches import decode_results, encode_operations
-from replica.node.clients.access import Grant, Role
+from replica.node.clients.access import Grant
 from replica.rpc import Call, RpcError, Server, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .access import require_role
 from .headers import Headers
 from .maintenance import SERVICE
 from .services import Method, add_peer_method
@@ -68,13 +67,14 @@ class Alarms:
     async def alarm(self, request: pb.AlarmRequest, grant: Grant | None) -> pb.AlarmResponse:
         """List alarms, or raise or disarm one."""
         engine = self._store.engine
-        require_role(grant, Role.READ if request.action == request.GET else Role.ADMIN, "alarms")
+        await self._store.authorize_read(grant)
+        if request.action != request.GET:
+            self._store.authorizer.check_admin(grant, "changing alarms")
         if request.action == request.ACTIVATE:
             if request.alarm != pb.NOSPACE:
                 raise RpcError(Status.UNIMPLEMENTED, "synod: only NOSPACE can be raised manually; nothing was changed")
             if request.memberID and self._store.configuration.member(request.memberID) is None:
                 raise errors.MEMBER_NOT_FOUND.error()
-        await self._store.read_barrier()
         if request.action == request.GET and request.alarm in {pb.NONE, pb.NOSPACE}:
             return self._response(
                 self._read()[0] | ({engine.config.replica} if engine.availability.nearly_full() else set())

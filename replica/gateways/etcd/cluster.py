@@ -6,14 +6,13 @@ from typing import Any, Final, NoReturn
 
 from replica.consensus.interface import Member
 from replica.gateways.store import Store
-from replica.node.clients.access import Grant, Role
+from replica.node.clients.access import Grant
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .access import require_role
 from .administration import member_change_error
 from .headers import Headers
-from .services import Method
+from .services import Caller, Method
 
 __all__ = ["ClusterService"]
 
@@ -27,9 +26,8 @@ class ClusterService:
         self._store = store
         self._headers = headers
 
-    async def list_members(self, request: pb.MemberListRequest, grant: Grant | None) -> pb.MemberListResponse:
-        """List the members of the current configuration."""
-        require_role(grant, Role.READ, "listing members")
+    async def list_members(self, request: pb.MemberListRequest, _caller: Caller) -> pb.MemberListResponse:
+        """List the members of the current configuration. Clients such as Patroni do so before they log in."""
         if request.linearizable:
             await self._store.read_barrier()
         members = [self._to_etcd_member(member) for member in self._store.configuration.members]
@@ -48,7 +46,7 @@ class ClusterService:
 
     async def reject_change(self, request: Any, grant: Grant | None) -> NoReturn:
         """Reject a membership change, and name the `synod` command that makes it."""
-        require_role(grant, Role.ADMIN, "changing members")
+        await self._store.authorizer.require_admin(grant, "changing members")
         configuration = self._store.configuration
         if not isinstance(request, pb.MemberAddRequest) and configuration.member(request.ID) is None:
             raise errors.MEMBER_NOT_FOUND.error()
@@ -58,7 +56,7 @@ class ClusterService:
     def methods(self) -> list[Method]:
         """Return the service's methods."""
         return [
-            Method(SERVICE, "MemberList", pb.MemberListRequest, self.list_members, "/cluster/member/list"),
+            Method(SERVICE, "MemberList", pb.MemberListRequest, self.list_members, "/cluster/member/list", open=True),
             Method(SERVICE, "MemberAdd", pb.MemberAddRequest, self.reject_change, "/cluster/member/add"),
             Method(SERVICE, "MemberRemove", pb.MemberRemoveRequest, self.reject_change, "/cluster/member/remove"),
             Method(SERVICE, "MemberUpdate", pb.MemberUpdateRequest, self.reject_change, "/cluster/member/update"),

@@ -16,15 +16,16 @@ from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from replica.wire.etcd import kv_pb2, lease_pb2
+from replica.wire.etcd import auth_pb2, kv_pb2, lease_pb2
 
 from .bolt import CorruptFile, Reader
 
-__all__ = ["Record", "compacted_revision", "decode_value", "encode_revision", "leases_of", "records_of"]
+__all__ = ["Record", "accounts_of", "compacted_revision", "decode_value", "encode_revision", "leases_of", "records_of"]
 
 KEYS: Final = b"key"
 LEASES: Final = b"lease"
 META: Final = b"meta"
+AUTH: Final = b"auth"
 USERS: Final = b"authUsers"
 ROLES: Final = b"authRoles"
 """Bucket names."""
@@ -102,6 +103,16 @@ def leases_of(reader: Reader) -> list[lease_pb2.Lease]:
             raise CorruptFile(f"the record of lease {key[:8].hex()} is damaged")
         leases.append(lease)
     return leases
+
+
+def accounts_of(reader: Reader) -> tuple[dict[str, auth_pb2.User], dict[str, auth_pb2.Role], bool]:
+    """Return the users and roles by name, and whether authentication is enabled. Raises `CorruptFile`."""
+    try:
+        users = {name.decode(): auth_pb2.User.FromString(data) for name, data in reader.items(USERS)}
+        roles = {name.decode(): auth_pb2.Role.FromString(data) for name, data in reader.items(ROLES)}
+    except (DecodeError, UnicodeDecodeError):
+        raise CorruptFile("the record of a user or role is damaged, or its name is not UTF-8") from None
+    return users, roles, dict(reader.items(AUTH)).get(b"authEnabled") == b"\x01"
 
 
 def compacted_revision(reader: Reader) -> int:

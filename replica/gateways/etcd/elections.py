@@ -12,11 +12,10 @@ from replica.node.clients.access import Grant
 from replica.rpc import RpcError, Status
 from replica.wire.etcd import election_pb2 as pb
 
-from .access import check_permissions
 from .headers import Headers
 from .ranges import from_etcd_revision, to_etcd_kv, to_etcd_revision
 from .services import Method
-from .wait_queues import WaitQueues
+from .wait_queues import WaitQueues, range_of
 
 __all__ = ["ElectionService"]
 
@@ -34,7 +33,7 @@ class ElectionService:
     async def campaign(self, request: pb.CampaignRequest, grant: Grant | None) -> pb.CampaignResponse:
         """Wait until the caller is elected."""
         entry = await self._queues.join(request.name, request.lease, request.value, grant)
-        await self._queues.wait(request.name, entry)
+        await self._queues.wait(request.name, entry, grant)
         leader = pb.LeaderKey(name=request.name, key=entry.key, rev=to_etcd_revision(entry.created), lease=entry.lease)
         return pb.CampaignResponse(header=self._headers.now(), leader=leader)
 
@@ -56,14 +55,12 @@ class ElectionService:
         transaction = kv.Transaction(
             (kv.Compare(leader.key, "create", "=", from_etcd_revision(leader.rev)),), (operation,)
         )
-        check_permissions(grant, [transaction])
-        done: kv.Transacted = await self._store.write(transaction)
+        done: kv.Transacted = await self._store.write(transaction, grant)
         return done
 
     async def leader(self, request: pb.LeaderRequest, grant: Grant | None) -> pb.LeaderResponse:
         """Return the current leader's key."""
-        self._check_read_permission(request, grant)
-        await self._store.read_barrier()
+        await self._store.authorize_read(grant, [range_of(request.name)])
         found = await self._queues.first(request.name)
         if found is None:
             raise RpcError(Status.UNKNOWN, "election: no leader")
@@ -71,11 +68,11 @@ class ElectionService:
 
     async def observe(self, request: pb.LeaderRequest, grant: Grant | None) -> AsyncIterator[pb.LeaderResponse]:
         """Stream the leaders' values, starting with the current one. Rapid updates may be coalesced."""
-        self._check_read_permission(request, grant)
-        await self._store.read_barrier()
+        await self._store.authorize_read(grant, [range_of(request.name)])
         reported = 0
         prefix = request.name + b"/"
         while True:
+            self._store.authorizer.check(grant, [range_of(request.name)])
             revision = self._store.history.revision
             changes = self._queues.changes(prefix, prefix_end(prefix), revision)
             try:
@@ -87,10 +84,6 @@ class ElectionService:
                     break
             finally:
                 await changes.aclose()  # type: ignore[attr-defined]  # it is a generator
-
-    def _check_read_permission(self, request: pb.LeaderRequest, grant: Grant | None) -> None:
-        prefix = request.name + b"/"
-        check_permissions(grant, [kv.Range(prefix, prefix_end(prefix))])
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from replica.client import errors as client
+from replica.kv.auth.state import ANONYMOUS
+from replica.kv.operations import AuthFailure
 from replica.rpc import RpcError, Status
 
 __all__ = ["to_rpc_error"]
@@ -55,6 +57,9 @@ AUTH_FAILED: Final = _etcd_error(Status.INVALID_ARGUMENT, "authentication failed
 USER_EMPTY: Final = _etcd_error(Status.INVALID_ARGUMENT, "user name is empty")
 USER_NOT_FOUND: Final = _etcd_error(Status.FAILED_PRECONDITION, "user name not found")
 ROLE_NOT_FOUND: Final = _etcd_error(Status.FAILED_PRECONDITION, "role name not found")
+ROLE_EMPTY: Final = _etcd_error(Status.INVALID_ARGUMENT, "role name is empty")
+PERMISSION_NOT_GIVEN: Final = _etcd_error(Status.INVALID_ARGUMENT, "permission not given")
+INVALID_AUTH_MANAGEMENT: Final = _etcd_error(Status.INVALID_ARGUMENT, "invalid auth management")
 PERMISSION_DENIED: Final = _etcd_error(Status.PERMISSION_DENIED, "permission denied")
 INVALID_TOKEN: Final = _etcd_error(Status.UNAUTHENTICATED, "invalid auth token")
 
@@ -76,13 +81,40 @@ _BY_KIND: Final[tuple[tuple[type[client.SynodError], EtcdError], ...]] = (
     (client.Unavailable, NO_LEADER),
     (client.Closed, STOPPED),
     (client.Indefinite, TIMED_OUT),
+    (client.Unauthenticated, INVALID_TOKEN),
+    (client.PermissionDenied, PERMISSION_DENIED),
 )
+
+_BY_AUTH_FAILURE: Final = {
+    AuthFailure.USER_EXISTS: _etcd_error(Status.FAILED_PRECONDITION, "user name already exists"),
+    AuthFailure.USER_UNKNOWN: USER_NOT_FOUND,
+    AuthFailure.ROLE_EXISTS: _etcd_error(Status.FAILED_PRECONDITION, "role name already exists"),
+    AuthFailure.ROLE_UNKNOWN: ROLE_NOT_FOUND,
+    AuthFailure.ROLE_NOT_GRANTED: _etcd_error(Status.FAILED_PRECONDITION, "role is not granted to the user"),
+    AuthFailure.PERMISSION_NOT_GRANTED: _etcd_error(
+        Status.FAILED_PRECONDITION, "permission is not granted to the role"
+    ),
+    AuthFailure.ROOT_USER_MISSING: _etcd_error(Status.FAILED_PRECONDITION, "root user does not exist"),
+    AuthFailure.ROOT_ROLE_MISSING: _etcd_error(Status.FAILED_PRECONDITION, "root user does not have root role"),
+    AuthFailure.ROOT_REQUIRED: INVALID_AUTH_MANAGEMENT,
+    AuthFailure.EMPTY_RANGE: INVALID_AUTH_MANAGEMENT,
+}
+
+
+def too_many_attempts(denial: Exception) -> RpcError:
+    """Return the error for a password that was not verified. etcd has no such limit."""
+    return RpcError(Status.RESOURCE_EXHAUSTED, f"synod: {denial}")
 
 
 def to_rpc_error(error: client.SynodError) -> RpcError:
     """Convert a Synod error to the error that an etcd client receives."""
     if isinstance(error, client.Importing):
         return RpcError(Status.UNAVAILABLE, f"synod: {error.reason}")
+    if isinstance(error, client.Unauthenticated) and ANONYMOUS in error.reason:
+        # On INVALID_TOKEN, a client without a user name would try a hundred times to get a new token.
+        return USER_EMPTY.error()
+    if isinstance(error, client.AuthChangeFailed) and error.code in _BY_AUTH_FAILURE:
+        return _BY_AUTH_FAILURE[error.code].error()
     for kind, etcd_error in _BY_KIND:
         if isinstance(error, kind):
             return etcd_error.error()

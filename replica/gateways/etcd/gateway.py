@@ -5,15 +5,16 @@ from __future__ import annotations
 from importlib.util import find_spec
 from typing import Any
 
-from replica.gateways.store import Peers, Storage, Store
-from replica.node.clients.access import Tokens
+from replica.gateways.store import Storage, Store
 from replica.node.engine import Engine
+from replica.node.maintenance.reachability import nominal_leader
 from replica.rpc import Server
+from replica.transport import Transport
 
 from . import services
-from .access import AuthService
 from .admission import AdmissionController
 from .alarms import Alarms
+from .auth import AuthService
 from .cluster import ClusterService
 from .elections import ElectionService
 from .headers import Headers
@@ -32,23 +33,24 @@ __all__ = ["Gateway"]
 class Gateway:
     """The etcd API of one replica."""
 
-    def __init__(self, engine: Engine, peers: Peers, storage: Storage, tokens: Tokens | None) -> None:
+    def __init__(self, engine: Engine, peers: Transport, storage: Storage) -> None:
         self.store = Store(engine, peers, storage)
         headers = Headers(self.store)
-        self.access = AuthService(tokens, headers, engine.config.security.tokens)
-        self.admission = AdmissionController(self.store, self.access)
+        auth = AuthService(self.store, headers)
+        self.admission = AdmissionController(self.store)
         self.alarms = Alarms(self.store, headers, peers)
-        service_types = (WatchService, LockService, ElectionService, ClusterService, MaintenanceService)
+        service_types = (WatchService, LockService, ElectionService, ClusterService)
         self.methods = [
-            *self.access.methods(),
+            *auth.methods(),
             *self.alarms.methods(),
             *KVService(self.store, headers, self.alarms).methods(),
             *LeaseService(self.store, headers, self.alarms).methods(),
+            *MaintenanceService(self.store, headers, lambda: nominal_leader(engine, peers)).methods(),
             *(method for service in service_types for method in service(self.store, headers).methods()),
         ]
         self.probes = Probes(self.store, self.alarms)
-        self.routes = HttpRouter(self.store, self.methods, self.admission, self.access, self.probes)
-        engine.metrics.registry.register(EtcdMetrics(engine.metrics))
+        self.routes = HttpRouter(self.store, self.methods, self.admission, self.probes)
+        engine.metrics.registry.register(EtcdMetrics(engine.metrics, auth.logins))
 
     def add_to(self, server: Server) -> None:
         """Register the gRPC services on ``server``."""

@@ -56,7 +56,11 @@ class Headers:
 
     def _refresh_term(self) -> None:
         self._term_until = monotonic() + TERM_CACHE_S
-        self._header.raft_term = term_of(self._store.engine.driver.status().ballot)
+        driver = self._store.engine.driver
+        # Without a single leader the replicas' ballots may differ, and clients such as Patroni take a lower term for a
+        # stale member. So all report the epoch's highest term.
+        lowest = 1 if driver.capabilities.routing == "leader" else (driver.epoch << 32) - 1
+        self._header.raft_term = max(lowest, term_of(driver.status().ballot))
 
     def at(self, revision: int) -> pb.ResponseHeader:
         """Return the header of a response at a Synod revision."""

@@ -10,28 +10,27 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import logging
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
+from replica.addresses import host_of
 from replica.client.errors import SynodError
 from replica.gateways.store import Store
-from replica.node.clients.access import Role
 from replica.rpc import RpcError, Status
 from replica.rpc.headers import Request as RequestHead
 from replica.rpc.http import HttpStream
 from replica.rpc.link import Link
 
 from . import json as messages
-from .access import AuthService, require_role
+from .admission import AdmissionController
 from .errors import to_rpc_error
 from .http2 import Http2Exchange
 from .http_messages import JSON, TEXT, Request, Response
 from .maintenance import CLUSTER_VERSION, VERSION
-from .probes import Probes
-from .services import Admission, CallerInfo, Method
+from .probes import CHECKS, Probes
+from .services import CallerInfo, Method
 
 __all__ = ["HttpRouter"]
 
@@ -68,13 +67,10 @@ class HttpError(Exception):
 class HttpRouter:
     """Routes HTTP requests. Calling it creates the asyncio protocol of an HTTP/1.1 connection."""
 
-    def __init__(
-        self, store: Store, methods: Iterable[Method], admission: Admission, access: AuthService, probes: Probes
-    ) -> None:
+    def __init__(self, store: Store, methods: Iterable[Method], admission: AdmissionController, probes: Probes) -> None:
         self._probes = probes
         self._store = store
         self._admission = admission
-        self._access = access
         self._methods = {
             prefix + path: method
             for method in methods
@@ -82,6 +78,11 @@ class HttpRouter:
             if path
             for prefix in PREFIXES
         }
+        self.pages: dict[str, Callable[[Request, Response], Awaitable[None]]] = {
+            "/version": self._version,
+            "/metrics": self._metrics,
+        } | dict.fromkeys(("/health", *CHECKS), self._probe)
+        """The handlers of GET requests. A probe also serves the paths of its checks."""
         config = store.engine.config.etcd
         self._origins = frozenset(origin.lower() for origin in config.origins)
         self._hosts = frozenset(host.lower() for host in config.hosts)
@@ -99,7 +100,8 @@ class HttpRouter:
 
     def check_source(self, headers: Mapping[str, str]) -> str:
         """Validate the host and origin. Return the allowed origin, or "" without one. Raises `HttpError`."""
-        host = _host_of(headers.get("host", ""))
+        authority = headers.get("host", "")
+        host = host_of(authority) or authority  # a malformed header must not pass for an absent one
         if not self._is_allowed_host(host):
             raise HttpError(403, f"host {host!r} is not allowed: add it to etcd.hosts to allow it")
         origin = headers.get("origin", "").lower()
@@ -120,7 +122,7 @@ class HttpRouter:
             return True
         engine = self._store.engine
         members = engine.driver.configuration.members if engine.started else ()
-        return any(host == _host_of(engine.address_of(member)[1]) for member in members)
+        return any(host == host_of(engine.address_of(member)[1]) for member in members)
 
     # ----------------------------------------------------------------------------------------------------------- routes
 
@@ -143,25 +145,27 @@ class HttpRouter:
         elif (method := self._methods.get(path)) is not None:
             _require_verb(request, "POST")
             await self._call(method, request, response)
-        elif self._probes.serves(path):
+        elif path in self.pages or self._probes.serves(path):
             _require_verb(request, "GET", "HEAD")
-            response.send(*await self._probes.run(request.target))
-        elif path == "/version":
-            _require_verb(request, "GET", "HEAD")
-            response.send(200, messages.dump({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}), JSON)
-        elif path == "/metrics":
-            _require_verb(request, "GET", "HEAD")
-            self._metrics(request, response)
+            await self.pages.get(path, self._probe)(request, response)
         elif path.startswith("/v2/"):
             raise HttpError(404, "synod: etcd's v2 API is not served; use a v3 client")
         else:
             raise HttpError(404, "404 page not found")
 
-    def _metrics(self, request: Request, response: Response) -> None:
-        try:
-            require_role(self._access.admit(request.headers.items()), Role.READ, "metrics")
-        except RpcError as error:
-            raise HttpError(_HTTP_STATUS[error.status], error.details()) from None
+    async def _probe(self, request: Request, response: Response) -> None:
+        response.send(*await self._probes.run(request.target))
+
+    async def _version(self, _request: Request, response: Response) -> None:
+        response.send(200, messages.dump({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION}), JSON)
+
+    async def _metrics(self, request: Request, response: Response) -> None:
+        if not self._store.engine.config.etcd.public_metrics:
+            try:
+                await self._admission.authenticate(_caller_of(request))
+            except (RpcError, SynodError) as cause:
+                error = to_rpc_error(cause) if isinstance(cause, SynodError) else cause
+                raise HttpError(_HTTP_STATUS[error.status], error.details()) from None
         response.send(200, generate_latest(self._store.engine.metrics.registry), CONTENT_TYPE_LATEST)
 
     # -------------------------------------------------------------------------------------------------- methods
@@ -169,12 +173,12 @@ class HttpRouter:
     async def _call(self, method: Method, request: Request, response: Response) -> None:
         try:
             requests = list(messages.read(request.body, method.request))
-            caller = CallerInfo(request.headers.items(), request.auth, request.peer)
+            caller = _caller_of(request)
             if method.streams:
                 await self._stream(method, requests, caller, response)
                 return
-            grant = self._admission.admit(method, caller)
-            response.send(200, await messages.write_response(await method.handler(requests[0], grant)), JSON)
+            message = await self._admission.run_unary(method, requests[0], caller)
+            response.send(200, await messages.write_response(message), JSON)
         except messages.MalformedRequest as error:
             response.send(400, _error(str(error), Status.INVALID_ARGUMENT), JSON)
         except SynodError as error:
@@ -205,6 +209,10 @@ class HttpRouter:
         response.end()
 
 
+def _caller_of(request: Request) -> CallerInfo:
+    return CallerInfo(request.headers.items(), request.auth, request.peer)
+
+
 def _require_verb(request: Request, *verbs: str) -> None:
     if request.verb not in verbs:
         raise HttpError(405, "Method Not Allowed")
@@ -216,11 +224,3 @@ def _fail(response: Response, error: RpcError) -> None:
 
 def _error(text: str, status: Status) -> bytes:
     return messages.dump({"error": text, "message": text, "code": int(status)})
-
-
-def _host_of(address: str) -> str:
-    """Return the host of ``host[:port]`` or ``[address][:port]``, or "?", which matches no host, if it is malformed."""
-    try:
-        return (urlsplit(f"//{address}").hostname or "").lower()
-    except ValueError:
-        return "?"

@@ -14,13 +14,12 @@ from replica.kv import operations as kv
 from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_LEVEL
 from replica.kv.history import History
 from replica.kv.steps import COST_BYTES, Steps
-from replica.node.clients.access import Grant
+from replica.node.clients.access import SYSTEM_GRANT, Grant
 from replica.node.telemetry.lag import describe_keys
 from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors, single_key, transactions
-from .access import check_permissions
 from .alarms import Alarms
 from .headers import Headers
 from .long_bounds import shorten_bounds
@@ -38,6 +37,9 @@ SERVICE: Final = "etcdserverpb.KV"
 REQUEST_BYTES_MAX: Final = 5 << 19
 """The largest write request, 2.5 MiB: the largest value with its keys and conditions."""
 
+COMPACTION_KEY: Final = b"compact_rev_key"
+"""Kubernetes' API servers coordinate their compactions through this key. A user that may write it may compact."""
+
 
 class KVService:
     """The `KV` service."""
@@ -51,13 +53,9 @@ class KVService:
         """Read keys."""
         if not request.key:
             raise errors.EMPTY_KEY.error()
-        if grant is not None:
-            check_permissions(
-                grant, _required_permissions(pb.TxnRequest(success=[pb.RequestOp(request_range=request)]))
-            )
-        await (self._store.wait_for_acknowledged() if request.serializable else self._store.read_barrier())
-        history = self._store.history
         interval = interval_of(request.key, request.range_end)
+        await self._store.authorize_read(grant, [kv.Range(*interval.bounds())], serializable=request.serializable)
+        history = self._store.history
         if (interval.single or interval.empty) and not self._store.engine.slicer.exhausted:
             response = read_single_key(history, request)
             if response.ByteSize() <= JOINED_BYTES_MAX:
@@ -77,15 +75,16 @@ class KVService:
 
         return await build(self._store, pb.RangeResponse, revision, steps, partial(describe_keys, "Range", *interval))
 
-    def _begin_get(self, request: pb.RangeRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
+    def _begin_get(self, request: pb.RangeRequest, _grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
         """Start a get without options. Return False for any other range request."""
         key = single_key.simple_get_key(request)
         if not key or self._exceeds_feature_level(key):
             return False
-        if grant is not None:
-            check_permissions(grant, [kv.Range(*interval_of(key, b"").bounds())])
         self._store.get_for(waiter, key, alone=alone)
         return True
+
+    def _authorize_get(self, request: pb.RangeRequest, grant: Grant | None) -> None:
+        self._store.authorizer.check_get(grant, request.key)
 
     def _exceeds_feature_level(self, *keys: bytes) -> bool:
         """Return True if a key or bound is too long to send to other replicas at the cluster's feature level."""
@@ -99,18 +98,18 @@ class KVService:
 
     async def put(self, request: pb.PutRequest, grant: Grant | None) -> pb.PutResponse:
         """Write a key."""
-        operation = _to_put(request, grant)
+        operation = _to_put(request)
         self._alarms.check_space()
         return self._put_response(
-            await (self._put_preserving(request) if operation is None else self._store.write(operation))
+            await (self._put_preserving(request, grant) if operation is None else self._store.write(operation, grant))
         )
 
     def _begin_put(self, request: pb.PutRequest, grant: Grant | None, waiter: Waiter, alone: bool) -> bool:
         """Start a put. Return False if it depends on the key's current value or lease."""
-        operation = _to_put(request, grant)
+        operation = _to_put(request)
         self._alarms.check_space()
         if operation is not None:
-            self._store.put_for(waiter, operation, alone=alone)
+            self._store.put_for(waiter, operation, grant, alone=alone)
         return operation is not None
 
     def _encode_written(self, written: kv.Written) -> bytes:
@@ -124,19 +123,19 @@ class KVService:
             response.prev_kv.CopyFrom(to_etcd_kv(written.previous))
         return response
 
-    async def _put_preserving(self, request: pb.PutRequest) -> kv.Written:
+    async def _put_preserving(self, request: pb.PutRequest, grant: Grant | None) -> kv.Written:
         """Execute a put with ``ignore_value`` or ``ignore_lease``, as a compare-and-swap loop."""
-        if await self._unknown_leases([request]):
-            raise errors.LEASE_NOT_FOUND.error()
         while True:
-            await self._store.read_barrier()
+            await self._store.authorize_read(grant, _permissions_of(request))
+            if await self._unknown_leases([request]):
+                raise errors.LEASE_NOT_FOUND.error()
             history = self._store.history
             found = history.latest(request.key)
             put = transactions.resolve_put(history, request, history.revision)
             assert found is not None
             try:
                 written: kv.Written = await self._store.write(
-                    kv.Put(put.key, put.value, put.lease, found.mod_revision, request.prev_kv)
+                    kv.Put(put.key, put.value, put.lease, found.mod_revision, request.prev_kv), grant
                 )
             except ConditionFailed:
                 continue  # a concurrent write won
@@ -151,47 +150,56 @@ class KVService:
         interval = interval_of(request.key, request.range_end)
         too_long = self._exceeds_feature_level(request.key, request.range_end)
         if interval.single and not interval.empty and not too_long:
-            if grant is not None:
-                check_permissions(grant, [kv.Delete(request.key)])
-            outcome = await self._store.write(kv.Delete(request.key, None, request.prev_kv))
+            outcome = await self._store.write(kv.Delete(request.key, None, request.prev_kv), grant)
             response = pb.DeleteRangeResponse(header=self._headers.at(outcome.revision), deleted=outcome.count)
             response.prev_kvs.extend(map(to_etcd_kv, outcome.previous))
             return response
         transaction = pb.TxnRequest(success=[pb.RequestOp(request_delete_range=request)])
-        self._check(transaction, grant)
+        _check_transaction(transaction)
         if too_long:
-            return await self._transact_guarded(transaction, lone_delete=True)
-        done: kv.Transacted = await self._store.write(transactions.to_native(transaction))
+            return await self._transact_guarded(transaction, grant, lone_delete=True)
+        done = await self._commit_native(transaction, grant)
         if not request.prev_kv:
             deleted = sum(result.count for result in done.results if isinstance(result, kv.Deleted))
             return pb.DeleteRangeResponse(header=self._headers.at(done.revision), deleted=deleted)
         return await self._respond_after_write(transaction, [True], done, lone_delete=True)
 
-    def _check(self, request: pb.TxnRequest, grant: Grant | None) -> None:
-        transactions.check_transaction(request)
-        _check_size(request)
+    async def _commit_native(self, request: pb.TxnRequest, grant: Grant | None) -> kv.Transacted:
+        """Commit a transaction that the state machine evaluates, and authorize the reads that are not part of it."""
+        native = transactions.to_native(request)
         if grant is not None:
-            check_permissions(grant, _required_permissions(request))
+            required = list(_required_permissions(request))
+            compared = {interval_of(part.key, b"") for part in native.conditions if isinstance(part, kv.Compare)}
+            if all((read.first, read.last) in compared for read in required if isinstance(read, kv.Range)):
+                await self._store.authorizer.precheck(grant, required)
+            else:
+                await self._store.authorize_read(grant, required)
+        done: kv.Transacted = await self._store.write(native, grant)
+        return done
 
     async def transact(self, request: pb.TxnRequest, grant: Grant | None) -> EncodedResponse:
         """Execute a transaction."""
-        self._check(request, grant)
+        _check_transaction(request)
         if not _may_write(request):
-            return await self._transact_read_only(request)
+            return await self._transact_read_only(request, grant)
         if any(isinstance(leaf, pb.PutRequest) for leaf in _all_leaves(request)):
             self._alarms.check_space()
+        if grant is not None and any(getattr(leaf, "revision", 0) > 0 for leaf in _all_leaves(request)):
+            return await self._transact_guarded(request, grant)  # its native form reads a placeholder key
         deletes = (leaf for leaf in _all_leaves(request) if isinstance(leaf, pb.DeleteRangeRequest))
         if transactions.is_native(request) and not any(
             self._exceeds_feature_level(each.key, each.range_end) for each in deletes
         ):
-            done: kv.Transacted = await self._store.write(transactions.to_native(request))
+            done = await self._commit_native(request, grant)
             return await self._respond_after_write(request, [done.succeeded], done)
-        return await self._transact_guarded(request)
+        return await self._transact_guarded(request, grant)
 
-    async def _transact_guarded(self, request: pb.TxnRequest, *, lone_delete: bool = False) -> EncodedResponse:
+    async def _transact_guarded(
+        self, request: pb.TxnRequest, grant: Grant | None, *, lone_delete: bool = False
+    ) -> EncodedResponse:
         """Choose the path from this replica's history and commit it under guards, retrying on conflict."""
         while True:
-            await self._store.read_barrier()
+            await self._store.authorize_read(grant, _required_permissions(request))
             history = self._store.history
             revision = history.revision
             try:
@@ -208,7 +216,7 @@ class KVService:
                 if revision < history.compacted:
                     continue  # the revision of the comparisons was compacted
                 raise
-            committed = await self._commit_guarded(writes)
+            committed = await self._commit_guarded(writes, grant)
             if committed is not None:
                 return await self._respond_after_write(request, path, committed, lone_delete=lone_delete)
 
@@ -218,11 +226,9 @@ class KVService:
         if transaction is None:
             return False
         _check_size(request)
-        if grant is not None:
-            check_permissions(grant, _required_permissions(request))
         if isinstance(transaction.then[0], kv.Put):
             self._alarms.check_space()
-        self._store.write_for(waiter, transaction, alone=alone)
+        self._store.write_for(waiter, transaction, grant, alone=alone)
         return True
 
     async def _finish_swap(self, request: pb.TxnRequest, done: kv.Transacted) -> pb.TxnResponse | EncodedResponse:
@@ -244,21 +250,19 @@ class KVService:
                 unknown.add(lease)
         return unknown
 
-    async def _commit_guarded(self, writes: Writes) -> kv.Transacted | None:
+    async def _commit_guarded(self, writes: Writes, grant: Grant | None) -> kv.Transacted | None:
         """Commit the writes. Return None if a guard has failed or its revision was compacted."""
         try:
-            done: kv.Transacted = await self._store.write(kv.Transaction(writes.guards, writes.operations))
+            done: kv.Transacted = await self._store.write(kv.Transaction(writes.guards, writes.operations), grant)
         except Compacted:
             return None
         return done if done.succeeded else None
 
-    async def _transact_read_only(self, request: pb.TxnRequest) -> EncodedResponse:
+    async def _transact_read_only(self, request: pb.TxnRequest, grant: Grant | None) -> EncodedResponse:
         """Execute a transaction that has no write in any branch."""
         reads = [leaf for leaf in _all_leaves(request) if isinstance(leaf, pb.RangeRequest)]
-        if not reads or not all(each.serializable for each in reads):
-            await self._store.read_barrier()
-        else:
-            await self._store.wait_for_acknowledged()
+        serializable = bool(reads) and all(read.serializable for read in reads)
+        await self._store.authorize_read(grant, _required_permissions(request), serializable=serializable)
         history = self._store.history
         while True:
             revision = history.revision
@@ -312,16 +316,19 @@ class KVService:
 
     async def compact(self, request: pb.CompactionRequest, grant: Grant | None) -> pb.CompactionResponse:
         """Compact the history before a revision."""
-        if grant is not None:
-            check_permissions(grant, [kv.Compact(0)])
         await self._store.read_barrier()
+        grant = self._store.authorizer.refresh(grant)
+        if grant is not None and grant.user and not grant.rights.admin:
+            self._store.authorizer.check(grant, [kv.Put(COMPACTION_KEY, b"")])
+            grant = SYSTEM_GRANT
+        self._store.authorizer.check(grant, [kv.Compact(0)])
         history = self._store.history
         revision = from_etcd_revision(request.revision)
         if revision > history.revision:
             raise errors.FUTURE_REVISION.error()
         if revision < 0 or (history.compacted and revision <= history.compacted):
             raise errors.COMPACTED.error()
-        done = await self._store.write(kv.Compact(revision))
+        done = await self._store.write(kv.Compact(revision), grant)
         await self._store.try_read_barrier()
         if request.physical:
             await self._store.collect_garbage(revision)
@@ -329,7 +336,7 @@ class KVService:
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
-        get = FastPath(self._begin_get, self._encode_got, lambda request, _: self._read(request))
+        get = FastPath(self._begin_get, self._encode_got, lambda request, _: self._read(request), self._authorize_get)
         put = FastPath(self._begin_put, self._encode_written)
         swap = FastPath(self._begin_swap, partial(single_key.encode_swapped, self._headers), self._finish_swap)
         return [
@@ -341,14 +348,17 @@ class KVService:
         ]
 
 
-def _to_put(request: pb.PutRequest, grant: Grant | None) -> kv.Put | None:
+def _to_put(request: pb.PutRequest) -> kv.Put | None:
     """Validate and convert a put. Return None if it depends on the key's current state. Raises `RpcError`."""
     transactions.check_put(request)
-    if grant is not None:
-        check_permissions(grant, [kv.Put(request.key, b"")])
     if request.ignore_value or request.ignore_lease:
         return None
     return kv.Put(request.key, request.value, request.lease, None, request.prev_kv)
+
+
+def _check_transaction(request: pb.TxnRequest) -> None:
+    transactions.check_transaction(request)
+    _check_size(request)
 
 
 def _check_size(request: Any) -> None:
@@ -385,11 +395,19 @@ def _required_permissions(request: pb.TxnRequest) -> Iterator[Any]:
     for operation in (*request.success, *request.failure):
         if operation.HasField("request_txn"):
             yield from _required_permissions(operation.request_txn)
-            continue
-        leaf = getattr(operation, operation.WhichOneof("request") or "")
-        if isinstance(leaf, pb.RangeRequest):
-            yield kv.Range(*interval_of(leaf.key, leaf.range_end).bounds())
-        elif isinstance(leaf, pb.PutRequest):
-            yield kv.Put(leaf.key, b"")
         else:
-            yield kv.DeleteRange(*interval_of(leaf.key, leaf.range_end).bounds())
+            yield from _permissions_of(getattr(operation, operation.WhichOneof("request") or ""))
+
+
+def _permissions_of(leaf: transactions.Leaf) -> Iterator[Any]:
+    """Yield Synod operations that need the same permissions as one operation. Every read is a `kv.Range`."""
+    if isinstance(leaf, pb.PutRequest):
+        yield kv.Put(leaf.key, b"", max(0, leaf.lease))
+        if leaf.prev_kv or leaf.ignore_value or leaf.ignore_lease:
+            yield kv.Range(*interval_of(leaf.key, b"").bounds())
+        return
+    bounds = interval_of(leaf.key, leaf.range_end).bounds()
+    if isinstance(leaf, pb.DeleteRangeRequest):
+        yield kv.DeleteRange(*bounds)
+    if isinstance(leaf, pb.RangeRequest) or leaf.prev_kv:
+        yield kv.Range(*bounds)

@@ -17,7 +17,6 @@ from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .access import check_permissions
 from .alarms import Alarms
 from .headers import Headers
 from .services import Method, retrieve_exception
@@ -51,12 +50,11 @@ class LeaseService:
         if request.ID < 0:
             raise RpcError(Status.INVALID_ARGUMENT, "synod: a lease id must not be negative; nothing was changed")
         ttl_ms = min(max(request.TTL, TTL_MIN_S) * 1000, LEASE_TTL_MS_MAX)
-        check_permissions(grant, [kv.GrantLease(ttl_ms)])
         self._alarms.check_space()
         if request.ID:
-            granted: kv.LeaseGranted = await self._store.write(kv.GrantLease(ttl_ms, request.ID))
+            granted: kv.LeaseGranted = await self._store.write(kv.GrantLease(ttl_ms, request.ID), grant)
         else:
-            granted = await grant_random_id(self._store, ttl_ms)
+            granted = await grant_random_id(self._store, ttl_ms, grant)
         return pb.LeaseGrantResponse(
             header=self._headers.at(granted.revision), ID=granted.lease, TTL=granted.ttl_ms // 1000
         )
@@ -65,21 +63,21 @@ class LeaseService:
         """Revoke a lease and delete its keys."""
         if request.ID < 0:
             raise errors.LEASE_NOT_FOUND.error()
-        operation = kv.RevokeLease(request.ID)
-        check_permissions(grant, [operation])
-        revoked = await self._store.write(operation)
+        if grant is not None and not self._store.engine.access.replicated:
+            await self._store.read_barrier()  # this replica checks the lease's keys
+        revoked = await self._store.write(kv.RevokeLease(request.ID), grant)
         return pb.LeaseRevokeResponse(header=self._headers.at(revoked.revision))
 
     async def keep_alive(
         self, requests: AsyncIterator[pb.LeaseKeepAliveRequest], grant: Grant | None
     ) -> AsyncIterator[pb.LeaseKeepAliveResponse]:
         """Renew a lease for each request. Responses are in request order."""
-        check_permissions(grant, [kv.KeepAlive(0)])
+        await self._store.authorizer.precheck(grant, [kv.KeepAlive(0)])
         in_flight: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None] = asyncio.Queue(RENEWALS_MAX)
 
         async def submit_renewals() -> None:
             async for request in requests:
-                renewed = self._store.write(kv.KeepAlive(max(0, request.ID)))
+                renewed = self._store.write(kv.KeepAlive(max(0, request.ID)), self._store.authorizer.refresh(grant))
                 renewed.add_done_callback(retrieve_exception)
                 await in_flight.put((request.ID, renewed))
             await in_flight.put(None)
@@ -103,13 +101,14 @@ class LeaseService:
 
     async def time_to_live(self, request: pb.LeaseTimeToLiveRequest, grant: Grant | None) -> pb.LeaseTimeToLiveResponse:
         """Return a lease's remaining TTL, and optionally its keys."""
-        operation = kv.DescribeLease(max(0, request.ID), request.keys)
-        check_permissions(grant, [operation])
+        described = self._store.read(kv.DescribeLease(max(0, request.ID), request.keys))
+        described.add_done_callback(retrieve_exception)
+        await self._store.authorize_read(grant)
         try:
-            found = await self._store.read(operation)
+            found = await described
         except LeaseUnknown:
-            await self._store.read_barrier()
             return pb.LeaseTimeToLiveResponse(header=self._headers.now(), ID=request.ID, TTL=-1)
+        self._store.authorizer.check(grant, map(kv.Get, found.names))
         remaining_ms = found.ttl_ms if found.remaining_ms is None else found.remaining_ms
         return pb.LeaseTimeToLiveResponse(
             header=self._headers.at(found.revision),
@@ -121,7 +120,7 @@ class LeaseService:
 
     async def list_leases(self, _request: pb.LeaseLeasesRequest, grant: Grant | None) -> pb.LeaseLeasesResponse:
         """List all leases."""
-        check_permissions(grant, [kv.ListLeases()])
+        await self._store.authorize_read(grant, [kv.ListLeases()])
         response = pb.LeaseLeasesResponse()
         after = 0
         while True:
@@ -148,11 +147,13 @@ class LeaseService:
         ]
 
 
-async def grant_random_id(store: Store, ttl_ms: int) -> kv.LeaseGranted:
+async def grant_random_id(store: Store, ttl_ms: int, grant: Grant | None) -> kv.LeaseGranted:
     """Grant a lease with a random id, to avoid the small ids that clients choose themselves."""
     while True:
         try:
-            granted: kv.LeaseGranted = await store.write(kv.GrantLease(ttl_ms, 1 + secrets.randbelow(REVISION_MAX)))
+            granted: kv.LeaseGranted = await store.write(
+                kv.GrantLease(ttl_ms, 1 + secrets.randbelow(REVISION_MAX)), grant
+            )
         except LeaseExists:
             continue
         return granted

@@ -9,7 +9,6 @@ from replica.kv import operations as kv
 from replica.node.clients.access import Grant
 from replica.wire.etcd import lock_pb2 as pb
 
-from .access import check_permissions
 from .headers import Headers
 from .services import Method
 from .wait_queues import WaitQueues
@@ -30,14 +29,12 @@ class LockService:
     async def lock(self, request: pb.LockRequest, grant: Grant | None) -> pb.LockResponse:
         """Wait until the lock is acquired."""
         entry = await self._queues.join(request.name, request.lease, b"", grant)
-        await self._queues.wait(request.name, entry)
+        await self._queues.wait(request.name, entry, grant)
         return pb.LockResponse(header=self._headers.now(), key=entry.key)
 
     async def unlock(self, request: pb.UnlockRequest, grant: Grant | None) -> pb.UnlockResponse:
         """Release the lock."""
-        operation = kv.Delete(request.key)
-        check_permissions(grant, [operation])
-        done = await self._store.write(operation)
+        done = await self._store.write(kv.Delete(request.key), grant)
         return pb.UnlockResponse(header=self._headers.at(done.revision))
 
     def methods(self) -> list[Method]:

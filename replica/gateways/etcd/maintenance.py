@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import zlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Any, Final, NoReturn
 
 import msgspec
@@ -12,13 +12,14 @@ import msgspec
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Yield
 from replica.gateways.store import Store
+from replica.kv.operations import Range
 from replica.node.availability import Condition
-from replica.node.clients.access import Grant, Role
+from replica.node.clients.access import Grant
+from replica.node.telemetry.health_state import Check
 from replica.rpc import RpcError, Status
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .access import require_role
 from .headers import Headers
 from .ranges import resolve_revision, to_etcd_revision
 from .services import Method
@@ -36,24 +37,27 @@ CLUSTER_VERSION: Final = "3.5.0"
 
 YIELD_TIMEOUT_S: Final = 5.0
 
+_ALL_KEYS: Final = (Range(b"", b""),)
+
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class MaintenanceService:
     """The `Maintenance` service, except for alarms (`replica.gateways.etcd.alarms`)."""
 
-    def __init__(self, store: Store, headers: Headers) -> None:
+    def __init__(self, store: Store, headers: Headers, nominal_leader: Callable[[], int]) -> None:
+        self._nominal_leader = nominal_leader
         self._store = store
         self._headers = headers
 
-    async def status(self, _request: pb.StatusRequest, grant: Grant | None) -> pb.StatusResponse:
+    async def status(self, _request: pb.StatusRequest, _grant: Grant | None) -> pb.StatusResponse:
         """Return this replica's status."""
-        require_role(grant, Role.READ, "the status")
         engine = self._store.engine
         status = engine.driver.status()
         used = self._store.storage.state_bytes()
         problem = (
             engine.availability.reason
+            or engine.health.why_not_ready(ignoring=[Check.SERVING])
             or engine.availability.message(Condition.ISOLATED)
             or engine.availability.nearly_full()
         )
@@ -62,7 +66,7 @@ class MaintenanceService:
             version=VERSION,
             dbSize=used,
             dbSizeInUse=used,
-            leader=status.leader or 0,
+            leader=self._nominal_leader(),
             raftIndex=reach(status.decided),
             raftTerm=self._headers.term,
             raftAppliedIndex=engine.state.progress,
@@ -71,20 +75,20 @@ class MaintenanceService:
 
     async def defragment(self, _request: pb.DefragmentRequest, grant: Grant | None) -> pb.DefragmentResponse:
         """Give this replica's free space back to the file system, as ``synod defrag`` does."""
-        require_role(grant, Role.ADMIN, "defragmenting")
+        await self._store.authorizer.require_admin(grant, "defragmenting")
         await self._store.try_read_barrier()  # include a compaction that another replica has acknowledged
         await asyncio.shield(self._store.defragment())
         return pb.DefragmentResponse(header=self._headers.now())
 
     async def hash(self, _request: pb.HashRequest, grant: Grant | None) -> pb.HashResponse:
         """Return a checksum of all keys. It is equal on replicas at the same revision."""
-        require_role(grant, Role.READ, "the checksum")
+        await self._store.authorizer.precheck(grant, _ALL_KEYS)
         revision = self._store.history.revision
         return pb.HashResponse(header=self._headers.at(revision), hash=await self._checksum(revision))
 
     async def hash_kv(self, request: pb.HashKVRequest, grant: Grant | None) -> pb.HashKVResponse:
         """Return the checksum of all keys at a given revision."""
-        require_role(grant, Role.READ, "the checksum")
+        await self._store.authorizer.precheck(grant, _ALL_KEYS)
         history = self._store.history
         revision = resolve_revision(history, request.revision)
         checksum = await self._checksum(revision)
@@ -101,16 +105,19 @@ class MaintenanceService:
 
     async def snapshot(self, _request: pb.SnapshotRequest, grant: Grant | None) -> AsyncIterator[pb.SnapshotResponse]:
         """Stream all keys and leases as an etcd database, followed by its SHA-256."""
-        require_role(grant, Role.ADMIN, "a snapshot")
-        await self._store.read_barrier()
+        await self._store.authorize_read(grant, _ALL_KEYS)
+        self._store.authorizer.check_admin(grant, "a snapshot")
         header = self._headers.now()
         async for remaining, chunk in stream_snapshot(self._store):
             yield pb.SnapshotResponse(header=header, remaining_bytes=remaining, blob=chunk)
 
     async def move_leader(self, request: pb.MoveLeaderRequest, grant: Grant | None) -> pb.MoveLeaderResponse:
         """Transfer leadership to another replica. Must be called on the leader."""
-        require_role(grant, Role.ADMIN, "moving the leader")
+        await self._store.authorizer.require_admin(grant, "moving the leader")
         engine = self._store.engine
+        if engine.driver.status().leader is None and engine.driver.capabilities.routing != "leader":
+            protocol = engine.driver.configuration.protocol
+            raise RpcError(Status.FAILED_PRECONDITION, f"synod: protocol {protocol!r} has no leader to move")
         if engine.driver.status().leader != engine.config.replica:
             raise errors.NOT_LEADER.error()
         if engine.driver.configuration.member(request.targetID) is None:

@@ -5,7 +5,7 @@ A series is exported only where Synod measures the same quantity.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
@@ -20,7 +20,7 @@ __all__ = ["EtcdMetrics"]
 
 GAUGES: Final = {
     "etcd_server_has_leader": ("has_leader",),
-    "etcd_server_is_leader": ("leading",),
+    "etcd_server_is_leader": ("nominal_leader",),
     "etcd_server_proposals_committed_total": ("decided",),
     "etcd_server_proposals_applied_total": ("applied",),
     "etcd_server_proposals_pending": ("protocol_queued", "protocol_in_flight"),
@@ -36,7 +36,8 @@ GAUGES: Final = {
 class EtcdMetrics(Collector):
     """A Prometheus collector of the ``etcd_*`` series. Scrapes may come from any thread."""
 
-    def __init__(self, metrics: NodeMetrics) -> None:
+    def __init__(self, metrics: NodeMetrics, logins: Mapping[str, int] | None = None) -> None:
+        self._logins = logins or {"OK": 0}
         self._metrics = metrics
 
     def collect(self) -> Iterator[Metric]:
@@ -60,3 +61,8 @@ class EtcdMetrics(Collector):
         version = GaugeMetricFamily("etcd_server_version", "The etcd API version served.", labels=["server_version"])
         version.add_metric([VERSION], 1)
         yield version
+        labels = ["grpc_code", "grpc_method", "grpc_service", "grpc_type"]
+        handled = CounterMetricFamily("grpc_server_handled", "Logins through etcd's API, by outcome.", labels=labels)
+        for code, count in self._logins.items():
+            handled.add_metric([code, "Authenticate", "etcdserverpb.Auth", "unary"], count)
+        yield handled

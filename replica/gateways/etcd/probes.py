@@ -9,6 +9,7 @@ from urllib.parse import parse_qs
 from replica.client.errors import SynodError
 from replica.gateways.store import Store
 from replica.node.availability import Condition
+from replica.node.telemetry.health_state import Check
 
 from . import json as messages
 from .alarms import Alarms
@@ -60,7 +61,7 @@ class Probes:
             return "ALARM CORRUPT"
         if "NOSPACE" not in excluded_alarms and not self._local_read() and self._alarms.raised():
             return "ALARM NOSPACE"
-        if not serializable and engine.availability.message(Condition.ISOLATED):
+        if not serializable and Condition.ISOLATED in engine.availability and not self._local_fault():
             return "RAFT NO LEADER"
         problem = self._local_read() if serializable else await self._linearizable_read()
         return problem and f"RANGE ERROR:{problem}"
@@ -84,8 +85,13 @@ class Probes:
             return error.reason
         return ""
 
+    def _local_fault(self) -> str:
+        """Return the blocking health problems, except for a missing leader: as in etcd, a probe waits for one."""
+        return self._store.engine.health.why_not_ready(ignoring=[Check.SERVING])
+
     async def _linearizable_read(self) -> str:
-        if problem := self._local_read() or self._store.engine.availability.message(Condition.ISOLATED):
+        isolated = self._store.engine.availability.message(Condition.ISOLATED)
+        if problem := self._local_read() or self._local_fault() or isolated:
             return problem
         try:
             async with asyncio.timeout(TIMEOUT_S):

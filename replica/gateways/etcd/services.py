@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError, Message
 
 from replica.client.errors import SynodError
 from replica.client.session.connection import Waiter
-from replica.node.clients.access import Grant
+from replica.node.clients.access import SYSTEM_GRANT, AccessDenied, Grant
 from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.transport.security import CertificateFields
 
@@ -54,6 +54,8 @@ class FastPath(NamedTuple):
     """Encodes the store's result as the response. Returns None if that needs `finish`."""
     finish: Callable[[Any, Any], Awaitable[Any]] | None = None
     """Builds the response from the request and the store's result, in a task."""
+    authorize: Callable[[Any, Grant | None], None] | None = None
+    """Checks a read's request once its result is there. Raises `SynodError`."""
 
 
 class Method(msgspec.Struct, frozen=True):
@@ -63,8 +65,8 @@ class Method(msgspec.Struct, frozen=True):
     """The fully qualified service name."""
     name: str
     request: type[Message]
-    handler: Callable[[Any, Grant | None], Any]
-    """A coroutine function of the request and the caller's grant (None: unrestricted)."""
+    handler: Callable[[Any, Any], Any]
+    """A coroutine function of the request and the caller's grant (None: anonymous)."""
     json: str = ""
     """The path of the JSON route, below ``/v3``."""
     fast_path: FastPath | None = None
@@ -77,7 +79,9 @@ class Method(msgspec.Struct, frozen=True):
     writes: bool = False
     """The call, or each request of a stream, counts toward the caller's write rate limit."""
     open: bool = False
-    """The method needs no authentication."""
+    """The method needs no authentication. Its handler receives the `Caller` instead of a grant."""
+    rejection: Callable[[RpcError], Message] | None = None
+    """Builds the response to the first request of a stream whose caller is not authenticated."""
 
 
 class CallerInfo(NamedTuple):
@@ -95,22 +99,39 @@ class Admission(Protocol):
     """Admission control; see `replica.gateways.etcd.admission`."""
 
     def admit(self, method: Method, caller: Caller) -> Grant | None:
-        """Return the caller's grant (None: unrestricted). Raises `RpcError` or `SynodError` to reject the call."""
+        """Admit a call without waiting, and return its grant. After `AccessDenied`, use `run_unary`."""
+
+    async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
+        """Admit a unary call and return its response. Raises `RpcError` or `SynodError`."""
 
     def run_stream(self, method: Method, request: Any, caller: Caller) -> AsyncIterator[Any]:
         """Admit a streaming call and yield its responses. Raises only `RpcError`."""
 
 
+class _PeerAdmission:
+    """Admits the unary calls of other replicas."""
+
+    def __init__(self, authorize: Callable[[Call], None]) -> None:
+        self._authorize = authorize
+
+    def admit(self, _method: Method, call: Call) -> Grant:
+        self._authorize(call)
+        return SYSTEM_GRANT
+
+    async def run_unary(self, method: Method, request: Any, call: Call) -> Any:
+        return await method.handler(request, self.admit(method, call))
+
+
 class _UnaryCall:
     """Serves one unary call. Most calls are unary, so this avoids the overhead of streams."""
 
-    __slots__ = ("_admit", "_call", "_link", "_method", "_received", "_request", "_task", "_writable")
+    __slots__ = ("_admission", "_call", "_grant", "_link", "_method", "_received", "_request", "_task", "_writable")
 
-    def __init__(self, method: Method, admit: Callable[[Method, Call], Grant | None], call: Call) -> None:
+    def __init__(self, method: Method, admission: Admission | _PeerAdmission, call: Call) -> None:
         self._call = call
         self._link = call.link
         self._method = method
-        self._admit = admit
+        self._admission = admission
         self._received = False
         self._task: asyncio.Task[Any] | None = None
         self._writable: asyncio.Event | None = None
@@ -122,13 +143,17 @@ class _UnaryCall:
         method, link = self._method, self._link
         try:
             request = self._request = method.request.FromString(data)
-            grant = self._admit(method, self._call)
-            if method.fast_path is not None and method.fast_path.begin(request, grant, self, link.came_alone(data)):
+            if method.fast_path is not None:
+                grant = self._grant = self._admission.admit(method, self._call)
+                if not method.fast_path.begin(request, grant, self, link.came_alone(data)):
+                    self._spawn(method.handler(request, grant))
                 return
+        except AccessDenied:
+            pass  # the replica may be behind
         except (DecodeError, RpcError, SynodError) as error:
             self.set_exception(error)
             return
-        self._spawn(method.handler(request, grant))
+        self._spawn(self._admission.run_unary(method, self._request, self._call))
 
     def _spawn(self, answer: Awaitable[Any]) -> None:
         self._task = self._link.loop.create_task(self._respond(answer))
@@ -175,6 +200,8 @@ class _UnaryCall:
     def set_result(self, result: Any, /) -> None:
         fast_path = self._method.fast_path
         assert fast_path is not None
+        if fast_path.authorize is not None:
+            fast_path.authorize(self._request, self._grant)  # the read barrier passes an error to `set_exception`
         if (response := fast_path.encode(result)) is not None:
             self._link.reply(self._call, response)
         else:
@@ -226,11 +253,11 @@ def add_to(server: Server, methods: Iterable[Method], admission: Admission) -> N
     """Register the methods on ``server``."""
     for method in methods:
         if not method.streams:
-            server.add_stream(f"/{method.service}/{method.name}", partial(_UnaryCall, method, admission.admit))
+            server.add_stream(f"/{method.service}/{method.name}", partial(_UnaryCall, method, admission))
         else:
             server.add_registered_method_handlers(method.service, {method.name: _StreamingAdapter(method, admission)})
 
 
 def add_peer_method(server: Server, method: Method, authorize: Callable[[Call], None]) -> None:
     """Register a unary method with unrestricted access for the callers that ``authorize`` accepts."""
-    server.add_stream(f"/{method.service}/{method.name}", partial(_UnaryCall, method, lambda _, call: authorize(call)))
+    server.add_stream(f"/{method.service}/{method.name}", partial(_UnaryCall, method, _PeerAdmission(authorize)))

@@ -12,17 +12,16 @@ from typing import NamedTuple
 from replica.gateways.store import Store
 from replica.kv import operations as kv
 from replica.kv.operations import KeyValue, prefix_end
-from replica.node.clients.access import Grant
+from replica.node.clients.access import SYSTEM_GRANT, Grant
 from replica.wire.etcd import rpc_pb2 as pb
 
 from . import errors
-from .access import check_permissions
 from .headers import Headers
 from .lease import grant_random_id
 from .services import SerializedMessage, retrieve_exception
 from .watch import WatchService
 
-__all__ = ["QueueEntry", "WaitQueues"]
+__all__ = ["QueueEntry", "WaitQueues", "range_of"]
 
 SESSION_TTL_MS = 60_000
 """TTL of the lease that is granted for a caller without one."""
@@ -37,6 +36,11 @@ class QueueEntry(NamedTuple):
     lease: int
 
 
+def range_of(name: bytes) -> kv.Range:
+    """Return a read of all of a queue's keys."""
+    return kv.Range(name + b"/", prefix_end(name + b"/"))
+
+
 class WaitQueues:
     """The wait queues of a store, by name."""
 
@@ -48,27 +52,27 @@ class WaitQueues:
         """Join a queue. Each lease has at most one entry. Raises `RpcError` or `SynodError`."""
         if lease < 0:
             raise errors.LEASE_NOT_FOUND.error()
+        await self._store.authorizer.precheck(grant, [range_of(name)])
         if not lease:
-            check_permissions(grant, [kv.GrantLease(SESSION_TTL_MS)])
-            lease = (await grant_random_id(self._store, SESSION_TTL_MS)).lease
+            lease = (await grant_random_id(self._store, SESSION_TTL_MS, grant)).lease
         key = b"%s/%x" % (name, lease)
         operation = kv.Transaction((kv.Compare(key, "exists", "=", 0),), (kv.Put(key, value, lease),), (kv.Get(key),))
-        check_permissions(grant, [operation])
-        done: kv.Transacted = await self._store.write(operation)
+        done: kv.Transacted = await self._store.write(operation, grant)
         if done.succeeded:
             return QueueEntry(key, done.revision, lease)
         (before,) = done.results
         assert isinstance(before, kv.Got)
         assert before.item is not None
         if before.item.value != value:
-            await self._store.write(kv.Put(key, value, lease, before.item.mod_revision))
+            await self._store.write(kv.Put(key, value, lease, before.item.mod_revision), grant)
         return QueueEntry(key, before.item.create_revision, lease)
 
-    async def wait(self, name: bytes, entry: QueueEntry) -> None:
+    async def wait(self, name: bytes, entry: QueueEntry, grant: Grant | None) -> None:
         """Wait until ``entry`` is first. On failure or cancellation, leave the queue. Raises `SynodError`."""
         try:
+            grant = self._store.authorizer.outlive_login(grant)
             while True:
-                await self._store.read_barrier()
+                await self._store.authorize_read(grant, [range_of(name), kv.Delete(entry.key)])
                 revision, last = self._store.history.revision, None
                 async for each in self._scan(name):
                     if (0 if last is None else last.create_revision) < each.create_revision < entry.created:
@@ -98,7 +102,7 @@ class WaitQueues:
 
     def _leave(self, entry: QueueEntry) -> None:
         """Delete the entry in the background. If that fails, it expires with its lease."""
-        self._store.write(kv.Delete(entry.key)).add_done_callback(retrieve_exception)
+        self._store.write(kv.Delete(entry.key), SYSTEM_GRANT).add_done_callback(retrieve_exception)
 
     async def _wait_deleted(self, key: bytes, after: int) -> None:
         """Wait until the key is deleted at a revision above ``after``."""
@@ -114,7 +118,7 @@ class WaitQueues:
                 create.filters.append(pb.WatchCreateRequest.NOPUT)
             yield pb.WatchRequest(create_request=create)
 
-        watch = self._watches.watch(requests(), None)
+        watch = self._watches.watch(requests(), SYSTEM_GRANT)
         try:
             async for message in watch:
                 response = (

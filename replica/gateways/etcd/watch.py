@@ -21,10 +21,12 @@ from typing import Final
 
 import msgspec
 
+from replica.client.errors import PermissionDenied
 from replica.gateways.store import Store
-from replica.kv.operations import KeyValue, WatchBatch, WatchEvent
-from replica.node.clients.access import AccessDenied, Grant, Role
+from replica.kv.operations import KeyValue, Range, WatchBatch, WatchEvent
+from replica.node.clients.access import Grant
 from replica.node.clients.stream import ClientStream
+from replica.rpc import RpcError
 from replica.wire import typed as wire
 from replica.wire.etcd import kv_pb2
 from replica.wire.etcd import rpc_pb2 as pb
@@ -53,6 +55,14 @@ PROGRESS_POLL_S: Final = 0.005
 _decode: Final = msgspec.msgpack.Decoder(list[WatchBatch]).decode
 
 
+def _to_reason(error: RpcError) -> str:
+    """Format an error as Go's gRPC library does. Clients compare a cancel reason with that text."""
+    return f"rpc error: code = {error.status.name.title().replace('_', '')} desc = {error.details()}"
+
+
+_DENIED: Final = _to_reason(errors.PERMISSION_DENIED.error())
+
+
 class WatchService:
     """The `Watch` service."""
 
@@ -78,7 +88,23 @@ class WatchService:
 
     def methods(self) -> list[Method]:
         """Return the service's methods."""
-        return [Method(SERVICE, "Watch", pb.WatchRequest, self.watch, "/watch", streams=True, takes_stream=True)]
+        return [
+            Method(
+                SERVICE,
+                "Watch",
+                pb.WatchRequest,
+                self.watch,
+                "/watch",
+                streams=True,
+                takes_stream=True,
+                rejection=self._reject,
+            )
+        ]
+
+    def _reject(self, error: RpcError) -> pb.WatchResponse:
+        return pb.WatchResponse(
+            header=self._headers.now(), watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=_to_reason(error)
+        )
 
 
 class _Watch:
@@ -157,9 +183,8 @@ class _WatchStream:
             problem = "mvcc: duplicate watch ID provided on the WatchStream"
         elif len(self._watches) >= self._store.engine.config.limits.session_watches_max:
             problem = f"synod: this stream has {len(self._watches)} watches already"
-        elif not self._permits(interval):
-            self._respond(id_, created=True, canceled=True, cancel_reason=errors.PERMISSION_DENIED.text)
-            return
+        elif not await self._permits(interval):
+            problem = _DENIED
         if problem:
             self._respond(NO_WATCH, created=True, canceled=True, cancel_reason=problem)
             return
@@ -199,15 +224,23 @@ class _WatchStream:
         await self._store.wait_for_acknowledged()
         self._progress_due = self._store.history.revision
 
-    def _permits(self, interval: Interval) -> bool:
-        if self._grant is None:
-            return True
+    async def _permits(self, interval: Interval) -> bool:
         try:
-            self._grant.allow(Role.READ, "watching")
-            self._grant.check_interval(*interval.bounds())
-        except AccessDenied:
+            await self._store.authorizer.precheck(self._grant, [Range(*interval.bounds())])
+        except PermissionDenied:
             return False
         return True
+
+    def _cancel_denied(self) -> None:
+        """Cancel the watches whose keys the caller may no longer read. Raises `Unauthenticated`."""
+        grant = self._store.authorizer.refresh(self._grant)
+        if grant is None or grant is self._grant:
+            return
+        self._grant = grant
+        for id_, watch in list(self._watches.items()):
+            if self._store.engine.access.denial(grant, [Range(watch.spec.first, watch.spec.last)]):
+                self._source.cancel(self._client_stream, watch.spec.id)
+                self._end(id_, reason=_DENIED)
 
     def _cancel(self, id_: int) -> None:
         if id_ in self._watches:
@@ -240,6 +273,7 @@ class _WatchStream:
             if not self._updates and (frame := self._client_stream.take()) is not None:
                 self._updates += frame.watch_news
             if self._updates:
+                self._cancel_denied()
                 self._handle_update(self._updates.popleft())
                 if self._converted >= EVENTS_PER_ITERATION:
                     self._converted = 0

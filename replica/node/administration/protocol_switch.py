@@ -6,16 +6,14 @@
 from __future__ import annotations
 
 import asyncio
-import statistics
 import time
 from math import inf
 from typing import Final
 
 import msgspec
 
-from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec, ReplicaId, parse_options
+from replica.consensus.interface import Configuration, ConfigurationError, ProtocolSpec, ReplicaId
 from replica.consensus.membership import UnsafeChangeError
-from replica.consensus.options import LogOptions
 from replica.consensus.switching import (
     is_unchanged,
     require_quorum,
@@ -32,8 +30,9 @@ from replica.rpc import RpcError, Status
 from replica.transport import Unanswered
 from replica.wire import typed as wire
 
-from .reconfiguration import Reconfigurer, leader_hint
+from .reconfiguration import Reconfigurer, leader_hint, require_option_level
 from .switch_preparation import CheckSwitch, Preparation, SnapshotAhead, SwitchParticipant, SwitchRequest
+from .timeout_guard import TimeoutGuard
 
 __all__ = ["ProtocolSwitcher"]
 
@@ -52,12 +51,6 @@ SHORT_ROUND_S: Final = 0.1
 SERVING_TIMEOUT_S: Final = 10.0
 """How long the reply waits for the new protocol to accept commands."""
 
-ELECTION_S_MIN: Final = 0.01
-"""Scheduling alone can delay a vote by this much."""
-
-ROUND_TRIP_SAMPLES: Final = 3
-ROUND_TRIP_TIMEOUT_S: Final = 2.0
-
 _preparations: Final = msgspec.msgpack.Decoder(Preparation)
 
 
@@ -73,7 +66,7 @@ class ProtocolSwitcher:
         reconfigurer: Reconfigurer,
     ) -> None:
         self._engine = engine
-        self._disk = disk
+        self._timeouts = TimeoutGuard(engine, disk, links)
         self._links = links
         self._participant = participant
         self._reconfigurer = reconfigurer
@@ -91,12 +84,13 @@ class ProtocolSwitcher:
                 return _reply(current, current)
             if problem := engine.features.refusal(LEVEL_2, "a protocol switch"):
                 raise RpcError(Status.FAILED_PRECONDITION, problem)
+            if problem := engine.features.refusal(spec.feature_level, f"protocol {spec.name!r}"):
+                raise RpcError(Status.FAILED_PRECONDITION, problem)
+            require_option_level(engine, spec, following)
             if engine.driver.capabilities.routing == "leader" and not engine.is_leader():
                 raise RpcError(Status.ABORTED, f"this replica does not lead; nothing was changed{leader_hint(engine)}")
             voters = await self._check(spec, following)
-            timeout_s = _election_timeout_s(spec, following)
-            if timeout_s < _election_timeout_s(current_spec, current) and len(following.members) > 1:
-                await self._require_time_to_elect(timeout_s)
+            await self._timeouts.check(current, following, force=request.force)
             if request.dry_run:
                 return _reply(current, following)
             await self._snapshot_ahead(voters)
@@ -145,18 +139,6 @@ class ProtocolSwitcher:
             raise _refused(str(error)) from None
         return voters
 
-    async def _require_time_to_elect(self, timeout_s: float) -> None:
-        """Refuse a timeout that ends every election early: without a leader, no switch back could be decided."""
-        measured = await self._links.transport.measure_round_trips(ROUND_TRIP_SAMPLES, ROUND_TRIP_TIMEOUT_S)
-        round_trip_s = statistics.median_low([min(samples) for samples in measured.values() if samples] or [0.0])
-        writer = self._disk.writer.statistics
-        election_s = max(ELECTION_S_MIN, round_trip_s + 2 * writer.seconds / max(1, writer.commits))
-        if timeout_s < election_s:
-            raise _refused(
-                f"protocol.options.election_timeout_min_s: {timeout_s:g} s is too short, because an election among "
-                f"these members takes {election_s:.3f} s"
-            )
-
     async def _snapshot_ahead(self, members: frozenset[ReplicaId]) -> None:
         """Let the members take snapshots until little is left for the one at the seal."""
         deadline, previous_s = time.monotonic() + SNAPSHOTS_TIMEOUT_S, inf
@@ -201,11 +183,6 @@ class ProtocolSwitcher:
         if await engine.loop.until_timeout(lambda: not self._links.readiness_problem(), SERVING_TIMEOUT_S):
             reply.pause_s = time.monotonic() - began
         return reply
-
-
-def _election_timeout_s(spec: ProtocolSpec, configuration: Configuration) -> float:
-    options = parse_options(spec, configuration.options)
-    return options.election_timeout_min_s if isinstance(options, LogOptions) else inf
 
 
 def _reply(current: Configuration, following: Configuration) -> wire.SwitchProtocolReply:

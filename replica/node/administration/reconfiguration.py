@@ -5,17 +5,28 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from replica.consensus.interface import Configuration, ConfigurationError, Reason, Reconfigure, RejectRead
+from replica.consensus.interface import (
+    Configuration,
+    ConfigurationError,
+    ProtocolSpec,
+    Reason,
+    Reconfigure,
+    RejectRead,
+    leader_region_of,
+)
 from replica.consensus.membership import UnsafeChangeError
+from replica.kv.features import LEVEL_3
 from replica.node.cluster.links import PeerLinks
 from replica.node.engine import Engine
+from replica.node.peers.learners import wait_until_caught_up
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.rpc import RpcError, Status
 from replica.wire import typed as wire
 
 from .planning import ChangePlanner
+from .timeout_guard import TimeoutGuard
 
-__all__ = ["Reconfigurer", "leader_hint"]
+__all__ = ["Reconfigurer", "leader_hint", "require_option_level"]
 
 RECONFIGURE_TIMEOUT_S: Final = 30.0
 """Time limit for a membership change, including the snapshot at the seal."""
@@ -35,6 +46,7 @@ class Reconfigurer:
         self._engine = engine
         self._disk = disk
         self._planner = ChangePlanner(engine, disk, links)
+        self._timeouts = TimeoutGuard(engine, disk, links)
 
     async def replace(self, request: wire.ReplaceMemberRequest) -> wire.ReplaceMemberReply:
         """Execute the first step of the requested change; see `AdminService.ReplaceMember`."""
@@ -51,6 +63,8 @@ class Reconfigurer:
             raise RpcError(Status.INVALID_ARGUMENT, f"{error}; nothing was changed") from None
         if not plan:
             return wire.ReplaceMemberReply(epoch=configuration.epoch)
+        require_option_level(engine, engine.driver.spec, plan[-1])
+        await self._timeouts.check(configuration, plan[-1], force=request.force)
         following = plan[0]
         if request.add not in set(following.replicas) - set(configuration.replicas):
             return wire.ReplaceMemberReply(epoch=await self.propose(following))
@@ -77,7 +91,7 @@ class Reconfigurer:
 
         if superseded():
             raise _rejection_error(engine, RejectRead(0, Reason.NOT_LEADER))
-        caught_up = asyncio.ensure_future(engine.learners.wait_until_caught_up(request.add))
+        caught_up = asyncio.ensure_future(wait_until_caught_up(engine.learners, request.add))
         tasks: list[asyncio.Future[Any]] = [caught_up, asyncio.ensure_future(engine.loop.until(superseded))]
         try:
             done, _ = await asyncio.wait(tasks, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
@@ -140,6 +154,12 @@ class Reconfigurer:
         manifest = self._disk.storage.manifest
         assert manifest is not None, "only members handle this request"
         return manifest.configuration
+
+
+def require_option_level(engine: Engine, spec: ProtocolSpec, following: Configuration) -> None:
+    """Raise `RpcError` if ``following`` has an option that a member's release may not know."""
+    if leader_region_of(spec, following) and (problem := engine.features.refusal(LEVEL_3, "a preferred leader region")):
+        raise RpcError(Status.FAILED_PRECONDITION, problem)
 
 
 def leader_hint(engine: Engine, replica: int | None = None) -> str:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any, Final, cast
 
@@ -20,10 +21,13 @@ from replica.consensus.frontiers import reach
 from replica.consensus.interface import Yield
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.objects import ObjectDigest
+from replica.kv.retention import Retention
 from replica.node.availability import Condition
-from replica.node.clients.callers import Callers
+from replica.node.cluster.link_shapes import save_shapes
 from replica.node.cluster.links import PeerLinks
+from replica.node.cluster.upgrade import Upgrader
 from replica.node.config import spell
+from replica.node.config.shared import shared_settings
 from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
 from replica.node.maintenance.consistency_check import CheckFailed, ConsistencyChecker, summarize
@@ -32,12 +36,16 @@ from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.persistence.snapshots import Snapshotter
 from replica.rpc import RpcError, Status
 from replica.storage.disk.files import occupied_bytes
+from replica.storage.errors import StorageError
 from replica.transport import LinkFault
 from replica.wire import typed as wire
 
+from .backups import BackupSender
 from .draining import drain
+from .guard import CALLER
 from .protocol_switch import ProtocolSwitcher
 from .reconfiguration import Reconfigurer, leader_hint
+from .retention import RetentionManager
 from .switch_preparation import SwitchParticipant
 
 __all__ = ["AdminService"]
@@ -68,7 +76,7 @@ def _audited(method: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., C
             outcome = f"refused: {error.details() if isinstance(error, RpcError) else error}"
             raise
         finally:
-            by, fields = self._callers.name_of(context), MessageToDict(request, preserving_proto_field_name=True)
+            by, fields = CALLER.get(), MessageToDict(request, preserving_proto_field_name=True)
             self._engine.log.info("audit", action=method.__name__, by=by, request=fields, outcome=outcome)
         return reply
 
@@ -87,8 +95,8 @@ class AdminService(wire.AdminServicer):
         *,
         checker: ConsistencyChecker,
         housekeeper: Housekeeper,
-        callers: Callers,
         participant: SwitchParticipant,
+        upgrader: Upgrader,
     ) -> None:
         self._engine = engine
         self._disk = disk
@@ -97,8 +105,10 @@ class AdminService(wire.AdminServicer):
         self._checker = checker
         self._housekeeper = housekeeper
         self._reconfigurer = Reconfigurer(engine, disk, links)
+        self._retention = RetentionManager(engine, disk, snapshots)
         self._switcher = ProtocolSwitcher(engine, disk, links, participant, self._reconfigurer)
-        self._callers = callers
+        self._upgrader = upgrader
+        self._backups = BackupSender(engine, disk, snapshots)
 
     def _require_member(self) -> None:
         if not self._engine.started:
@@ -108,6 +118,7 @@ class AdminService(wire.AdminServicer):
         """Return the replica's status. Works in every state."""
         engine = self._engine
         storage = self._disk.storage
+        self._housekeeper.monitor.check()
         reply = wire.StatusReply(
             cluster=storage.identity.cluster,
             replica=storage.identity.replica,
@@ -117,11 +128,14 @@ class AdminService(wire.AdminServicer):
             sync_mode=self._disk.writer.mode,
             version=__version__,
             uptime_s=self._housekeeper.uptime_s,
-            problem=self._links.readiness_problem(),
+            problem=engine.health.why_not_ready(),
         )
         reply.ready = not reply.problem
+        for problem in engine.health.problems:
+            reply.health.add(check=problem.check, message=problem.message, blocking=problem.blocking)
         reply.drained = Condition.DRAINED in engine.availability
         reply.feature_level, reply.supported_feature_level = engine.features.level, SUPPORTED_LEVEL
+        reply.advertised_feature_level, reply.held_feature_level = engine.features.own, engine.features.held
         if not engine.started:
             return reply
         status = engine.driver.status()
@@ -159,11 +173,19 @@ class AdminService(wire.AdminServicer):
                 zone=member.zone,
                 connected=member.replica == storage.identity.replica or (peer is not None and peer.connected),
                 round_trip_ms=1000 * (peer.round_trip_s or 0.0) if peer is not None else 0.0,
-                alarm=self._links.disks.alarm(member.replica) or self._checker.alarm(member.replica),
+                alarm=self._links.validator.alarm(member.replica) or self._checker.alarm(member.replica),
                 supported_feature_level=engine.features.supported_by(member.replica),
                 protocols=engine.protocols.of(member.replica),
             )
+        await self._retention.report(reply, measure=request.measure_space)
         return reply
+
+    @_audited
+    async def SetRetention(self, request: wire.SetRetentionRequest, context: Any) -> wire.SetRetentionReply:  # noqa: N802
+        """Record the policy of automatic compaction."""
+        self._require_member()
+        await self._retention.set(Retention(request.keep_s, request.keep_revisions))
+        return wire.SetRetentionReply()
 
     async def Digest(self, request: wire.DigestRequest, context: Any) -> wire.DigestReply:  # noqa: N802
         """Return a digest of the state, once the requested position is applied."""
@@ -240,6 +262,28 @@ class AdminService(wire.AdminServicer):
             freed_bytes=before - await asyncio.to_thread(occupied_bytes, directory) if request.defragment else 0,
         )
 
+    async def Backup(self, request: wire.BackupRequest, context: Any) -> AsyncIterator[wire.BackupChunk]:  # noqa: N802
+        """Stream this replica's data."""
+        self._require_member()
+        self._engine.log.info("audit", action="Backup", by=CALLER.get(), outcome="started")
+        async with aclosing(self._backups.stream(request.at_least)) as chunks:
+            async for chunk in chunks:
+                yield chunk
+
+    async def RecordBackup(  # noqa: N802
+        self, request: wire.RecordBackupRequest, context: Any
+    ) -> wire.RecordBackupReply:
+        """Note the time of the last backup."""
+        await asyncio.to_thread(self._disk.storage.directory.record_backup)
+        return wire.RecordBackupReply()
+
+    async def Settings(self, request: wire.SettingsRequest, context: Any) -> wire.SettingsReply:  # noqa: N802
+        """Return what a new member needs to know."""
+        self._require_member()
+        configuration = self._engine.driver.configuration
+        used = (*configuration.replicas, *configuration.retired, *self._disk.storage.log.peer_disks)
+        return wire.SettingsReply(settings=shared_settings(self._engine.config), unused_replica=max(used) + 1)
+
     @_audited
     async def ReplaceMember(  # noqa: N802
         self, request: wire.ReplaceMemberRequest, context: Any
@@ -285,6 +329,18 @@ class AdminService(wire.AdminServicer):
         return await drain(self._engine, self._housekeeper, request)
 
     @_audited
+    async def HoldFeatureLevel(  # noqa: N802
+        self, request: wire.HoldFeatureLevelRequest, context: Any
+    ) -> wire.HoldFeatureLevelReply:
+        """Hold the cluster's feature level or, with ``release``, let it rise."""
+        self._require_member()
+        try:
+            return await (self._upgrader.release() if request.release else self._upgrader.hold())
+        except (OSError, StorageError) as error:
+            message = f"the change may not be stored ({error}): repeat it at another member"
+            raise RpcError(Status.FAILED_PRECONDITION, message) from None
+
+    @_audited
     async def InjectFaults(  # noqa: N802
         self, request: wire.InjectFaultsRequest, context: Any
     ) -> wire.InjectFaultsReply:
@@ -303,6 +359,11 @@ class AdminService(wire.AdminServicer):
         if not 0 <= request.sync_delay_ms < 60_000:
             raise RpcError(Status.INVALID_ARGUMENT, f"sync_delay_ms: {request.sync_delay_ms} is not from 0 to 60000")
         if request.reshape:
+            try:
+                await asyncio.to_thread(save_shapes, engine.config.data, shapes)
+            except OSError as error:
+                message = f"the link shaping cannot be saved, and was not applied: {error}"
+                raise RpcError(Status.FAILED_PRECONDITION, message) from None
             self._links.transport.set_shapes(shapes)
             if not (faults or request.heal or request.sync_delay_ms or request.disk_full):
                 engine.log.info("links shaped", links=sorted(shapes))

@@ -1,4 +1,4 @@
-"""Token authentication and role-based authorization of clients.
+"""Clients' credentials and grants, and the token file.
 
 A client sends its token with every stream and call, in the metadata ``authorization: Bearer TOKEN``. The replica stores
 only the token's SHA-256, in a TOML file that is reloaded when it changes:
@@ -13,36 +13,41 @@ only the token's SHA-256, in a TOML file that is reloaded when it changes:
 A time without a zone is read as UTC, so that it is the same instant on every replica.
 
 The role *read* allows reads and watches, and *write* also allows writes, both within the prefixes (all keys if there
-are none). *admin* also allows compaction and all of the `Admin` service. An interval is within the prefixes if every
-key that it could contain is. Leases have no owner: any writer may grant or renew one, and a writer without prefixes may
-revoke it.
-
-A token is 32 random bytes, so it cannot be guessed and needs no slow hash.
-
-Without a token file, every client that can connect has full access; certificates then control who can connect.
+are none). *admin* also allows compaction and all of the `Admin` service. `replica.kv.auth.rights` has the rules.
 """
 
 from __future__ import annotations
 
-import hashlib
 import json
 import logging
 import re
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
-from enum import IntEnum
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replica.kv import operations as kv
-from replica.rpc import Call, RpcError, Status
+from replica.kv.auth.records import FULL_RIGHTS, SYSTEM_PRINCIPAL, Principal, Rights, Token
+from replica.kv.auth.records import Level as Role
+from replica.kv.auth.rights import interval_denial, level_denial, token_rights
+from replica.passwords import hash_token, parse_password_token
 from replica.textfiles import TextFileError, parse_toml, read_text
+from replica.transport.security import CertificateFields, common_name
 from replica.wire import typed as wire
 
-__all__ = ["AdminGuard", "AccessDenied", "Grant", "Role", "TokenFileError", "Tokens", "hash_token", "required_role"]
+__all__ = [
+    "SYSTEM_GRANT",
+    "Credentials",
+    "TooManyAttempts",
+    "AccessDenied",
+    "Grant",
+    "Role",
+    "TokenFileError",
+    "Tokens",
+    "hash_token",
+]
 
 _LOG = logging.getLogger(__name__)
 
@@ -54,14 +59,6 @@ TOKENS_MAX: Final = 10_000
 _SCHEME: Final = "Bearer "
 
 _SURROGATE_PAIR: Final = re.compile(r"(?<!\\)((?:\\\\)*)(\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2})")
-
-
-class Role(IntEnum):
-    """An access level. Each includes the lower ones."""
-
-    READ = 1
-    WRITE = 2
-    ADMIN = 3
 
 
 class TokenFileError(Exception):
@@ -81,88 +78,105 @@ class AccessDenied(Exception):
         return wire.Code.PERMISSION_DENIED if self.known else wire.Code.UNAUTHENTICATED
 
 
+class TooManyAttempts(AccessDenied):
+    """A password was not verified, because too many were wrong or are waiting."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, known=False)
+
+
+class Credentials(NamedTuple):
+    """What a client has presented. If a member has ``forwarded`` its stream, that member verified ``principal``."""
+
+    token: str
+    certificate: str
+    peer: str
+    forwarded: bool = False
+    principal: Principal | None = None
+
+    @classmethod
+    def of_call(cls, metadata: Any, auth: CertificateFields, peer: str) -> Credentials:
+        """Return the credentials of a gRPC call."""
+        return cls(_token_in(metadata), common_name(auth), peer)
+
+    @property
+    def host(self) -> str:
+        """The client's address without its port."""
+        return self.peer.rpartition(":")[0] or self.peer
+
+    def describe(self) -> str:
+        """Name the client, and the user that it claims to be, for the audit log."""
+        login = parse_password_token(self.token)
+        claimed = self.certificate if login is None else login[0]
+        return f"host {self.host}" + (f" as {claimed[:255]}" if claimed else "")
+
+
+def _token_in(metadata: Any) -> str:
+    for key, value in metadata or ():
+        if key == "authorization":
+            text: str = value if isinstance(value, str) else value.decode(errors="replace")
+            return text.removeprefix(_SCHEME).strip()
+    return ""
+
+
+_DERIVED: Final = Rights("", Role.READ)
+
+
 class Grant(msgspec.Struct, frozen=True, kw_only=True):
-    """The permissions of one token."""
+    """The rights of an authenticated client at one moment, or an entry of the token file."""
 
     name: str
     role: Role
     prefixes: tuple[bytes, ...] = ()
-    """Empty: all keys."""
+    """Of a file entry only. Empty: all keys."""
     expires_at: float | None = None
     """Unix time, in seconds."""
     digest: str = ""
+    rights: Rights = _DERIVED
+    """By default, ``role`` within ``prefixes``."""
+    principal: bytes = b""
+    """The client as its commands name it."""
+    file_entry: Grant | None = None
+    """The client's token, if only the file defines it."""
+
+    def __post_init__(self) -> None:
+        if self.rights is _DERIVED:
+            msgspec.structs.force_setattr(self, "rights", token_rights(self.name, self.role, self.prefixes))
+
+    @property
+    def user(self) -> str:
+        """The client's user; empty for a token that has none."""
+        return self.rights.user
+
+    @property
+    def label(self) -> str:
+        """The client's name in the audit log and for its limits."""
+        return f"user {self.name}" if self.name == self.user else f"token {self.name}"
+
+    def to_token(self) -> Token:
+        """Return a file entry as the cluster would store it."""
+        role: Any = self.role.name.lower()
+        return Token(self.name, self.digest, role, self.prefixes, self.expires_at)
 
     def allow(self, role: Role, what: str) -> None:
-        """Raise `AccessDenied` unless the token has at least ``role``. ``what`` names the action."""
-        if self.role < role:
-            raise AccessDenied(
-                f"{what} needs the role {role.name.lower()}, and the token {self.name!r} has the role "
-                f"{self.role.name.lower()}"
-            )
-
-    def check(self, operations: Iterable[kv.ClientOperation]) -> None:
-        """Raise `AccessDenied` for the first operation that the token does not allow."""
-        for operation in operations:
-            role, what = required_role(operation)
-            self.allow(role, what)
-            if self.prefixes:
-                self._check_keys(operation)
+        """Raise `AccessDenied` unless the client has at least ``role``. ``what`` names the action."""
+        if reason := level_denial(self.rights, role, what):
+            raise AccessDenied(reason)
 
     def check_interval(self, first: bytes, last: bytes) -> None:
-        """Raise `AccessDenied` unless all of ``[first, last)`` is within the token's prefixes."""
-        if self.prefixes and not any(_within(first, last, prefix) for prefix in self.prefixes):
-            raise AccessDenied(f"the interval from {first!r} to {last!r} is not within {self._scope()}")
+        """Raise `AccessDenied` unless the client may read all of ``[first, last)``."""
+        if reason := interval_denial(self.rights, "read", first, last):
+            raise AccessDenied(reason)
 
-    def _check_keys(self, operation: Any) -> None:
-        match operation:
-            case kv.Transaction(conditions=conditions, then=then, otherwise=otherwise):
-                for each in (*conditions, *then, *otherwise):
-                    self._check_keys(each)
-            case kv.Range() | kv.DeleteRange() | kv.Unchanged():
-                self.check_interval(operation.first, operation.last)
-            case kv.RevokeLease() | kv.ListLeases():
-                raise AccessDenied(f"the keys of a lease may lie beyond {self._scope()}: let it expire")
-            case kv.DescribeLease(names=True):
-                raise AccessDenied(f"a lease may have keys beyond {self._scope()}")
-            case kv.ImportOperationBase():
-                self.check_interval(b"", b"")
-            case kv.LeaseOperationBase() | kv.Compact():
-                return
-            case _:
-                if not any(operation.key.startswith(prefix) for prefix in self.prefixes):
-                    raise AccessDenied(f"the key {operation.key!r} is not within {self._scope()}")
-
-    def _scope(self) -> str:
-        return f"the prefixes {', '.join(map(repr, self.prefixes))} of the token {self.name!r}"
+    def check_expiry(self, now: float) -> None:
+        """Raise `AccessDenied` if the token has expired at the Unix time ``now``."""
+        if self.expires_at is not None and self.expires_at <= now:
+            when = datetime.fromtimestamp(max(0, self.expires_at), UTC).isoformat(timespec="seconds")
+            raise AccessDenied(f"the token {self.name!r} expired at {when}", known=False)
 
 
-def required_role(operation: kv.ClientOperation) -> tuple[Role, str]:
-    """Return the role that an operation needs, and a word for the action."""
-    match operation:
-        case kv.Get() | kv.Range() | kv.DescribeLease() | kv.ListLeases():
-            return Role.READ, "reading"
-        case kv.Transaction(then=then, otherwise=otherwise):
-            writes = any(not isinstance(each, kv.Get | kv.Range) for each in (*then, *otherwise))
-            return (Role.WRITE, "writing") if writes else (Role.READ, "reading")
-        case kv.Compact():
-            return Role.ADMIN, "compacting"
-        case kv.ImportOperationBase():
-            return Role.ADMIN, "importing"
-        case _:
-            return Role.WRITE, "writing"
-
-
-def hash_token(token: str) -> str:
-    """Return the hash of a token, as stored in the token file."""
-    return hashlib.sha256(token.encode()).hexdigest()
-
-
-def _within(first: bytes, last: bytes, prefix: bytes) -> bool:
-    """Return True if all keys of ``[first, last)`` start with ``prefix``. An empty ``last`` is unbounded."""
-    if not first.startswith(prefix):
-        return False
-    end = kv.prefix_end(prefix)
-    return not end or (bool(last) and last <= end)
+SYSTEM_GRANT: Final = Grant(name="system", role=Role.ADMIN, rights=FULL_RIGHTS, principal=SYSTEM_PRINCIPAL)
+"""For the requests that a replica makes on its own behalf."""
 
 
 class _Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -188,6 +202,7 @@ class Tokens:
         self._wall = wall
         self._clock = clock
         self._checked_at = clock()
+        self._problem = ""
         self._stamp = self._stat()
         self._grants = _load(self._path)
 
@@ -197,34 +212,31 @@ class Tokens:
         self._refresh()
         return tuple(self._grants.values())
 
+    @property
+    def problem(self) -> str:
+        """Why the file cannot be reloaded; empty if the tokens are current."""
+        self._refresh()
+        return self._problem
+
+    def find(self, digest: str) -> Grant | None:
+        """Return the entry of the token with this `hash_token`, even if it has expired."""
+        self._refresh()
+        return self._grants.get(digest)
+
     def grant_of(self, metadata: Any) -> Grant:
-        """Authenticate a call by its metadata. Raises `AccessDenied`."""
-        for key, value in metadata or ():
-            if key == "authorization":
-                text = value if isinstance(value, str) else value.decode(errors="replace")
-                return self.grant_by_digest(hash_token(text.removeprefix(_SCHEME).strip()))
-        raise AccessDenied("a token is required, and the client sent none", known=False)
+        """Return the entry of the token in a call's metadata. Raises `AccessDenied`."""
+        grant = self.find(hash_token(_token_in(metadata)))
+        if grant is None:
+            raise AccessDenied("the client's token is not known here", known=False)
+        grant.check_expiry(self._wall())
+        return grant
 
     def check(self, grant: Grant) -> None:
         """Raise `AccessDenied` if the grant has expired, or was revoked or changed."""
         self._refresh()
         if self._grants.get(grant.digest) != grant:
             raise AccessDenied(f"the token {grant.name!r} was revoked or changed", known=False)
-        self._check_expiry(grant)
-
-    def grant_by_digest(self, digest: str) -> Grant:
-        """Return the grant of the token with this `hash_token`. Raises `AccessDenied`."""
-        self._refresh()
-        grant = self._grants.get(digest)
-        if grant is None:
-            raise AccessDenied("the client's token is not known here", known=False)
-        self._check_expiry(grant)
-        return grant
-
-    def _check_expiry(self, grant: Grant) -> None:
-        if grant.expires_at is not None and grant.expires_at <= self._wall():
-            when = datetime.fromtimestamp(grant.expires_at).astimezone().isoformat(timespec="seconds")
-            raise AccessDenied(f"the token {grant.name!r} expired at {when}", known=False)
+        grant.check_expiry(self._wall())
 
     def _refresh(self) -> None:
         now = self._clock()
@@ -238,14 +250,18 @@ class Tokens:
                 self._stamp = stamp
                 _LOG.info("reloaded tokens from %s", self._path)
         except TokenFileError as error:
-            _LOG.warning("keeping the previous tokens: %s", error)
+            if str(error) != self._problem:
+                _LOG.warning("keeping the previous tokens: %s", error)
+            self._problem = str(error)
+        else:
+            self._problem = ""
 
-    def _stat(self) -> tuple[int, int, int]:
+    def _stat(self) -> tuple[int, ...]:
         try:
             stat = self._path.stat()
         except OSError as error:
             raise TokenFileError(f"{self._path} cannot be read: {error.strerror or error}") from None
-        return stat.st_mtime_ns, stat.st_size, stat.st_ino
+        return stat.st_mtime_ns, stat.st_ctime_ns, stat.st_size, stat.st_ino  # ctime: the owner or mode has changed
 
 
 def _load(path: Path) -> Mapping[str, Grant]:
@@ -308,27 +324,3 @@ def _grant_of(path: Path, entry: _Entry) -> Grant:
         expires_at=_expiry_time(path, entry),
         digest=digest,
     )
-
-
-_ADMIN_PATH: Final = f"/{wire.ADMIN}/"
-
-_READ_ONLY_METHODS: Final = frozenset({"Status", "Digest", "Metrics", "MeasureLinks"})
-"""Methods of `Admin` that need only the read role. All others need the admin role."""
-
-
-class AdminGuard:
-    """Authorizes calls to `Admin`. Health and reflection are open, and `Session` does its own checks."""
-
-    def __init__(self, tokens: Tokens) -> None:
-        self._tokens = tokens
-
-    def __call__(self, call: Call) -> None:
-        """Check a call before it reaches the service. Raises `RpcError`."""
-        if not call.path.startswith(_ADMIN_PATH):
-            return
-        name = call.path.removeprefix(_ADMIN_PATH)
-        try:
-            self._tokens.grant_of(call.metadata).allow(Role.READ if name in _READ_ONLY_METHODS else Role.ADMIN, name)
-        except AccessDenied as denied:
-            status = Status.PERMISSION_DENIED if denied.known else Status.UNAUTHENTICATED
-            raise RpcError(status, str(denied)) from None

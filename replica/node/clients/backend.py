@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple, Protocol
 
 from replica.consensus.interface import Command, Reject
+from replica.driver.inbox import Inbox
 from replica.driver.protocol_driver import ProtocolDriver
 from replica.kv import operations as kv
 from replica.kv.objects import Part, SupportedOperations
@@ -17,6 +18,7 @@ from replica.node.slices import Slicer
 from replica.node.state import ReplicatedState
 from replica.wire import typed as wire
 
+from .access_control import AccessControl
 from .stream import PendingRead
 
 __all__ = ["Backend", "PerKeyProfile"]
@@ -37,6 +39,15 @@ class PerKeyProfile(NamedTuple):
 class RequestQueue(Protocol):
     """The input side of the main loop."""
 
+    inbox: Inbox
+
+    @property
+    def halted(self) -> bool: ...
+
+    async def until(self, condition: Callable[[], bool]) -> None: ...
+
+    def sync_stall_s(self) -> float: ...
+
     def propose(self, *commands: Command) -> None: ...
 
     def request_read(self, read: PendingRead) -> None: ...
@@ -45,6 +56,7 @@ class RequestQueue(Protocol):
 class Backend(Protocol):
     """See `replica.node.engine.Engine` for the members."""
 
+    access: AccessControl
     availability: Availability
     features: FeatureGate
     slicer: Slicer
@@ -59,10 +71,21 @@ class Backend(Protocol):
     @property
     def may_issue_session_ids(self) -> bool: ...
 
+    @property
+    def serves_follower_reads(self) -> bool: ...
+
+    def is_leader(self) -> bool: ...
+
     def spawn(self, work: Coroutine[Any, Any, object]) -> None: ...
 
     def propose_detached(
-        self, operations: bytes, count: int, done: Callable[[bytes | Reject], None], *, system: bool = False
+        self,
+        operations: bytes,
+        count: int,
+        done: Callable[[bytes | Reject], None],
+        *,
+        system: bool = False,
+        principal: bytes = b"",
     ) -> None: ...
 
     def propose_part(self, part: Part, done: Callable[[bytes | Reject], None]) -> None: ...

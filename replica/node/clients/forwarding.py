@@ -3,8 +3,8 @@
 The follower passes frames on in both directions and keeps no state. The session lives at the leader, so the guarantees
 are those of a direct stream, and losing either hop is an ordinary loss of the stream.
 
-The follower authenticates the client, and passes on the digest of its token, never the token. The leader enforces that
-token's permissions. This needs its own method, because a peer's ``Attach`` has full access.
+The follower authenticates the client, and passes on the digest of its token or its user, never a secret. The leader
+enforces their rights. This needs its own method, because a peer's ``Attach`` is trusted.
 """
 
 from __future__ import annotations
@@ -14,16 +14,22 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from replica.consensus.interface import ReplicaId
+from replica.kv.auth.records import Principal, Proof
+from replica.kv.auth.state import decode_principal
 from replica.rpc import Call, Channel, Metadata, Status
 from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.wire import typed as wire
 
+from .access import Credentials, Grant
 from .backend import Backend
-from .callers import DIGEST_FIELD, Caller
 
-__all__ = ["ATTACH_FORWARDED", "ForwardedStream", "Forwarder", "Peers"]
+__all__ = ["ATTACH_FORWARDED", "ForwardedStream", "Forwarder", "Peers", "forwarded_credentials"]
 
 ATTACH_FORWARDED: Final = wire.method_path(wire.SESSION, "AttachForwarded")
+
+DIGEST_FIELD: Final = "synod-token-digest"
+USER_FIELD: Final = "synod-user-principal"
+"""Metadata of a forwarded stream: the digest of its client's token, or else its principal in hexadecimal."""
 
 RESPONSE_BYTES_MAX: Final = 16 << 20
 """The largest frame that clients accept."""
@@ -42,6 +48,20 @@ class Peers(Protocol):
         """Return the call metadata that identifies this replica to a peer."""
 
 
+def forwarded_credentials(call: Call) -> Credentials:
+    """Return the client that a member has named in the metadata of a forwarded stream."""
+    metadata = dict(call.metadata)
+    digest, user = str(metadata.get(DIGEST_FIELD, "")), str(metadata.get(USER_FIELD, ""))
+    principal = Principal(Proof.TOKEN, digest) if digest else decode_principal(bytes.fromhex(user))
+    return Credentials("", "", call.peer, forwarded=True, principal=principal)
+
+
+def _name_client(grant: Grant | None) -> tuple[str, str]:
+    if grant is None:
+        return DIGEST_FIELD, ""
+    return (DIGEST_FIELD, grant.digest) if grant.digest else (USER_FIELD, grant.principal.hex())
+
+
 class Forwarder:
     """Decides which client streams to forward."""
 
@@ -50,14 +70,13 @@ class Forwarder:
         self._peers = peers
 
     def open(
-        self, call: Call, hello: wire.Hello, caller: Caller | None, on_end: Callable[[], None]
+        self, call: Call, hello: wire.Hello, grant: Grant | None, on_end: Callable[[], None]
     ) -> ForwardedStream | None:
         """Start forwarding ``call`` if another replica leads at the address that the client cannot reach."""
         leader, address = self._backend.leader()
         if address != hello.unreachable or not self._peers.reaches(leader):
             return None
-        grant = None if caller is None else caller.grant
-        stream = ForwardedStream(call, self._peers, leader, "" if grant is None else grant.digest, on_end)
+        stream = ForwardedStream(call, self._peers, leader, grant, on_end)
         self._backend.spawn(stream.close_channel_at_end())
         return stream
 
@@ -65,7 +84,9 @@ class Forwarder:
 class ForwardedStream:
     """The call to the leader on behalf of one client's call. Backpressure on either pauses the other."""
 
-    def __init__(self, client: Call, peers: Peers, leader: ReplicaId, digest: str, on_end: Callable[[], None]) -> None:
+    def __init__(
+        self, client: Call, peers: Peers, leader: ReplicaId, grant: Grant | None, on_end: Callable[[], None]
+    ) -> None:
         self._client = client
         self._peers = peers
         self._leader = leader
@@ -73,7 +94,7 @@ class ForwardedStream:
         self._welcomed = False
         self._closed = asyncio.Event()
         self._channel = peers.channel(leader, message_bytes_max=RESPONSE_BYTES_MAX)
-        metadata = (*peers.introduction(), (DIGEST_FIELD, digest))
+        metadata = (*peers.introduction(), _name_client(grant))
         self.call = self._channel.open(ATTACH_FORWARDED, self, metadata=metadata)
 
     async def close_channel_at_end(self) -> None:

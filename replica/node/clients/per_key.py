@@ -113,6 +113,7 @@ class PerKeyWrites(Writes):
 
     def _answer_all(self, stream: ClientStream, outcomes: Iterable[Outcome]) -> None:
         in_flight = stream.in_flight
+        commands_before = len(in_flight)
         joined: list[kv.AnyResult] = []
         first = following = operations = size = 0
         for outcome in outcomes:
@@ -133,7 +134,7 @@ class PerKeyWrites(Writes):
                     first, following, joined = sequence, sequence + 1, [result]
                 sequence += 1
         _put(stream, first, joined)
-        self._subtract(stream, operations, size)
+        self._subtract(stream, operations, size, commands_before - len(in_flight))
 
 
 def _put(stream: ClientStream, first: int, results: list[kv.AnyResult]) -> None:
@@ -149,8 +150,10 @@ class PerKeyReads(Reads):
         allowed = []
         for read in incoming:
             if reason := self._check_supported(read):
-                self.refuse(stream, read.id, *reason)
+                self._refuse_unsupported(stream, read, *reason)
                 continue
+            if stream.grant is not None and self._deny(stream, read.id, batches.decode_reads(read.operations)):
+                continue  # before the protocol moves or repairs any key for it
             if read.consistency == wire.Consistency.STALE and not self._backend.per_key.has_local_state:
                 # Local registers cannot be exposed without a quorum, so upgrade the read.
                 read.consistency = wire.Consistency.LINEARIZABLE

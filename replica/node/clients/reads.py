@@ -2,6 +2,8 @@
 
 A read that is too large for one time slice (`replica.node.slices`) continues as a task. It waits until the client has
 received earlier responses and the replica has memory for this one, and then runs in slices.
+
+A read is authorized when it is executed, which for a linearizable one is after its read barrier.
 """
 
 from __future__ import annotations
@@ -11,21 +13,22 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from replica.consensus.interface import Reject, RejectRead
+from replica.consensus.interface import Reason, Reject, RejectRead
 from replica.kv import batches
-from replica.kv.features import SUPPORTED_LEVEL
+from replica.kv.auth.rights import stays_within
+from replica.kv.features import ALL_REQUESTS_LEVEL
 from replica.kv.layout import CorruptState
-from replica.kv.operations import ReadOperation
+from replica.kv.operations import DescribeLease, LeaseDescribed, ListFileTokens, ListLeases, ReadOperation, WhoAmI
 from replica.kv.steps import Steps
 from replica.node.config import Limits
 from replica.node.slices import SLICE_COST, Job, JobInterrupted
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
-from .access import AccessDenied
 from .backend import Backend
 from .descriptions import describe_operations
 from .legacy_pages import shorten_pages
+from .local_reads import LocalReads, required_revision
 from .rejections import error_code, make_rejection
 from .stream import ClientStream, PendingRead
 
@@ -40,12 +43,23 @@ PREPARED_COST_MAX: Final = 64
 UNSENT_BYTES_MAX: Final = 4 << 20
 """Backpressure: a stream's reads wait while it has more unsent responses than this."""
 
+REPLICA_QUERIES: Final = (batches.encode_operations([WhoAmI()]), batches.encode_operations([ListFileTokens()]))
+"""The reads that the replica answers in place of the state machine, under every protocol and feature level."""
+
 _MODES: Final = {
     wire.Consistency.READ_INDEX: "read-index",
     wire.Consistency.LOG: "log",
     wire.Consistency.LEASE: "lease",
     wire.Consistency.QUORUM: "quorum",
 }
+
+
+def _describes_leases(pending: PendingRead) -> bool:
+    try:
+        reads = batches.validate_reads(pending.operations, pending.count)
+    except batches.MalformedOperation:
+        return False  # reported when the read is executed
+    return any(isinstance(read, DescribeLease | ListLeases) for read in reads)
 
 
 class Reads:
@@ -60,45 +74,115 @@ class Reads:
         self._metrics = metrics
         self._touched = touched
         self._default_mode = default_mode
+        self._local = LocalReads(backend, self._answer_early)
         self.waiting = 0
+        self._waiting_bytes = 0
 
     def receive(self, stream: ClientStream, incoming: Any) -> None:
         """Handle the reads of a frame."""
         for read in incoming:
             consistency = read.consistency
-            if stream.caller is not None and stream.caller.grant is not None:
-                try:
-                    stream.caller.grant.check(batches.validate_reads(read.operations, read.count))
-                except AccessDenied as denied:
-                    self.refuse(stream, read.id, denied.code, str(denied))
-                    continue
-                except batches.MalformedOperation as error:
-                    self.refuse(stream, read.id, error_code(error), str(error))
-                    continue
-            if self._backend.features.level < SUPPORTED_LEVEL and (refusal := self._check_features(read)):
-                self.refuse(stream, read.id, *refusal)
+            if self._backend.features.level < ALL_REQUESTS_LEVEL and (refusal := self._check_features(read)):
+                self._refuse_unsupported(stream, read, *refusal)
                 continue
-            if self.waiting >= self._limits.queued_reads_max or stream.reads >= self._limits.session_operations_max:
+            if (
+                self.waiting >= self._limits.queued_reads_max
+                or stream.reads >= self._limits.session_operations_max
+                or self._waiting_bytes >= self._limits.queued_bytes_max
+            ):
                 self.refuse(stream, read.id, wire.Code.OVERLOADED, "too many reads are waiting")
                 continue
             if consistency == wire.Consistency.STALE:
-                self._read_now(stream, read.id, read.operations, read.count)
-                stream.wake()
+                self._read_locally(stream, read, "stale")
                 continue
             offered = self._backend.driver.capabilities.reads
             if consistency == wire.Consistency.LINEARIZABLE:
-                # After a protocol switch, the configured mode may not be offered.
-                mode = self._default_mode if self._default_mode in offered else self._preferred_mode()
+                mode = self._preferred_mode()
             else:
                 mode = _MODES.get(consistency, f"consistency {consistency}")
                 if mode not in offered:
                     message = f"the protocol has no reads by {mode} (it has: {', '.join(sorted(offered)) or 'none'})"
                     self.refuse(stream, read.id, wire.Code.UNSUPPORTED, message)
                     continue
-            pending = PendingRead(stream, read, by_lease=mode == "lease")
-            stream.reads += 1
-            self.waiting += 1
+            self._admit(stream, read, mode)
+
+    def _refuse_unsupported(self, stream: ClientStream, read: wire.Read, code: wire.Code, message: str) -> None:
+        """Reject a read that the cluster does not support, unless this replica can answer it alone."""
+        if read.operations not in REPLICA_QUERIES:
+            self.refuse(stream, read.id, code, message)
+        elif not self._deny(stream, read.id, batches.decode_reads(read.operations)):
+            stream.put_read_result(read.id, self._adapt(stream, read.operations, 1, b""))
+            self._touched.add(stream)
+            stream.wake()
+
+    def _deny(self, stream: ClientStream, id_: int, reads: Sequence[ReadOperation], results: bytes = b"") -> bool:
+        """Reject the reads and return True if the client's rights do not allow them, or their ``results``."""
+        if stream.grant is None or stays_within(reads, stream.grant.rights.readable):
+            return False
+        reason = self._backend.access.denial(stream.grant, reads)
+        for result in batches.decode_results(results, len(reads)) if results and not reason else ():
+            # A lease may have lost keys since it was read.
+            if isinstance(result, LeaseDescribed) and not all(map(stream.grant.rights.readable.contains, result.names)):
+                reason = f"lease {result.lease} has keys that {stream.grant.rights.subject} may not read"
+                self._backend.access.audit_log.record_denial(stream.grant.label, "DescribeLease", reason)
+        if reason:
+            self.refuse(stream, id_, wire.Code.PERMISSION_DENIED, reason)
+        return bool(reason)
+
+    def make_pong(self) -> wire.ServerFrame.Pong:
+        """Return the reply to a ping."""
+        follower_reads = self._backend.serves_follower_reads and self._preferred_mode() == "read-index"
+        return wire.ServerFrame.Pong(
+            local_reads=self._local.available,
+            follower_reads=follower_reads,
+            quorum_free=self._backend.driver.capabilities.local_reads,
+        )
+
+    def _admit(self, stream: ClientStream, read: wire.Read, mode: str) -> None:
+        """Answer a read locally if it allows that, and otherwise start a linearizable read by ``mode``."""
+        revision = required_revision(read) if read.local else None
+        grant = stream.grant
+        if (
+            revision is not None
+            and grant
+            and not stays_within(batches.decode_reads(read.operations), grant.rights.readable)
+        ):
+            revision = None  # the right may have been granted just now: decide after a read barrier
+        if revision is not None and self._local.can_answer(revision):
+            self._read_locally(stream, read, "local")
+            return
+        pending = PendingRead(stream, read, by_lease=mode == "lease")
+        stream.reads += 1
+        self.waiting += 1
+        self._waiting_bytes += len(pending.operations)
+        if stream.follower_reads and not self._local.available:
+            self.refuse_pending(pending, wire.Code.UNAVAILABLE, "this replica cannot serve reads now: use another")
+        elif self._belongs_at_leader(pending):
+            self.reject(pending, RejectRead(0, Reason.NOT_LEADER))
+        else:
+            if revision is not None and self._local.available:
+                self._local.wait(pending, revision)
+            self._metrics.reads_by_method[mode] += 1
             self._submit(pending, mode)
+
+    def _belongs_at_leader(self, pending: PendingRead) -> bool:
+        """Return True if the protocol would grant the read at this follower, but the client needs the leader."""
+        backend = self._backend
+        if not backend.serves_follower_reads or backend.is_leader() or backend.driver.capabilities.routing != "leader":
+            return False
+        return not pending.stream.follower_reads or _describes_leases(pending)
+
+    def _read_locally(self, stream: ClientStream, read: wire.Read, method: str) -> None:
+        self._metrics.reads_by_method[method] += 1
+        self._read_now(stream, read.id, read.operations, read.count)
+        stream.wake()
+
+    def _answer_early(self, pending: PendingRead) -> None:
+        """Answer a local read whose revision was applied before its grant."""
+        pending.answered = True
+        if not pending.stream.ended:
+            self._read_now(pending.stream, pending.id, pending.operations, pending.count)
+            pending.stream.wake()
 
     def _check_features(self, read: wire.Read) -> tuple[wire.Code, str] | None:
         """Return why the feature level forbids a read, which may reach other replicas through the protocol."""
@@ -109,6 +193,8 @@ class Reads:
 
     def _preferred_mode(self) -> str:
         offered = self._backend.driver.capabilities.reads
+        if self._default_mode in offered:  # after a protocol switch, it may not be
+            return self._default_mode
         for mode in READ_PREFERENCE:
             if mode in offered:
                 return mode
@@ -138,7 +224,10 @@ class Reads:
     def prepare(self, pending: PendingRead, applied: int) -> None:
         """Speculatively compute the response to a waiting read, at position ``applied``."""
         try:
-            job = self._start(batches.validate_reads(pending.operations, pending.count), PREPARED_COST_MAX)
+            reads, grant = batches.validate_reads(pending.operations, pending.count), pending.stream.grant
+            if grant is not None and not stays_within(reads, grant.rights.readable):
+                return
+            job = self._start(reads, PREPARED_COST_MAX)
         except (batches.MalformedOperation, JobInterrupted):
             return  # reported when the read is granted
         if job.finished:
@@ -148,21 +237,29 @@ class Reads:
 
     def answer(self, pending: PendingRead) -> None:
         """Answer a granted read, from its prepared response or the applied state."""
-        self._release(pending)
-        if not pending.stream.ended:
+        if self._release(pending):
             self._read_now(pending.stream, pending.id, pending.operations, pending.count, pending.prepared)
 
     def answer_with(self, pending: PendingRead, results: bytes) -> None:
         """Answer a read with its results from the log."""
-        self._release(pending)
-        if not pending.stream.ended:
+        if self._release(pending):
+            if pending.stream.grant and self._deny(
+                pending.stream, pending.id, batches.decode_reads(pending.operations), results
+            ):
+                return
+            if len(self._backend.state.machine.leases) and _describes_leases(pending):
+                decoded = list(batches.decode_results(results, pending.count))
+                results = batches.encode_results(self._backend.add_lease_ttls(decoded))
             results = self._adapt(pending.stream, pending.operations, pending.count, results)
             pending.stream.put_read_result(pending.id, results)
             self._metrics.reads_served += 1
             self._touched.add(pending.stream)
 
     def _adapt(self, stream: ClientStream, operations: bytes, count: int, results: bytes) -> bytes:
-        """Return ``results`` in a form that the client's release handles correctly."""
+        """Return ``results`` in a form that the client's release handles correctly, or the replica's own answer."""
+        if operations in REPLICA_QUERIES:
+            (query,) = batches.decode_reads(operations)
+            return batches.encode_results([self._backend.access.answer(stream.grant, query)])
         return results if stream.long_keys else shorten_pages(operations, count, results)
 
     def _start(self, reads: Sequence[ReadOperation], cost_max: int) -> Job[bytes]:
@@ -178,6 +275,8 @@ class Reads:
         if not prepared:
             try:
                 reads = batches.validate_reads(operations, count)
+                if stream.grant is not None and self._deny(stream, id_, reads):
+                    return
                 congested = stream.outgoing_bytes > UNSENT_BYTES_MAX
                 job = self._start(reads, 0 if congested else SLICE_COST)
             except batches.MalformedOperation as error:
@@ -190,6 +289,7 @@ class Reads:
                 stream.reads += 1
                 stream.sliced_reads += 1
                 self.waiting += 1
+                self._waiting_bytes += len(operations)
                 self._backend.spawn(self._read_sliced(stream, id_, operations, reads, job))
                 return
             prepared = job.result
@@ -220,7 +320,7 @@ class Reads:
         except (JobInterrupted, CorruptState) as error:  # corruption has already stopped the replica
             self.refuse(stream, id_, wire.Code.UNAVAILABLE, str(error))
         else:
-            if not stream.ended:
+            if not (self._deny(stream, id_, reads, results) or stream.ended):  # later slices saw later writes
                 stream.put_read_result(id_, results, reservation)
                 reservation = None
                 self._metrics.reads_served += 1
@@ -231,26 +331,29 @@ class Reads:
                 reservation.release()
             stream.reads -= 1
             stream.sliced_reads -= 1
+            self._waiting_bytes -= len(operations)
             self.waiting -= 1
 
     def reject(self, pending: PendingRead, refused: RejectRead) -> None:
         """Report that the protocol rejected a read."""
-        self._release(pending)
-        if not pending.stream.ended:
+        if self._release(pending):
             rejection = make_rejection(self._backend, refused.reason, True, refused.hint)
             rejection.read_id = pending.id
             pending.stream.reject(rejection)
 
     def refuse_pending(self, pending: PendingRead, code: wire.Code, message: str) -> None:
         """Reject a waiting read for a reason of the replica, not of the protocol."""
-        self._release(pending)
-        if not pending.stream.ended:
+        if self._release(pending):
             self.refuse(pending.stream, pending.id, code, message)
 
     def refuse(self, stream: ClientStream, id_: int, code: wire.Code, message: str) -> None:
         """Reject a read that has just arrived."""
         stream.reject(wire.Rejection(read_id=id_, code=code, definite=True, message=message))
 
-    def _release(self, pending: PendingRead) -> None:
+    def _release(self, pending: PendingRead) -> bool:
+        """Stop tracking a waiting read. Return True if its client still expects a response."""
         pending.stream.reads -= 1
+        self._waiting_bytes -= len(pending.operations)
         self.waiting -= 1
+        self._local.discard(pending)
+        return not (pending.answered or pending.stream.ended)

@@ -37,7 +37,7 @@ def error_code(error: batches.MalformedOperation) -> wire.Code:
 def frees_space(batch: wire.Run) -> bool:
     """Return True if the batch is well-formed and only frees space."""
     try:
-        return batches.only_removes(batches.validate_batch(batch.operations, batch.count))
+        return batches.only_removes(batches.validate_batch(batch.operations, batch.count, gateway=True))
     except batches.MalformedOperation:
         return False
 

@@ -15,7 +15,8 @@ from google.protobuf.message import DecodeError
 from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.wire import typed as wire
 
-from .forwarding import ATTACH_FORWARDED, ForwardedStream, Forwarder
+from .access import Credentials
+from .forwarding import ATTACH_FORWARDED, ForwardedStream, Forwarder, forwarded_credentials
 from .sessions import Sessions
 
 __all__ = ["SessionService"]
@@ -90,7 +91,8 @@ class _StreamHandler:
         self._forwarder = forwarder
         self._upstream: ForwardedStream | None = None
         """If set, it gets all frames. The local stream then only counts towards limits, and ends with the replica."""
-        self._stream = sessions.attach(None if full_access else call, on_wake=self._send, forwarded=forwarded)
+        client = forwarded_credentials(call) if forwarded else Credentials.of_call(call.metadata, call.auth, call.peer)
+        self._stream = sessions.attach(None if full_access else client, on_wake=self._send, gateway=full_access)
 
     def _send(self) -> None:
         """Send queued frames while flow control allows, and end the call after the last one."""
@@ -117,11 +119,16 @@ class _StreamHandler:
         if self._upstream is not None:
             self._upstream.close()
 
-    def message(self, data: bytes, /) -> None:
+    def message(self, data: bytes, /, *, prepared: bool = False) -> None:
         stream = self._stream
         try:
             if self._upstream is None:
                 frame = wire.ClientFrame.FromString(data)
+                if not stream.handshake_done or (stream.grant is not None and frame.watches):
+                    if not prepared and self._sessions.defer(stream, frame, partial(self._resume, data)):
+                        self.call.pause()
+                        return
+                    self._sessions.count_caller(stream, self.call)
                 if stream.handshake_done or not self._start_forwarding(frame):
                     self._sessions.receive(stream, frame)
             if self._upstream is not None and not stream.ended:
@@ -132,10 +139,15 @@ class _StreamHandler:
             self._on_error(error)
             stream.close(wire.Code.INTERNAL, "the replica failed to handle a frame; see its log")
 
+    def _resume(self, data: bytes) -> None:
+        if not self.closed:
+            self.message(data, prepared=True)
+        self.call.resume()
+
     def _start_forwarding(self, frame: wire.ClientFrame) -> bool:
         stream, hello = self._stream, frame.hello
         if self._forwarder and hello.unreachable and not (stream.ended or self._sessions.check_hello(stream, frame)):
-            self._upstream = self._forwarder.open(self.call, hello, stream.caller, self._detach)
+            self._upstream = self._forwarder.open(self.call, hello, stream.grant, self._detach)
         stream.forwarded = self._upstream is not None
         return stream.forwarded
 

@@ -84,4 +84,5 @@ class SessionOpener:
             self._bind(stream, result.session)
 
         operations = batches.encode_operations([kv.OpenSession(nonce)])
-        self._backend.propose_detached(operations, 1, opened, system=True)
+        owner = stream.principal if stream.principal and self._backend.access.replicated else b""
+        self._backend.propose_detached(operations, 1, opened, system=True, principal=owner)

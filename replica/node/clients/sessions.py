@@ -8,7 +8,7 @@ Guarantees to clients:
 
 - The first frame is the handshake. ``session`` 0 with a ``nonce`` opens a session through the log, and the reply
   (`Welcome`) carries its id. ``session`` 0 without a nonce attaches without a session, for reads only. A session id in
-  the handshake is not verified: if it is unknown, its batches fail.
+  the handshake must not be another client's. If it is unknown, its batches fail.
 - A failed handshake ends the stream with a `Rejection`, which names the leader where that helps.
 - The stream of a client that cannot reach the leader is forwarded to it (`replica.node.clients.forwarding`).
 - A client belongs to the cluster that it names or whose session it holds. A client from before a restore from backup or
@@ -37,22 +37,28 @@ from typing import Final
 
 from replica.kv import batches
 from replica.kv import operations as kv
+from replica.kv.outcomes import Outcome
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.rpc import Call
 from replica.wire import typed as wire
 
-from .access import AccessDenied, Role
+from .access import Credentials
+from .access_control import CUT_OFF
 from .backend import Backend
 from .callers import Callers
 from .epoch_pause import EpochPause
 from .reads import Reads
 from .session_opener import SessionOpener
 from .stream import ClientStream
+from .stream_access import StreamAccess, verify_session_owner
 from .watches import Watches
 from .writes import Writes
 
 __all__ = ["Sessions"]
+
+BACKLOG_BYTES: Final = 8 << 20
+"""With this much in flight, a client may wait long for its turn at a replica that is making progress."""
 
 RESPONSE_FRAME_BYTES_MAX: Final = 8 << 20
 """Limit on the responses in one frame, whatever ``limits.frame_bytes_max`` is. Clients accept 16 MiB, and the last
@@ -79,11 +85,12 @@ class Sessions:
         callers: Callers | None = None,
         pause: EpochPause | None = None,
     ) -> None:
-        """Without ``callers``, all clients have full access and no rate limit. ``pause`` holds handshakes."""
+        """Without ``callers``, clients have no limits of their own. ``pause`` holds handshakes."""
         self._pause = pause
         self._backend = backend
         self._watches = watches
         self.callers = callers
+        self._access = StreamAccess(backend, watches)
         self._cluster = cluster
         self._limits = limits
         self._metrics = metrics
@@ -91,6 +98,7 @@ class Sessions:
         self.by_session: dict[int, ClientStream] = {}
         """The streams that have a session. Read-only outside this class."""
         self._touched: set[ClientStream] = set()
+        self._completed_at_report = 0
         self._opener = SessionOpener(backend, cluster, self._bind)
         self.writes = self.writes_type(
             backend, limits, metrics, self.by_session, self._touched, batch_max=batch_max, callers=callers
@@ -105,19 +113,42 @@ class Sessions:
         return len(self._streams)
 
     def attach(
-        self, call: Call | None = None, *, on_wake: Callable[[], None] | None = None, forwarded: bool = False
+        self, client: Credentials | None = None, *, on_wake: Callable[[], None] | None = None, gateway: bool = False
     ) -> ClientStream:
-        """Create a stream. Its client is authenticated by ``call``; without one it has full access."""
+        """Create a stream. Without a ``client`` it is trusted; with one, its first frame must go through `defer`."""
         stream = ClientStream(
             min(self._limits.frame_bytes_max, RESPONSE_FRAME_BYTES_MAX), on_wake, self._watches.updates_taken
         )
-        if (callers := self.callers) is not None and call is not None:
-            try:
-                stream.caller = callers.authenticate_forwarded(call) if forwarded else callers.authenticate(call)
-            except AccessDenied as denied:
-                stream.denied = denied
+        stream.credentials, stream.gateway = client, gateway
+        if client is None:
+            self._access.identify(stream)
         self._streams.add(stream)
         return stream
+
+    def defer(self, stream: ClientStream, frame: wire.ClientFrame, resume: Callable[[], None]) -> bool:
+        """Authenticate a new stream, or check a frame's watches. Return True if the frame must wait for ``resume``."""
+        new = not stream.handshake_done
+        known = not new or self._access.identify(stream)
+        grant = stream.grant
+        # The leader may have granted a right that this replica has yet to apply.
+        covered = grant is None or all(grant.rights.readable.covers(watch.first, watch.last) for watch in frame.watches)
+        if stream.ended or (known and covered):
+            return False
+
+        async def prepare() -> None:
+            if frame.watches:
+                await self._backend.access.try_catch_up()
+            if new:
+                await self._access.authenticate(stream)
+            resume()
+
+        self._backend.spawn(prepare())
+        return True
+
+    def count_caller(self, stream: ClientStream, call: Call) -> None:
+        """Count an authenticated stream towards its client's limits, once."""
+        if self.callers is not None and stream.credentials and not (stream.caller or stream.refusal or stream.ended):
+            stream.caller = self.callers.enter(call.auth, call.peer, stream.grant)
 
     def detach(self, stream: ClientStream) -> None:
         """Release a stream that has ended. Its in-flight commands may still take effect."""
@@ -135,18 +166,28 @@ class Sessions:
         stream.wake()
 
     def close_unauthorized(self) -> None:
-        """End the streams whose tokens have expired or were revoked."""
-        for stream in list(self._streams):
-            if stream.handshake_done or stream.forwarded:
-                denied = self._recheck_token(stream)
-                if denied is not None and not stream.ended:
-                    stream.close(denied.code, str(denied))
+        """Refresh all grants, and end the streams and watches that are no longer authorized."""
+        self._access.refresh_all(list(self._streams))
+
+    def audit(self, outcome: Outcome, *, local: bool) -> bool:
+        """Log a command's denials and auth changes if its client is ``local``. Return True if rights have changed."""
+        access, changed = self._backend.access, False
+        for principal, operation, result in outcome.audited or ():
+            changed = changed or not (isinstance(result, kv.Failed) or isinstance(operation, kv.AddLogin))
+            if local:
+                access.audit_log.record_applied(access.describe(principal), operation, result)
+        return changed
 
     def report_progress(self, now: float, *, applying: bool) -> None:
         """Send a keep-alive to clients that wait for a sliced read or, with ``applying``, for any request.
 
         Also close streams that have left large responses unread for ``limits.read_timeout_s``.
         """
+        # A client that left a busy replica for its silence would have its writes ordered again by another.
+        shedder = self.writes.shedder
+        backlogged = shedder.active or self.writes.in_flight_bytes >= BACKLOG_BYTES
+        applying = applying or (backlogged and shedder.completed > self._completed_at_report)
+        self._completed_at_report = shedder.completed
         for stream in list(self._streams):
             if stream.blocks_reads and not stream.ended:
                 stream.stalled_since = stream.stalled_since or now
@@ -171,6 +212,8 @@ class Sessions:
 
     def flush(self) -> None:
         """Send the output of this iteration, and close streams that are too far behind."""
+        if self.writes.shedder.active:
+            self.writes.advance_window()
         touched = list(self._touched)
         self._touched.clear()
         for stream in touched:
@@ -192,20 +235,25 @@ class Sessions:
         elif frame.HasField("hello"):
             stream.close(wire.Code.INVALID, "a stream may send only one hello")
             return
-        elif (denied := self._recheck_token(stream)) is not None:
-            self._deny(stream, frame, denied)
+        elif stream.grant is not None and stream.grant.expires_at and (refusal := self._access.refresh(stream)):
+            self._deny(stream, frame, *refusal)
             return
+        if frame.ping:
+            stream.put_pong(self.reads.make_pong())
+            stream.wake()
         if frame.runs:
             self.writes.receive(stream, frame.runs)
         if frame.reads:
             self.reads.receive(stream, frame.reads)
         if frame.watches or frame.unwatch:
             for watch in frame.watches:
-                self._watches.open(stream, watch, self._authorize_watch(stream, watch))
+                self._watches.open(stream, watch, self._access.check_watch(stream, watch.first, watch.last))
             for id_ in frame.unwatch:
                 self._watches.cancel(stream, id_)
         if frame.goodbye:
             self._close_session(stream)
+        elif stream.rejection_bytes > self._limits.session_outgoing_bytes_max:
+            self._close_slow(stream, f"more than {self._limits.session_outgoing_bytes_max} bytes of rejections unread")
 
     def check_hello(self, stream: ClientStream, frame: wire.ClientFrame) -> tuple[wire.Code, str] | None:
         """Return the error for a stream's first frame, or None to accept it."""
@@ -224,8 +272,10 @@ class Sessions:
             )
         if hello.session and (problem := self._backend.state.check_session_origin(hello.session)):
             return wire.Code.WRONG_CLUSTER, problem
-        if stream.denied is not None:
-            return stream.denied.code, str(stream.denied)
+        if stream.refusal is not None:
+            return stream.refusal
+        if stream.credentials is not None and self._backend.access.cut_off:
+            return wire.Code.UNAVAILABLE, CUT_OFF
         if caller is not None and caller.streams > limits.client_streams_max:
             return (
                 wire.Code.OVERLOADED,
@@ -245,6 +295,7 @@ class Sessions:
             return False
         stream.handshake_done = True
         stream.long_keys = hello.long_keys
+        stream.follower_reads = hello.follower_reads
         if hello.session and (problem := self._check_session_id(hello.session)):
             stream.close(wire.Code.SESSION_UNKNOWN, problem)
             return False
@@ -262,32 +313,13 @@ class Sessions:
         else:
             self._welcome(stream)
 
-    def _recheck_token(self, stream: ClientStream) -> AccessDenied | None:
-        """Return the error if the client's token is not, or no longer, valid."""
-        caller = stream.caller
-        if caller is not None and caller.grant is not None and self.callers is not None and stream.denied is None:
-            try:
-                self.callers.check(caller)
-            except AccessDenied as denied:
-                stream.denied = denied
-        return stream.denied
-
-    def _deny(self, stream: ClientStream, frame: wire.ClientFrame, denied: AccessDenied) -> None:
+    def _deny(self, stream: ClientStream, frame: wire.ClientFrame, code: wire.Code, message: str) -> None:
         """Reject all requests in the frame definitely, and end the stream."""
         for batch in frame.runs:
-            self.writes.refuse(stream, batch, denied.code, str(denied))
+            self.writes.refuse(stream, batch, code, message)
         for read in frame.reads:
-            self.reads.refuse(stream, read.id, denied.code, str(denied))
-        stream.close(denied.code, str(denied))
-
-    def _authorize_watch(self, stream: ClientStream, watch: wire.Watch) -> tuple[wire.Code, str] | None:
-        if stream.caller is not None and (grant := stream.caller.grant) is not None:
-            try:
-                grant.allow(Role.READ, "watching")
-                grant.check_interval(watch.first, watch.last)
-            except AccessDenied as denied:
-                return denied.code, str(denied)
-        return None
+            self.reads.refuse(stream, read.id, code, message)
+        stream.close(code, message)
 
     def _reject_handshake(self, stream: ClientStream, code: wire.Code, message: str) -> None:
         stream.ended = True
@@ -304,6 +336,8 @@ class Sessions:
         return "" if session <= kv.REVISION_MAX else f"session {session} exceeds the largest possible id"
 
     def _bind(self, stream: ClientStream, session: int) -> None:
+        if stream.credentials is not None and not verify_session_owner(self._backend, stream, session):
+            return
         other = self.by_session.get(session)
         if other is not None and other is not stream:
             other.close(wire.Code.UNAVAILABLE, "the session was attached by another stream")
@@ -320,7 +354,10 @@ class Sessions:
         stream.wake()
 
     def _close_session(self, stream: ClientStream) -> None:
-        if stream.session and self._backend.availability.refusal(removing=True) is None:
+        if stream.session_unverified and not verify_session_owner(self._backend, stream, stream.session):
+            return
+        owned = stream.session and not (stream.session_unverified and stream.grant and self._backend.access.replicated)
+        if owned and self._backend.availability.refusal(removing=True) is None:
             operations = batches.encode_operations([kv.CloseSession(stream.session)])
             self._backend.propose_detached(operations, 1, lambda _outcome: None, system=True)
         stream.ended = True

@@ -17,13 +17,16 @@ from replica.node.response_budget import Reservation
 from replica.wire import typed as wire
 from replica.wire.hot import encode_answers
 
-from .access import AccessDenied
+from .access import Credentials, Grant
 from .callers import Caller
 
 __all__ = ["ClientStream", "WatchUpdate", "PendingRead"]
 
 SLICED_READS_MAX: Final = 4
 """Maximum number of concurrent large reads per stream."""
+
+REJECTION_BYTES: Final = 1024
+"""Memory accounted for a queued rejection."""
 
 UPDATE_OVERHEAD_BYTES: Final = 64
 """Size accounted for a watch update in addition to its content."""
@@ -81,6 +84,7 @@ class ClientStream:
         "_endpoints",
         "_frame_bytes_max",
         "_watch_updates",
+        "_pong",
         "_progress",
         "_read_modes",
         "_read_results",
@@ -90,8 +94,14 @@ class ClientStream:
         "_waiter",
         "_welcome",
         "caller",
-        "denied",
+        "credentials",
+        "gateway",
+        "grant",
+        "principal",
+        "refusal",
+        "session_unverified",
         "ended",
+        "follower_reads",
         "forwarded",
         "handshake_done",
         "in_flight",
@@ -102,6 +112,7 @@ class ClientStream:
         "on_wake",
         "outgoing_bytes",
         "reads",
+        "rejection_bytes",
         "session",
         "stalled_since",
         "sliced_reads",
@@ -116,11 +127,23 @@ class ClientStream:
         """
         self.session = 0
         self.caller: Caller | None = None
-        """The client's identity; None for in-process and peer streams."""
-        self.denied: AccessDenied | None = None
-        """Set if authentication failed, or the token is no longer valid."""
+        """The client's limits; None for in-process and peer streams."""
+        self.credentials: Credentials | None = None
+        """None for in-process and peer streams, which are trusted."""
+        self.gateway = False
+        """The client is a replica, whose writes name their own principals."""
+        self.grant: Grant | None = None
+        """The client's rights as of the applied state; None if they are unlimited."""
+        self.principal = b""
+        """What the stream's commands name; empty while authentication is not required."""
+        self.refusal: tuple[wire.Code, str] | None = None
+        """Set if authentication failed."""
+        self.session_unverified = False
+        """The session may turn out to belong to another client."""
         self.long_keys = False
         """The client pages correctly through keys of more than 250 bytes."""
+        self.follower_reads = False
+        """The client wants its linearizable reads served here, even if another replica leads."""
         self.handshake_done = False
         self.forwarded = False
         """The leader handles the handshake and all other frames."""
@@ -139,6 +162,7 @@ class ClientStream:
         """Memory held by large unsent responses, by read id."""
         self._drained: asyncio.Event | None = None
         self._progress = False
+        self._pong: wire.ServerFrame.Pong | None = None
         self._frame_bytes_max = frame_bytes_max
         self.outgoing_bytes = 0
         """Size of the queued responses."""
@@ -147,6 +171,8 @@ class ClientStream:
         self._read_results: list[tuple[int, bytes]] = []
         """Id, encoded results."""
         self._rejections: list[wire.Rejection] = []
+        self.rejection_bytes = 0
+        """Memory of the queued rejections."""
         self._welcome: wire.ServerFrame.Welcome | None = None
         self._endpoints: Sequence[wire.Endpoint] = ()
         self._read_modes: Sequence[str] = ()
@@ -182,6 +208,9 @@ class ClientStream:
         self._read_results.append((id_, results))
         self.outgoing_bytes += len(results)
 
+    def put_pong(self, pong: wire.ServerFrame.Pong) -> None:
+        self._pong = pong
+
     def put_progress(self) -> None:
         """Queue a keep-alive frame, so that the client does not mistake a busy replica for a dead one."""
         self._progress = True
@@ -214,6 +243,7 @@ class ClientStream:
     def reject(self, rejection: wire.Rejection) -> None:
         """Send a rejection."""
         self._rejections.append(rejection)
+        self.rejection_bytes += REJECTION_BYTES
         self.wake()
 
     def close(self, code: wire.Code, message: str) -> None:
@@ -275,6 +305,9 @@ class ClientStream:
             frame = wire.ServerFrame(closing=self._closing)
             self._closing = None
             return frame
+        if self._pong is not None and not self.ended:
+            pong, self._pong = self._pong, None
+            return wire.ServerFrame(pong=pong)
         if self._progress and not self.ended:
             self._progress = False
             return wire.ServerFrame()
@@ -322,7 +355,7 @@ class ClientStream:
             read_results=[wire.ReadResult(id=number, results=answer) for number, answer in read_results],
             rejections=self._rejections,
         )
-        self._rejections = []
+        self._rejections, self.rejection_bytes = [], 0
         self._welcome = None
         if self._reservations or self._drained:
             self._release_responses()
@@ -347,7 +380,7 @@ class ClientStream:
 class PendingRead:
     """A read that waits for its grant from the protocol, or for its result from the log."""
 
-    __slots__ = ("stream", "by_lease", "count", "id", "operations", "prepared", "prepared_at")
+    __slots__ = ("stream", "answered", "by_lease", "count", "id", "operations", "prepared", "prepared_at")
 
     def __init__(self, stream: ClientStream, read: wire.Read, *, by_lease: bool) -> None:
         self.stream = stream
@@ -356,6 +389,8 @@ class PendingRead:
         self.operations = read.operations
         self.by_lease = by_lease
         """Whether the read may rely on a leader lease, and therefore on clocks."""
+        self.answered = False
+        """The read was answered locally, so the protocol's outcome is not reported."""
         self.prepared = b""
         """The response, computed speculatively before the grant; empty if there is none."""
         self.prepared_at = 0

@@ -284,6 +284,13 @@ class Watches:
                 self._end(watch, code, message, self._resume_revision(watch))
                 watch.stream.wake()
 
+    def end_denied(self, stream: ClientStream, check: Callable[[bytes, bytes], tuple[wire.Code, str] | None]) -> None:
+        """End the stream's watches for whose interval ``check`` returns an error."""
+        for watch in list(self._streams.get(stream, {}).values()):
+            if (refusal := check(watch.group.selection.first, watch.group.selection.last)) is not None:
+                self._end(watch, *refusal, self._resume_revision(watch))
+        stream.wake()
+
     def _resume_revision(self, watch: Watch) -> int:
         """Return the first revision that the watch has not received completely."""
         return (self._live_revision if is_live(watch) else watch.cursor.after) + 1

@@ -2,26 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+import asyncio
+from collections.abc import Mapping, Sequence
+from time import monotonic
+from typing import Any, Final
 
 from replica.consensus.interface import Command, Reject
 from replica.kv import batches
 from replica.kv import operations as kv
-from replica.kv.features import SUPPORTED_LEVEL
+from replica.kv.auth.rights import has_full_access
+from replica.kv.features import ALL_REQUESTS_LEVEL
 from replica.kv.outcomes import Outcome
 from replica.kv.plain_puts import plain_puts_in
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
-from .access import AccessDenied
 from .backend import Backend
 from .callers import Callers
+from .load_shedding import WINDOW_MIN, LoadShedder, WaitingBatch
 from .rejections import error_code, frees_space, make_rejection
 from .stream import ClientStream
+from .stream_access import verify_session_owner
 
 __all__ = ["Writes"]
+
+AGE_CHECK_S: Final = 0.1
+"""Interval at which the age of the queue is checked while no command completes."""
+
+AGE_SYNCS: Final = 8
+"""The age limit is extended by the time of this many syncs: waiting for a slow disk is not overload."""
+
+QUEUE_TOO_OLD: Final = "writes wait longer than limits.queue_age_max_s at this replica; send fewer at a time"
 
 
 class Writes:
@@ -48,6 +60,8 @@ class Writes:
         self._callers = callers
         self.in_flight_operations = 0
         self.in_flight_bytes = 0
+        self.shedder = LoadShedder(lambda: limits.queue_age_max_s + AGE_SYNCS * backend.loop.sync_stall_s())
+        self._age_timer: asyncio.TimerHandle | None = None
 
     def receive(self, stream: ClientStream, incoming: Any) -> None:
         """Handle the batches of a frame."""
@@ -71,8 +85,14 @@ class Writes:
             elif (
                 self.in_flight_operations + count > limits.queued_operations_max
                 or self.in_flight_bytes + len(batch.operations) > limits.queued_bytes_max
+                # The commands of streams that have ended count only here.
+                or self._backend.loop.inbox.command_bytes > limits.queued_bytes_max
             ):
                 self.refuse(stream, batch, wire.Code.OVERLOADED, "the replica's queue is full")
+            elif self.shedder.active and self.shedder.sheds(
+                monotonic(), single=stream.in_flight_operations + count == 1
+            ):
+                self.refuse(stream, batch, wire.Code.OVERLOADED, QUEUE_TOO_OLD)
             elif (
                 self._callers is not None
                 and self._callers.rate
@@ -86,29 +106,35 @@ class Writes:
 
     def _refuse_if_forbidden(self, stream: ClientStream, batch: wire.Run, operations: list[kv.ClientOperation]) -> bool:
         """Reject the batch and return True if the feature level or the client's permissions forbid it."""
-        if (refusal := self._backend.features.check(operations)) is not None:
+        # A member that sends `OnBehalf` has learned of its feature level, perhaps before this replica.
+        received: Sequence[kv.AnyOperation] = operations
+        gated = (operation for operation in received if type(operation) is not kv.OnBehalf)
+        if (refusal := self._backend.features.check(gated)) is not None:
             self.refuse(stream, batch, *refusal)
             return True
-        if stream.caller is None or stream.caller.grant is None:
+        grant, access = stream.grant, self._backend.access
+        # The state machine has the last word. Tokens without a user are checked here too, because clients of earlier
+        # releases know a denial only as a rejection.
+        if grant is None or (grant.user and access.replicated) or has_full_access(grant.rights, operations):
             return False
-        try:
-            stream.caller.grant.check(operations)
-        except AccessDenied as denied:
-            self.refuse(stream, batch, denied.code, str(denied))
-            return True
-        return False
+        if reason := access.denial(grant, operations, leases=not access.replicated):
+            self.refuse(stream, batch, wire.Code.PERMISSION_DENIED, reason)
+        return bool(reason)
 
     def _propose_batch(self, stream: ClientStream, batch: wire.Run) -> None:
         operations, count = batch.operations, batch.count
-        payload = batches.pack_payload(batch.acknowledged, operations)
-        unrestricted = stream.caller is None or stream.caller.grant is None
-        ungated = self._backend.features.level == SUPPORTED_LEVEL
+        ungated = self._backend.features.level >= ALL_REQUESTS_LEVEL
+        principal = stream.principal if ungated else b""
+        payload = batches.pack_payload(batch.acknowledged, operations, principal=principal)
         plain = None
-        if unrestricted and ungated and count <= kv.BATCH_OPERATIONS_MAX and len(operations) <= kv.BATCH_BYTES_MAX:
+        if ungated and count <= kv.BATCH_OPERATIONS_MAX and len(operations) <= kv.BATCH_BYTES_MAX:
             plain = plain_puts_in(payload)
-        if plain is None or len(plain.keys) != count:
+        if (grant := stream.grant) and plain and not (grant.user or grant.rights.writable.contains_all(plain.keys)):
+            plain = None
+        # Bytes after the client's operations would be read as the principal, so that must be compared too.
+        if plain is None or len(plain.keys) != count or plain.principal != principal:
             try:
-                parsed = batches.validate_batch(operations, count)
+                parsed = batches.validate_batch(operations, count, gateway=stream.gateway)
             except batches.MalformedOperation as error:
                 self.refuse(stream, batch, error_code(error), str(error))
                 return
@@ -122,7 +148,20 @@ class Writes:
         self._propose(stream, [Command(piece, session, first + at, part) for at, part, piece in pieces], count)
 
     def _propose(self, stream: ClientStream, commands: list[Command], operations: int) -> None:
-        """Propose the commands of one batch, and count its ``operations`` as in flight."""
+        """Propose the commands of one batch, or queue them for the window. Its ``operations`` count as in flight."""
+        stream.in_flight_operations += operations
+        self.in_flight_operations += operations
+        shedder = self.shedder
+        if not shedder.active or shedder.admits(single=stream.in_flight_operations == 1):
+            shedder.proposed += len(commands)
+            self._submit(stream, commands)
+            if not shedder.active and shedder.proposed - shedder.completed >= WINDOW_MIN:
+                self.advance_window()
+        else:
+            self.in_flight_bytes += _payload_bytes(commands)
+            shedder.waiting.append(WaitingBatch(stream, commands, monotonic()))
+
+    def _submit(self, stream: ClientStream, commands: list[Command]) -> None:
         in_flight = stream.in_flight
         size = 0
         for command in commands:
@@ -131,10 +170,32 @@ class Writes:
             length = len(command.payload)
             in_flight[command.sequence] = (command.count, length)
             size += length
-        stream.in_flight_operations += operations
-        self.in_flight_operations += operations
         self.in_flight_bytes += size
         self._backend.loop.propose(*commands)
+
+    def advance_window(self) -> None:
+        """Propose the waiting batches that the window has space for, and refuse those that have waited too long."""
+        shedder = self.shedder
+        if shedder.waiting and (reason := self._backend.availability.reason):
+            self._refuse_waiting(shedder.take_waiting(), wire.Code.UNAVAILABLE, reason)
+        admitted, refused = shedder.advance(monotonic())
+        for stream, commands, _ in admitted:
+            self.in_flight_bytes -= _payload_bytes(commands)
+            self._submit(stream, commands)
+        self._refuse_waiting(refused, wire.Code.OVERLOADED, QUEUE_TOO_OLD)
+        if shedder.active and self._age_timer is None:
+            self._age_timer = asyncio.get_running_loop().call_later(AGE_CHECK_S, self._on_age_timer)
+
+    def _on_age_timer(self) -> None:
+        self._age_timer = None
+        self.advance_window()
+
+    def _refuse_waiting(self, waiting: list[WaitingBatch], code: wire.Code, message: str) -> None:
+        for stream, commands, _ in waiting:
+            first, count = min(command.sequence for command in commands), sum(command.count for command in commands)
+            self._subtract(stream, count, _payload_bytes(commands), commands=0)
+            if not stream.ended:
+                self.refuse(stream, wire.Run(first_sequence=first, count=count), code, message)
 
     def refuse(self, stream: ClientStream, batch: wire.Run, code: wire.Code, message: str) -> None:
         """Reject a batch definitely, without proposing it."""
@@ -145,7 +206,9 @@ class Writes:
     def answer(self, outcome: Outcome) -> None:
         """Queue the result of an applied command for its session's stream."""
         stream = self._by_session[outcome.session]
-        if stream.ended:
+        if stream.ended or (
+            stream.session_unverified and not verify_session_owner(self._backend, stream, stream.session)
+        ):
             return
         sent = stream.in_flight.pop(outcome.sequence, None)
         if sent is not None:
@@ -170,6 +233,7 @@ class Writes:
 
     def fail_in_flight(self, message: str) -> None:
         """Fail all in-flight commands with an unknown outcome: this replica will not answer them."""
+        self._refuse_waiting(self.shedder.take_waiting(), wire.Code.UNAVAILABLE, message)
         for stream in list(self._by_session.values()):
             for first, (count, _) in stream.in_flight.items():
                 code = wire.Code.UNAVAILABLE
@@ -178,13 +242,19 @@ class Writes:
                 )
             self.forget(stream)
 
-    def _subtract(self, stream: ClientStream, count: int, size: int) -> None:
+    def _subtract(self, stream: ClientStream, count: int, size: int, commands: int = 1) -> None:
+        self.shedder.completed += commands
         stream.in_flight_operations -= count
         self.in_flight_operations -= count
         self.in_flight_bytes -= size
 
     def forget(self, stream: ClientStream) -> None:
-        """Stop counting a stream's commands as in flight."""
+        """Stop counting a stream's commands as in flight, and refuse those that were not proposed yet."""
+        self._refuse_waiting(self.shedder.forget(stream), wire.Code.UNAVAILABLE, "the stream has ended")
         for count, size in stream.in_flight.values():
             self._subtract(stream, count, size)
         stream.in_flight.clear()
+
+
+def _payload_bytes(commands: list[Command]) -> int:
+    return sum([len(command.payload) for command in commands])

@@ -20,6 +20,7 @@ from replica.node.errors import NotAMember
 from replica.node.mainloop.interfaces import LoopHooks
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.persistence.snapshots import Snapshotter
+from replica.peering.snapshots import InstallAction, plan_install
 from replica.storage.quorum_loss import readmits_retired, resolve_reconfiguration
 
 __all__ = ["EpochSwitcher"]
@@ -119,6 +120,7 @@ class EpochSwitcher:
         engine.loop.switch(manifest, installed=installed)
         if later:
             self._links.enter_epoch()
+            self._links.check_admission()  # fewer members may need fewer records
             self._report_switch(before, manifest.configuration)
 
     def _report_switch(self, before: Configuration, after: Configuration) -> None:
@@ -146,17 +148,17 @@ class EpochSwitcher:
         )
         return True
 
-    def keeps_own_state(self, configuration: Configuration) -> bool:
-        """Return True if ``configuration`` is of a later epoch that this replica enters with its own records."""
-        if self._disk.storage.manifest is None:
-            return False
-        return self._engine.driver.spec.inherits and configuration.epoch > self._engine.driver.epoch
+    def plan_install(self, manifest: SnapshotManifest) -> InstallAction:
+        """Decide what to do with a peer's snapshot now."""
+        engine = self._engine
+        return plan_install(engine.member_driver, engine.state.machine.applied, engine.config.replica, manifest)
 
-    async def enter_with_own_state(self, configuration: Configuration) -> None:
-        """Enter a later epoch that a peer reported, keeping the local state and records. Requires the lock."""
+    async def enter_with_own_state(self, offered: SnapshotManifest) -> None:
+        """Enter the epoch of a peer's snapshot, keeping the local state and records. Requires the lock."""
         engine, snapshots = self._engine, self._snapshots
+        configuration = offered.configuration
         async with engine.loop.quiesced():
-            if engine.driver.sealed is not None or not self.keeps_own_state(configuration):
+            if self.plan_install(offered) is not InstallAction.KEEP_STATE:
                 return  # this replica has reached the seal by itself
             snapshots.checkpointer.commit()
             task = snapshots.begin(engine.driver.manifest_inheriting(configuration, engine.state.machine.applied))

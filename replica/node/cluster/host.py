@@ -1,18 +1,21 @@
 """Handles everything that the transport receives from peers: handshakes, messages, link events and requests.
 
-A handshake is accepted if the peer is a current member, and its data directory is the one recorded for its id and has
-not been rolled back (`replica.node.peers.disk_registry`).
+`replica.peering` decides on handshakes and refusals.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Any
 
+from replica.consensus.agreement import describe_disagreement
 from replica.consensus.interface import PeerReset, ReplicaId
 from replica.node.engine import Engine
 from replica.node.errors import NotAMember, WrongIdentity
 from replica.node.persistence.replica_storage import ReplicaStorage
+from replica.peering.admission import RefusalOutcome
+from replica.storage.data_directory import is_restored
 from replica.storage.markers import Marker
 from replica.transport import (
     Accept,
@@ -38,9 +41,6 @@ from .snapshot_server import SnapshotServer
 
 __all__ = ["PeerHost"]
 
-RECEIVED_MAX: Final = 100_000
-"""Backpressure: the transport stops reading while more peer messages than this are queued."""
-
 
 class PeerHost:
     """Implements `replica.transport.host.TransportHost`."""
@@ -62,6 +62,8 @@ class PeerHost:
         self._fetcher = fetcher
         self._server = server
         self._handle_request = handle_request
+        self._received_bytes = 0
+        """The transport's byte counter at the last frame, from which the next frame's size follows."""
         self._unknown_members: set[ReplicaId] = set()
         self._foreign_disks: set[str] = set()
         """Disks that answered at a member's address without being that member."""
@@ -86,9 +88,8 @@ class PeerHost:
 
     def received(self, sender: ReplicaId, messages: list[Any], /) -> Awaitable[None] | None:
         """Queue messages of the current epoch. Return an awaitable if the transport must pause."""
-        loop = self._engine.loop
-        loop.received(sender, messages)
-        return loop.drained() if loop.inbox.received_count > RECEIVED_MAX else None
+        before, self._received_bytes = self._received_bytes, self._links.transport.inbound.bytes
+        return self._engine.loop.received(sender, messages, self._received_bytes - before)
 
     def notified(self, event: LinkEvent, /) -> None:
         """Handle a change of a link."""
@@ -96,8 +97,8 @@ class PeerHost:
         match event:
             case LinkUp(peer=peer, admitted=admitted):
                 if admitted:
-                    self._links.admitted_by.add(peer)
-                if self._is_recorded_disk(peer, event.disk):
+                    self._links.admission.on_accepted(peer)
+                if self._links.validator.is_recorded_disk(peer, event.disk):
                     self._observe_levels(peer, event)
                 if engine.started:
                     engine.loop.post(PeerReset(peer))
@@ -111,10 +112,6 @@ class PeerHost:
             case _:
                 pass
 
-    def _is_recorded_disk(self, peer: ReplicaId, disk: str) -> bool:
-        """Return True unless another disk is recorded for ``peer``."""
-        return self._disk.storage.log.peer_disks.get(peer, disk) == disk
-
     def _observe_levels(self, peer: ReplicaId, handshake: PeerHandshake | LinkUp) -> None:
         self._engine.features.observe(
             peer,
@@ -127,25 +124,28 @@ class PeerHost:
         """Handle a peer's rejection of this replica's handshake. A permanent one is fatal."""
         engine, peer, code = self._engine, refusal.peer, refusal.code
         reason = f"replica {peer} says: {refusal.message}"
-        if refusal.disk and not self._is_recorded_disk(peer, refusal.disk):
-            # Otherwise a reassigned address would stop every replica that still dials it.
+        outcome = self._links.admission.on_refused(
+            engine.member_driver, peer, code, epoch=refusal.epoch, disk=refusal.disk
+        )
+        if outcome is RefusalOutcome.FOREIGN_PEER:
             if refusal.disk not in self._foreign_disks:
                 self._foreign_disks.add(refusal.disk)
                 engine.log.warning("another replica answers at a member's address", peer=peer, problem=refusal.message)
-        elif code is RefusalCode.NOT_A_MEMBER and engine.started:
-            # A rejection from another epoch may date from when this replica was a learner. After a seal, the replica
-            # stops by itself once the next configuration is durable, which an operator's request may be waiting for.
-            if engine.driver.sealed is None and refusal.epoch == engine.driver.epoch:
-                engine.fail(NotAMember(reason))
-        elif code is RefusalCode.WENT_BACK:
+        elif outcome is RefusalOutcome.REMOVED:
+            engine.fail(NotAMember(reason))
+        elif outcome is RefusalOutcome.ROLLED_BACK:
             try:  # the marker keeps it from starting again, even if that peer is down then
                 Marker.ROLLED_BACK.write(self._disk.storage.directory.path, reason)
             except OSError as error:
                 engine.log.error("cannot record that the disk was rolled back: do not restart it", problem=str(error))
             engine.fail(WrongIdentity(reason))
-        elif code in {RefusalCode.DIFFERENT_DISK, RefusalCode.WRONG_CLUSTER}:
+        elif outcome is RefusalOutcome.WRONG_IDENTITY:
+            if code is RefusalCode.WRONG_CLUSTER and is_restored(engine.config.cluster):
+                reason += "; all members must be restored from the same backup, with the same members and label"
             engine.fail(WrongIdentity(reason))
         else:
+            if code is RefusalCode.VERSION:
+                engine.features.raise_to(refusal.feature_level)
             engine.log.debug("refused by peer", peer=peer, code=code.name, problem=refusal.message)
 
     async def greeted(self, handshake: PeerHandshake, /) -> Verdict:
@@ -153,27 +153,37 @@ class PeerHost:
         if not self._engine.started:
             return Refuse(RefusalCode.UNSPECIFIED, "this replica is not a member itself yet")
         configuration, peer = self._engine.driver.configuration, handshake.replica
-        if configuration.member(peer) is None:
-            if handshake.epoch > configuration.epoch:
-                self._connect_to_new_member(peer)
-                self._fetcher.later_epoch_seen(peer, handshake.epoch)
-                return Refuse(RefusalCode.UNSPECIFIED, f"this replica is still in epoch {configuration.epoch}")
-            return Refuse(
-                RefusalCode.NOT_A_MEMBER,
-                f"replica {peer} is not a member of epoch {configuration.epoch} of cluster "
-                f"{self._disk.storage.identity.cluster!r} (members: {', '.join(map(str, configuration.replicas))})",
+        if configuration.member(peer) is None and handshake.epoch > configuration.epoch:
+            self._connect_to_new_member(peer)
+            self._fetcher.later_epoch_seen(peer, handshake.epoch)
+        validator, disk, history = self._links.validator, handshake.disk, handshake.past
+        refusal = validator.check(
+            configuration, peer, epoch=handshake.epoch, protocol=handshake.protocol, disk=disk, history=history
+        ) or self._check_founding_options(handshake)
+        if refusal is not None:
+            return refusal
+        durable = asyncio.Event()
+        validator.accept(peer, disk, history, durable.set)
+        await durable.wait()
+        self._links.handshakes[peer] = handshake
+        self._engine.protocols.observe(peer, handshake.protocols)
+        self._observe_levels(peer, handshake)
+        self._engine.features.releases[peer] = handshake.release_feature_level
+        self._links.levels_changed.set()
+        return Accept()
+
+    def _check_founding_options(self, handshake: PeerHandshake) -> Refuse | None:
+        """Refuse a founder with other quorums or leases. One that an earlier release has accepted stays a member."""
+        difference = describe_disagreement(self._links.founding_options, handshake.founding_options)
+        if not difference or not handshake.epoch == self.epoch() == 1:
+            return None
+        problem = f"the founders' protocol.options differ: replica {self._engine.config.replica} has {difference}"
+        if self._links.validator.disks.get(handshake.replica) is not None:
+            self._engine.log.error(
+                "unsafe options: run `synod protocol switch`", peer=handshake.replica, problem=problem
             )
-        if handshake.epoch == configuration.epoch and handshake.protocol != configuration.protocol:
-            return Refuse(
-                RefusalCode.PROTOCOL,
-                f"epoch {configuration.epoch} runs {configuration.protocol!r}, not {handshake.protocol!r}",
-            )
-        verdict = await self._links.disks.verify(handshake)
-        if isinstance(verdict, Accept):
-            self._links.handshakes[peer] = handshake
-            self._engine.protocols.observe(peer, handshake.protocols)
-            self._observe_levels(peer, handshake)
-        return verdict
+            return None
+        return Refuse(RefusalCode.PROTOCOL, f"{problem}; correct the file, and format the data directory again")
 
     def _connect_to_new_member(self, member: ReplicaId) -> None:
         """Connect to a member of a later epoch: all the members that this replica knows may have been replaced."""
@@ -204,6 +214,6 @@ class PeerHost:
         """Answer another member's request. Raises `Unanswered`."""
         if not self._engine.started or self._engine.driver.configuration.member(peer) is None:
             raise Unanswered(f"replica {peer} is not a member here")
-        if not self._is_recorded_disk(peer, disk):
+        if not self._links.validator.is_recorded_disk(peer, disk):
             raise Unanswered(f"replica {peer} is on record with another disk")
         return await self._handle_request(request)

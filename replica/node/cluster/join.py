@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from replica.consensus.interface import Deliver, Put, ReplicaId
+from replica.driver.apply_queue import payload_bytes
 from replica.driver.catch_up import CatchUpAborted, CatchUpBatch, Learner
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.node.availability import Condition
@@ -135,7 +136,7 @@ class Joiner:
             steps = machine.apply_steps(delivery.position, delivery.commands, [])
             await self._engine.slicer.run(steps, lambda: "learner catch-up")
         machine.run_deferred()
-        self._snapshots.checkpointer.applied_as_learner(operations)
+        self._snapshots.checkpointer.applied_as_learner(operations, payload_bytes(deliveries))
 
     async def _become_member(self, manifest: SnapshotManifest) -> None:
         """Snapshot the state, which has everything before the seal, and start in the epoch of ``manifest``."""

@@ -2,8 +2,8 @@
 
 - **Rollback check.** After a start, the replica sends no protocol message until its peers have had time to report that
   its disk was rolled back.
-- **Admission.** A newly formatted replica does not vote until enough peers have recorded its disk id that any two such
-  sets of peers intersect. If it later returns with a wiped disk, at least one peer that it needs rejects it.
+- **Admission.** A newly formatted replica does not vote until enough peers have recorded its disk id
+  (`replica.peering.admission`).
 
 `replica.node.cluster.host` handles what arrives from the peers.
 """
@@ -14,6 +14,9 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+import msgspec
+
+from replica.consensus.agreement import critical_options
 from replica.consensus.codec import Codec
 from replica.consensus.interface import Admitted, Configuration, PeerReset, Put, ReplicaId, Send, Write
 from replica.consensus.membership import admissions_needed
@@ -22,18 +25,24 @@ from replica.kv.features import SUPPORTED_LEVEL
 from replica.node.availability import Condition
 from replica.node.clients.forwarding import ATTACH_FORWARDED
 from replica.node.clients.service import SessionService
+from replica.node.cluster.link_shapes import load_shapes
+from replica.node.config.shared import protections_of
 from replica.node.engine import Engine
 from replica.node.errors import CannotListen
-from replica.node.peers.disk_registry import DiskRegistry
 from replica.node.persistence.replica_storage import ReplicaStorage
+from replica.peering.admission import Admission
+from replica.peering.handshake import HandshakeValidator
 from replica.rpc import Call, RpcError, Status
-from replica.storage.log.records import FEATURES_KEY, FeatureLevels
+from replica.storage.log.records import FEATURES_KEY, FeatureLevels, PeerDisk
 from replica.storage.state.layers import LAYOUT
 from replica.transport import AddressUnavailable, Identity, PeerHandshake, Security, Transport, introduced
-from replica.transport.host import TransportHost
+from replica.transport.host import LogPositions, TransportHost
 from replica.transport.security import certified
 
-__all__ = ["PeerLinks"]
+__all__ = ["PERSIST_INTERVAL_S", "PeerLinks"]
+
+PERSIST_INTERVAL_S: Final = 1.0
+"""Interval at which the peers' progress is persisted. A crash loses at most this much of it."""
 
 ROLLBACK_CHECK_S: Final = 0.5
 """How long a starting replica waits for peers that neither answer nor refuse the connection."""
@@ -44,10 +53,11 @@ def _reject_message(_data: bytes) -> Any:
 
 
 class PeerLinks:
-    """Implements `replica.node.engine.Links`. `transport` and `disks` exist after `listen`."""
+    """Implements `replica.node.engine.Links`. `transport`, `validator` and `admission` exist after `listen`."""
 
     transport: Transport
-    disks: DiskRegistry
+    validator: HandshakeValidator
+    admission: Admission
     _encode: Callable[[Any], bytes]
 
     def __init__(self, engine: Engine, disk: ReplicaStorage) -> None:
@@ -57,9 +67,9 @@ class PeerLinks:
         """Serves the gateways of other replicas."""
         self.handshakes: dict[ReplicaId, PeerHandshake] = {}
         """The latest accepted handshake of each member."""
-        self.admitted_by: set[ReplicaId] = set()
         self.decode: Callable[[bytes], Any] = _reject_message
         """Decodes a message of the current epoch."""
+        self.founding_options: dict[str, str] = {}
         self.may_send = False
         """The rollback check is over."""
         config = engine.config
@@ -67,14 +77,22 @@ class PeerLinks:
         self._gateways: dict[ReplicaId, Call] = {}
         """Peers that forward client requests here. They wait for decisions, so messages to them are never delayed."""
         self._stored_levels: FeatureLevels | None = None
-        self._admitting = False
+        self.levels_changed = asyncio.Event()
+        """Set when the members, their releases or a feature level may have changed."""
+        self.initial_level = 0
+        """The feature level that this replica advertised at its start."""
+        self._enforced_level = 0
 
     async def listen(self, host: TransportHost, security: Security) -> None:
         """Start the transport, which reports to ``host``. Raises `CannotListen`."""
         engine, storage = self._engine, self._disk.storage
         identity = storage.identity
         self._stored_levels = storage.log.feature_levels
-        self.disks = DiskRegistry(storage.log, self._commit, engine.log)
+        self.initial_level, self._enforced_level = engine.features.own, engine.features.level
+        self.validator = HandshakeValidator(identity.cluster, storage.log.peers, self._store_peer_disk)
+        self.admission = Admission(self.validator)
+        if storage.manifest is not None and (first := storage.manifest.configuration).epoch == 1:
+            self.founding_options = critical_options(engine.protocols.find(first.protocol), first)
         self.transport = Transport(
             Identity(
                 cluster=identity.cluster,
@@ -83,16 +101,24 @@ class PeerLinks:
                 incarnation=storage.incarnation,
                 layers=LAYOUT,
                 starts=storage.log.starts,
-                supported_feature_level=SUPPORTED_LEVEL,
+                supported_feature_level=engine.features.own,
+                release_feature_level=SUPPORTED_LEVEL,
                 protocols=engine.protocols.own,
+                protections=protections_of(engine.config.security),
+                founding_options=self.founding_options,
             ),
             host,
             listen=engine.config.listen.peer,
             security=security,
             services=self.peer_sessions.add_to,
-            news=self.disks.news,
+            news=LogPositions(storage.log, self.validator.disks.reported_commits),
             feature_level=lambda: engine.features.level,
         )
+        if engine.config.enable_fault_injection:
+            try:
+                self.transport.set_shapes(load_shapes(engine.config.data))
+            except (OSError, msgspec.DecodeError) as error:
+                engine.log.warning("the saved link shaping is unreadable, so links are not shaped", error=str(error))
         try:
             await self.transport.start()
         except AddressUnavailable as error:
@@ -119,6 +145,7 @@ class PeerLinks:
         engine.features.enter_epoch(configuration.epoch, configuration.replicas)
         engine.protocols.retain(configuration.replicas)
         self.connect()
+        self._enforce_feature_level()
         self.transport.announce_epoch()
         engine.sessions.send_endpoints(engine.endpoints_of(configuration), engine.read_modes)
         engine.log.info(
@@ -147,16 +174,43 @@ class PeerLinks:
     # ------------------------------------------------------------------------------------------ records about peers
 
     def features_changed(self) -> None:
-        """Log and store the feature levels."""
+        """Log, store and enforce the feature levels."""
         features = self._engine.features
         self._engine.log.info("feature level", level_in_use=features.level, advertised=str(features.advertised))
         self._store_feature_levels()
+        self._enforce_feature_level()
+
+    def _enforce_feature_level(self) -> None:
+        """Make the peers and learners that were accepted at a lower level pass their checks again."""
+        features, peers = self._engine.features, self.transport.peers()
+        self.levels_changed.set()
+        if features.level > self._enforced_level:
+            self._enforced_level = features.level
+            self._engine.learners.restart("the feature level has risen")
+        outdated = {
+            peer
+            for peer, state in peers.items()
+            if state.connected and 0 < features.supported_by(peer) < features.level
+        }
+        if outdated:
+            self.transport.set_peers({peer: state.address for peer, state in peers.items() if peer not in outdated})
+            self.transport.set_peers({peer: state.address for peer, state in peers.items()})
 
     def persist(self) -> None:
         """Store the peers' progress and feature levels, unless the replica has halted or is low on disk space."""
         if self._may_write:
-            self.disks.persist_progress()
+            self.validator.persist_progress()
             self._store_feature_levels()
+
+    def _store_peer_disk(self, peer: ReplicaId, record: PeerDisk, on_durable: Callable[[], None]) -> None:
+        def committed(commit: asyncio.Future[None]) -> None:
+            if not commit.cancelled() and commit.exception() is None:
+                on_durable()
+
+        if record.rolled_back:
+            problem = self.validator.alarm(peer)
+            self._engine.log.error("a replica's data directory was rolled back", peer=peer, problem=problem)
+        self._commit(self._disk.storage.log.peer_disk_writes(peer, record)).add_done_callback(committed)
 
     def _store_feature_levels(self) -> None:
         """Write changed levels to the log, without waiting: they can be learned again."""
@@ -194,19 +248,16 @@ class PeerLinks:
     @property
     def recognized(self) -> bool:
         """Whether a peer has accepted this disk since startup, or there are no peers."""
-        return bool(self.admitted_by) or len(self._engine.driver.configuration.members) == 1
+        return self.admission.is_recognized(self._engine.driver.configuration)
 
     def check_admission(self) -> None:
         """Make this replica a voter if enough peers have recorded its disk."""
-        members = self._engine.driver.configuration.replicas
-        enough = len(self.admitted_by & set(members)) >= admissions_needed(len(members))
-        if enough and not (self._disk.storage.log.admitted or self._admitting):
-            self._admitting = True
+        if self.admission.begin(self._engine.driver.configuration, admitted=self._disk.storage.log.admitted):
             self._engine.spawn(self._admit())
 
     async def _admit(self) -> None:
         await self._commit(self._disk.storage.log.admission_writes())
-        self._engine.log.info("admitted", by=sorted(self.admitted_by))
+        self._engine.log.info("admitted", by=sorted(self.admission.accepted_by))
         self._engine.loop.post(Admitted())
 
     def readiness_problem(self) -> str:
@@ -216,7 +267,7 @@ class PeerLinks:
             return engine.availability.reason
         if not self._disk.storage.log.admitted:
             needed = admissions_needed(len(engine.driver.configuration.members))
-            return f"waiting to be admitted by {needed} of the other members ({len(self.admitted_by)} so far)"
+            return f"waiting to be admitted by {needed} of the other members ({len(self.admission.accepted_by)} so far)"
         if not self.recognized:
             return "no other member has accepted this replica since its start"
         status = engine.driver.status()

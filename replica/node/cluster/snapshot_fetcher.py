@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from replica.consensus.frontiers import joined
-from replica.consensus.interface import Frontier, Put, ReplicaId, SnapshotUnavailable, SnapshotWish
+from replica.consensus.interface import Frontier, Put, ReplicaId, SnapshotWish
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.kv.layout import CorruptState
 from replica.kv.store import Store
@@ -14,6 +13,7 @@ from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.persistence.snapshots import Snapshotter
+from replica.peering.snapshots import Fetch, FetchTracker, InstallAction
 from replica.storage.errors import CorruptSnapshot, StorageError, StorageFull, WrongCluster
 from replica.storage.snapshots.transfer import SnapshotReceiver
 from replica.transport import SnapshotError, SnapshotRefused
@@ -38,48 +38,34 @@ class SnapshotFetcher:
         self._snapshots = snapshots
         self._links = links
         self._epochs = epochs
-        self._fetching = False
+        self._fetches = FetchTracker(engine.config.replica)
         self._problems: dict[ReplicaId, str] = {}
-        self._wanted_epoch = 0
 
     def on_request(self, request: SnapshotWish) -> None:
         """Fetch the snapshot that the protocol requests, unless a fetch is running."""
-        if not self._fetching:
-            self._fetching = True
-            self._engine.spawn(self._fetch_requested(request))
-
-    async def _fetch_requested(self, request: SnapshotWish) -> None:
-        engine = self._engine
-        try:
-            frontier = joined(request.frontier, engine.driver.manifest.frontier)
-            fetched = await self.fetch(request.peer, frontier, engine.driver.epoch)
-        finally:
-            self._fetching = False
-        if not fetched:
-            engine.loop.post(SnapshotUnavailable(request.peer))
+        if (fetch := self._fetches.on_request(self._engine.driver, request)) is not None:
+            self._engine.spawn(self._execute(fetch))
 
     def later_epoch_seen(self, peer: ReplicaId, epoch: int) -> None:
         """Catch up with ``peer``, which is in a later epoch."""
-        if epoch > self._wanted_epoch and not self._fetching:
-            self._fetching = True
-            self._wanted_epoch = epoch
-            self._engine.spawn(self._fetch_later_epoch(peer, epoch))
+        if (fetch := self._fetches.on_epoch_seen(self._engine.driver, peer, epoch)) is not None:
+            self._engine.spawn(self._execute(fetch))
 
-    async def _fetch_later_epoch(self, peer: ReplicaId, epoch: int) -> None:
+    async def _execute(self, fetch: Fetch) -> None:
+        needed = fetch.requested or not await self._reaches_by_itself(fetch.epoch)
+        advanced = needed and await self.fetch(fetch.peer, fetch.frontier, fetch.epoch)
+        if (event := self._fetches.finish(advanced=advanced)) is not None:
+            self._engine.loop.post(event)
+
+    async def _reaches_by_itself(self, epoch: int) -> bool:
         engine = self._engine
-        try:
-            await asyncio.sleep(CATCH_UP_PAUSE_S)
-            await engine.loop.until(lambda: not engine.loop.sealed)
-            async with self._snapshots.lock:
-                pass  # wait for a running transition, which may be to that epoch
-            if engine.driver.epoch < epoch:
-                await self.fetch(peer, 0, epoch)
-        finally:
-            self._fetching = False
-            self._wanted_epoch = 0  # the peer's next message retries if necessary
+        await asyncio.sleep(CATCH_UP_PAUSE_S)
+        await engine.loop.until(lambda: not engine.loop.sealed)
+        async with self._snapshots.lock:  # a running transition may be to that epoch
+            return engine.driver.epoch >= epoch
 
     async def fetch(self, peer: ReplicaId, frontier: Frontier, epoch: int) -> bool:
-        """Fetch and install a snapshot. Return False if the peer cannot provide one now."""
+        """Fetch and install a snapshot. Return False if the peer has none that advances this replica."""
         engine = self._engine
         storage = self._disk.storage
         receiver = SnapshotReceiver(storage.snapshots)
@@ -100,13 +86,11 @@ class SnapshotFetcher:
     async def _install(self, manifest: SnapshotManifest, size: int) -> bool:
         engine = self._engine
         storage = self._disk.storage
-        if not self._is_ahead(manifest):
+        if (action := self._epochs.plan_install(manifest)) is not InstallAction.INSTALL:
             storage.remove_snapshot(manifest.snapshot)
-            return True
-        if self._epochs.keeps_own_state(manifest.configuration):
-            storage.remove_snapshot(manifest.snapshot)
-            await self._epochs.enter_with_own_state(manifest.configuration)
-            return True
+            if action is InstallAction.KEEP_STATE:
+                await self._epochs.enter_with_own_state(manifest)
+            return action is InstallAction.KEEP_STATE
         try:
             installation = await asyncio.to_thread(storage.prepare_installation, manifest)
         except (StorageError, OSError) as error:
@@ -121,9 +105,9 @@ class SnapshotFetcher:
             self._epochs.start(manifest)
             return True
         async with engine.loop.quiesced():
-            if not self._is_ahead(manifest):
+            if self._epochs.plan_install(manifest) is not InstallAction.INSTALL:
                 storage.discard(installation)
-                return True
+                return False
             await engine.loop.commit(engine.driver.manifest_writes(manifest))
             await self._snapshots.scans.cancel_concurrent()
             self.load_installed(storage.adopt(installation))
@@ -141,10 +125,3 @@ class SnapshotFetcher:
             self._engine.load_state(self._disk.make_state(store))
         except CorruptState as error:
             raise NodeFailure(f"the installed snapshot cannot be used: {error}") from error
-
-    def _is_ahead(self, manifest: SnapshotManifest) -> bool:
-        """Return True if the snapshot would advance this replica."""
-        engine = self._engine
-        if self._disk.storage.manifest is None:
-            return manifest.configuration.member(engine.config.replica) is not None
-        return engine.driver.is_behind(manifest, engine.state.machine.applied)

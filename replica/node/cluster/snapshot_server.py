@@ -6,18 +6,22 @@ import asyncio
 import contextlib
 from typing import Final
 
-from replica.consensus.frontiers import covers
-from replica.kv.features import SUPPORTED_LEVEL
+from replica.driver.catch_up import CatchUpSender
+from replica.kv.features import LEVEL_3
 from replica.kv.layout import CorruptState
+from replica.node.config.shared import protections_of
 from replica.node.engine import Engine
 from replica.node.errors import NodeFailure
 from replica.node.peers.learners import LearnerFeed
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.persistence.snapshots import Snapshotter
+from replica.peering.snapshots import Decline, Offer, plan_offer
 from replica.storage.errors import CorruptSnapshot
 from replica.storage.snapshots.transfer import send
 from replica.transport import CatchUpSource, SnapshotQuery, SnapshotSource, SnapshotUnserved
 from replica.transport.host import outdated_reason
+
+from .links import PeerLinks
 
 __all__ = ["SnapshotServer"]
 
@@ -28,31 +32,28 @@ SUPERSEDED_S: Final = 5.0
 class SnapshotServer:
     """Authorizes and answers peers' requests for the state."""
 
-    def __init__(self, engine: Engine, disk: ReplicaStorage, snapshots: Snapshotter) -> None:
+    def __init__(self, engine: Engine, disk: ReplicaStorage, snapshots: Snapshotter, links: PeerLinks) -> None:
         self._engine = engine
         self._disk = disk
         self._snapshots = snapshots
+        self._links = links
 
     async def open_snapshot(self, query: SnapshotQuery) -> SnapshotSource:
         """Open the snapshot for a member, taking a new one if it is too old. Raises `SnapshotUnserved`."""
         engine = self._engine
-        storage = self._disk.storage
-        if storage.manifest is None:
-            raise SnapshotUnserved("this replica has no state itself yet", busy=True)
-        configuration = engine.driver.configuration
-        if configuration.member(query.replica) is None:
-            raise SnapshotUnserved(f"replica {query.replica} is not a member of epoch {configuration.epoch}")
-        if problem := outdated_reason(query.replica, query.supported_feature_level, engine.features.level):
-            raise SnapshotUnserved(problem)
-        known = storage.log.peer_disks.get(query.replica)
-        if known is not None and known != query.disk:
-            raise SnapshotUnserved(f"replica {query.replica} is on record with another disk")
-        if query.epoch > configuration.epoch:
-            raise SnapshotUnserved(f"this replica is in epoch {configuration.epoch} itself", busy=True)
-        manifest = engine.driver.manifest
-        if not manifest.snapshot or not covers(manifest.frontier, query.frontier):
-            if not covers(engine.state.machine.applied, query.frontier):
-                raise SnapshotUnserved(f"this replica has applied {engine.state.machine.applied} itself", busy=True)
+        plan = plan_offer(
+            engine.member_driver,
+            engine.state.machine.applied,
+            self._links.validator,
+            peer=query.replica,
+            disk=query.disk,
+            epoch=query.epoch,
+            frontier=query.frontier,
+        )
+        if isinstance(plan, Decline):
+            raise SnapshotUnserved(plan.message, busy=plan.busy)
+        self._require_level(query)
+        if plan is Offer.FRESH:
             try:
                 await self._snapshots.take()
             except NodeFailure as error:
@@ -62,6 +63,7 @@ class SnapshotServer:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SUPERSEDED_S), self._snapshots.lock:
                     pass  # a snapshot that is being written supersedes the one that would be sent
+            self._require_level(query)  # it may have risen
             return sent.wrap(await self._send(query))
         except BaseException as error:
             sent.close()
@@ -71,6 +73,28 @@ class SnapshotServer:
                 raise SnapshotUnserved(str(error), busy=True) from error
             raise
 
+    def _require_level(self, query: SnapshotQuery) -> None:
+        """Raise `SnapshotUnserved` unless the peer advertises the cluster's level."""
+        level = self._engine.features.level
+        if problem := outdated_reason(query.replica, query.release_feature_level, level):
+            raise SnapshotUnserved(problem)
+        if query.supported_feature_level < level:
+            raise SnapshotUnserved(f"replica {query.replica} has not advertised feature level {level} yet", busy=True)
+
+    def _check_security(self, query: SnapshotQuery) -> str:
+        """Return why a learner would expose data that this replica protects; empty if it would not."""
+        missing = [name for name in protections_of(self._engine.config.security) if name not in query.protections]
+        if (auth := self._engine.access.state) is not None and auth.enabled and "security.tokens" in missing:
+            missing.remove("security.tokens")  # the replicated state keeps anonymous clients out
+        if not missing:
+            return ""
+        if query.release_feature_level < LEVEL_3:
+            return f"replica {query.replica} runs a release that does not report its security settings: upgrade it"
+        return (
+            f"replica {query.replica} has weaker security than the cluster: set {', '.join(missing)} there, and "
+            "restart it"
+        )
+
     async def _send(self, query: SnapshotQuery) -> SnapshotSource:
         name = self._engine.driver.manifest.snapshot
         return await asyncio.to_thread(send, self._disk.storage.snapshots, name, layout=query.layers)
@@ -79,32 +103,34 @@ class SnapshotServer:
         """Take a snapshot for an expected learner, and open its feed. Raises `SnapshotUnserved`."""
         engine = self._engine
         learners = engine.learners
-        if not engine.started or not learners.expects(query.replica):
+        if not engine.started or not learners.may_begin(engine.driver, query.replica):
             raise SnapshotUnserved(f"this replica was not asked to make replica {query.replica} a member", busy=True)
-        # This release's level, not the cluster's, which may rise while the newcomer is being added.
-        problem = outdated_reason(query.replica, query.supported_feature_level, SUPPORTED_LEVEL)
+        # The advertised level, not the cluster's, which may rise while the newcomer is being added.
+        problem = outdated_reason(query.replica, query.release_feature_level, engine.features.own)
         protocol = engine.driver.configuration.protocol
         if query.protocols and protocol not in query.protocols:
             problem = f"replica {query.replica} lacks the cluster's protocol, {protocol!r}: install it there"
-        if problem:
+        if problem := problem or self._check_security(query):
             learners.reject(query.replica, problem)
             raise SnapshotUnserved(problem)
+        self._require_level(query)
         if engine.state.ordered is None:
             learners.contacted(query.replica)
             raise SnapshotUnserved(f"replica {query.replica} is sent the state as soon as it is a member", busy=True)
-        feeds: list[LearnerFeed] = []
+        feeds: list[CatchUpSender] = []
         async with self._snapshots.lock:
             try:
                 await self._snapshots.take_locked(lambda start: feeds.append(learners.begin(query.replica, start)))
-                feeds[0].snapshot = await self._send(query)
+                self._require_level(query)  # it may have risen
+                snapshot = await self._send(query)
             except (NodeFailure, CorruptSnapshot) as error:
-                for each in feeds:
-                    each.sender.abort(str(error))
-                    learners.end(each)
+                for feed in feeds:
+                    feed.abort(str(error))
+                    learners.end(feed)
                 raise SnapshotUnserved(str(error), busy=True) from error
             except BaseException:
-                for each in feeds:
-                    learners.end(each)
+                for feed in feeds:
+                    learners.end(feed)
                 raise
-        engine.log.info("learner catch-up started", learner=query.replica, start=feeds[0].sender.start)
-        return feeds[0]
+        engine.log.info("learner catch-up started", learner=query.replica, start=feeds[0].start)
+        return LearnerFeed(learners, feeds[0], snapshot)

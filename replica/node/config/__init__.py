@@ -14,6 +14,7 @@ file does not change them; only a reconfiguration does. The *addresses* of membe
 subject to consensus.
 """
 
+from replica.addresses import split_address
 from replica.consensus.interface import ConfigurationError
 
 from .fields import (
@@ -34,7 +35,6 @@ from .fields import (
     TlsConfig,
 )
 from .loading import ENVIRONMENT_PREFIX, load_config, parse_scalar, spell, variable_of, variables
-from .validation import split_address
 
 __all__ = [
     "ENVIRONMENT_PREFIX",

@@ -7,6 +7,7 @@ from typing import Literal, TypeAlias
 import msgspec
 
 from replica.consensus.interface import Configuration, Member
+from replica.driver.backpressure import UNSYNCED_BYTES_MAX
 from replica.kv.operations import BATCH_OPERATIONS_MAX, SESSION_WINDOW
 
 Bytes: TypeAlias = int
@@ -52,7 +53,7 @@ class SecurityConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     client: TlsConfig = TlsConfig()
     """TLS on the client listener."""
     tokens: str = ""
-    """Path of the TOML token file that `synod token` maintains. If empty, every client has full access."""
+    """Path of the TOML token file that `synod token` maintains. With one, clients must authenticate."""
 
 
 class MemberConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -76,7 +77,13 @@ class ProtocolConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     name: str = "multipaxos"
     """Name of the protocol in the entry-point group ``synod.protocols``."""
     options: dict[str, int | float | str | bool] = {}
-    """Protocol-specific options. In flags and variables: ``NAME=VALUE``, separated by commas."""
+    """Protocol-specific options. In flags and variables: ``NAME=VALUE``, separated by commas. Protocols that can
+    transfer their leadership also accept ``leader_region``, the region to which it returns.
+    """
+    timeout_overrides: dict[str, float] = {}
+    """Election, heartbeat and retransmission timeouts that this replica uses in place of the stored ones, to rescue a
+    cluster that cannot elect a leader. Written like ``options``, and never stored.
+    """
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -85,7 +92,15 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     queued_operations_max: int = 100_000
     """Maximum number of proposed but undecided operations, across all sessions."""
     queued_bytes_max: Bytes = 256 << 20
-    """Maximum total payload size of proposed but undecided operations."""
+    """Maximum total payload size of proposed but undecided operations, and separately of waiting reads."""
+    queue_age_max_s: float = 2.0
+    """Longest time that a write waits to be proposed, plus the time of eight syncs. Beyond it, the replica refuses the
+    writes that it cannot complete in about half this time. Keep it well below the clients' timeout.
+    """
+    unsynced_bytes_max: Bytes = UNSYNCED_BYTES_MAX
+    """Maximum size of the peers' messages and log writes that wait for the disk. Beyond it, the replica stops reading
+    from its peers, and catches up later. Its own proposals wait beyond an eighth of it.
+    """
     queued_reads_max: int = 20_000
     """Maximum number of waiting reads, across all sessions."""
     session_operations_max: int = SESSION_WINDOW
@@ -142,7 +157,9 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 class CompactionPolicy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Automatic compaction of old revisions. A revision is kept if either bound keeps it.
 
-    If both bounds are 0, only clients compact. The leader's policy applies, so give all replicas the same one.
+    If both bounds are 0, only clients compact. The leader's policy applies or, without a single leader, the one that
+    keeps least, so give all replicas the same one. A policy that is recorded in the store (``synod retention``)
+    overrides both bounds.
     """
 
     keep_revisions: int = 0
@@ -151,6 +168,10 @@ class CompactionPolicy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown
     """Revisions younger than this many seconds stay readable."""
     every_s: float = 60.0
     """Seconds between the leader's compaction checks."""
+    initial_keep_s: float = 0.0
+    """Like ``keep_s``, but recorded in a store that was never written, and without effect on any other. Ignored if a
+    bound is set.
+    """
 
     @property
     def enabled(self) -> bool:
@@ -170,7 +191,9 @@ class StorageConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     may take twice as long.
     """
     state_commit_bytes: Bytes = 16 << 20
-    """Checkpoint early after this many bytes of log writes, because pending changes are held in memory."""
+    """Checkpoint early after this many bytes of commands, because pending changes are held in memory. Large values are
+    checkpointed after a quarter of it.
+    """
 
 
 class IntegrityConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -206,6 +229,10 @@ class EtcdConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """Origins (``https://example.org``) whose web pages may call the JSON API. By default, none may."""
     hosts: list[str] = []
     """Host names that the JSON API accepts, besides IP addresses, ``localhost`` and the members' own hosts."""
+    login_ttl_s: float = 43_200.0
+    """How long the token from a login with a password is valid. Streams that were opened with it continue."""
+    public_metrics: bool = False
+    """Serve ``/metrics`` on the client listener without authentication, as etcd does."""
 
 
 class ConsoleConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -221,7 +248,9 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The configuration of one replica."""
 
     cluster: str
-    """Name of the cluster. Replicas and clients of another cluster are rejected."""
+    """Name of the cluster. Replicas and clients of another cluster are rejected. A restore adds a suffix, which
+    only a joining replica must be given.
+    """
     replica: int
     """This replica's id: a positive integer that is never reused."""
     data: str

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from replica.consensus.interface import ConfigurationError
-from replica.storage.data_directory import is_formatted
+from replica.storage.data_directory import is_formatted, resolve_cluster
 from replica.textfiles import TextFileError, read_toml
 
 from .fields import NodeConfig
@@ -59,7 +60,7 @@ def load_config(
             f"cluster: {variable_of('cluster')} says {config.cluster!r}, a directory meant for `synod cluster`: pass "
             "--cluster NAME"
         )
-    return config
+    return msgspec.structs.replace(config, cluster=resolve_cluster(Path(config.data), config.cluster))
 
 
 def _looks_like_directory(cluster: str) -> bool:
@@ -88,8 +89,11 @@ def _read_file(path: Path) -> dict[str, Any]:
         raise ConfigurationError(f"config: {error}") from None
 
 
+_struct_fields = cache(msgspec.structs.fields)  # each call evaluates all annotations
+
+
 def _fields(kind: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
-    for field in msgspec.structs.fields(kind):
+    for field in _struct_fields(kind):
         if isinstance(field.type, type) and issubclass(field.type, msgspec.Struct):
             yield from _fields(field.type, f"{prefix}{field.name}.")
         else:
@@ -109,10 +113,12 @@ def _insert(target: dict[str, Any], path: str, value: Any) -> None:
 def _parse(path: str, kind: Any, value: object, origin: str) -> Any:
     if not isinstance(value, str):
         return value
+    if kind == list[str]:
+        return [part.strip() for part in value.split(",") if part.strip()]
     if path == "members":
         return _parse_members(value, origin)
-    if path == "protocol.options":
-        return _parse_options(value, origin)
+    if path in {"protocol.options", "protocol.timeout_overrides"}:
+        return _parse_options(path, value, origin)
     try:
         return msgspec.convert(value, kind, strict=False)
     except msgspec.ValidationError as error:
@@ -132,12 +138,12 @@ def _parse_members(text: str, origin: str) -> list[dict[str, Any]]:
     return members
 
 
-def _parse_options(text: str, origin: str) -> dict[str, int | float | str | bool]:
+def _parse_options(path: str, text: str, origin: str) -> dict[str, int | float | str | bool]:
     options: dict[str, int | float | str | bool] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
         name, equals, value = part.partition("=")
         if not equals or not name:
-            raise ConfigurationError(f"protocol.options: {part!r} is not NAME=VALUE{origin}")
+            raise ConfigurationError(f"{path}: {part!r} is not NAME=VALUE{origin}")
         options[name] = parse_scalar(value)
     return options
 

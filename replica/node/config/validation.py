@@ -10,33 +10,24 @@ from typing import Final
 
 import msgspec
 
+from replica.addresses import split_address
 from replica.consensus.interface import ConfigurationError, parse_options, validate_configuration
+from replica.consensus.membership import with_checked_leader_region
 from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable
+from replica.consensus.timing import require_overridable
 from replica.kv.operations import BATCH_OPERATIONS_MAX, OPERATION_BYTES_MAX, SESSION_WINDOW
 from replica.storage.data_directory import is_formatted
 
 from .fields import CompactionPolicy, MemberConfig, NodeConfig, SecurityConfig, SnapshotPolicy
 
-__all__ = ["split_address", "validate"]
+__all__ = ["validate"]
 
 COMPACTION_SAMPLES_MAX: Final = 100_000
 """Maximum number of revision samples that a replica keeps for `CompactionPolicy.keep_s`."""
 
 SPARE_INTERVAL_MS_MAX: Final = 20
 """Heartbeats are delayed too, so this must stay far below an election timeout."""
-
-
-def split_address(address: str) -> tuple[str, int]:
-    """Split ``HOST:PORT`` or ``[V6]:PORT`` into host and port. Raises `ValueError`."""
-    host, separator, port = address.rpartition(":")
-    if not separator or not host or not port.isdecimal() or int(port) > 65_535:
-        raise ValueError(f"{address!r} is not HOST:PORT")
-    if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-    elif ":" in host:
-        raise ValueError(f"{address!r} is not HOST:PORT (write an IPv6 address as [ADDRESS]:PORT)")
-    return host, int(port)
 
 
 def _check_console(config: NodeConfig) -> None:
@@ -64,6 +55,8 @@ def validate(config: NodeConfig) -> None:
     _check_limits(config)
     _check_security(config.security)
     _check_console(config)
+    if not 1 <= config.etcd.login_ttl_s <= 365 * 86_400:
+        raise ConfigurationError(f"etcd.login_ttl_s: {config.etcd.login_ttl_s} is not between a second and a year")
     if config.log.metrics_every_s < 0:
         raise ConfigurationError(f"log.metrics_every_s: {config.log.metrics_every_s} is negative (0: never)")
     if config.bootstrap and config.join:
@@ -83,11 +76,12 @@ def validate(config: NodeConfig) -> None:
         raise ConfigurationError(
             f"compaction: protocol {spec.name!r} orders by object and has no store revisions to compact"
         )
+    require_overridable(config.protocol.timeout_overrides)
     options = parse_options(spec, config.protocol.options)
     # A replica that is not bootstrapping gets members and quorums from the cluster; the file only lists contacts.
     formatted = is_formatted(Path(config.data))
     if not config.join and not formatted:
-        options = validate_configuration(spec, config.initial_configuration())
+        options = validate_configuration(spec, with_checked_leader_region(spec, config.initial_configuration()))
     offered = spec.offers(options).reads
     if (formatted or config.join) and not why_not_switchable(spec):
         offered |= {"log", "read-index", "lease", "quorum"}  # the cluster may run another protocol by now
@@ -101,8 +95,9 @@ def validate(config: NodeConfig) -> None:
 def _check_compaction(policy: CompactionPolicy) -> None:
     if policy.keep_revisions < 0:
         raise ConfigurationError(f"compaction.keep_revisions: {policy.keep_revisions} is negative (0: no bound)")
-    if not 0 <= policy.keep_s < math.inf:
-        raise ConfigurationError(f"compaction.keep_s: {policy.keep_s} is not a time in seconds (0: no bound)")
+    for name, seconds in (("keep_s", policy.keep_s), ("initial_keep_s", policy.initial_keep_s)):
+        if not 0 <= seconds < math.inf:
+            raise ConfigurationError(f"compaction.{name}: {seconds} is not a time in seconds (0: no bound)")
     if not 0 < policy.every_s < math.inf:
         raise ConfigurationError(f"compaction.every_s: {policy.every_s} is not a positive time in seconds")
     if policy.keep_s / policy.every_s > COMPACTION_SAMPLES_MAX:

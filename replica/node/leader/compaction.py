@@ -1,9 +1,8 @@
 """Automatic compaction: the leader periodically proposes to discard old revisions.
 
 Compaction goes through the log, so all replicas discard the same revisions at the same position. Only the leader's
-clock and settings determine what is proposed. Every replica samples its revision periodically, so that a new leader
-knows the age of revisions. A restarted replica has no samples, and compacts nothing by age until it has been up for the
-retention time.
+clock determines what is proposed. Every replica samples its revision periodically, so that a new leader
+knows the age of revisions. A restarted replica continues from the samples that it saved.
 
 A lost or rejected proposal is not retried; the next check supersedes it.
 """
@@ -36,7 +35,7 @@ class Compactor:
         self._revisions = revisions
         self._is_leader = is_leader
         self._propose = propose
-        self._samples: deque[tuple[float, int]] = deque()
+        self.samples: deque[tuple[float, int]] = deque()
         """(time, revision), oldest first."""
 
     def check(self) -> None:
@@ -44,10 +43,11 @@ class Compactor:
         revision, compacted = self._revisions()
         now = self._clock()
         if self.policy.keep_s:
-            self._samples.append((now, revision))
+            if not self.samples or self.samples[-1][1] < revision:
+                self.samples.append((now, revision))
             # Keep only the newest of the samples that are old enough.
-            while len(self._samples) > 1 and self._samples[1][0] <= now - self.policy.keep_s:
-                self._samples.popleft()
+            while len(self.samples) > 1 and self.samples[1][0] <= now - self.policy.keep_s:
+                self.samples.popleft()
         target = self._target(now, revision)
         if target > compacted and self._is_leader():
             self._propose(target)
@@ -58,6 +58,6 @@ class Compactor:
         if self.policy.keep_revisions:
             target = min(target, revision - self.policy.keep_revisions)
         if self.policy.keep_s:
-            sampled_at, sampled = self._samples[0]
+            sampled_at, sampled = self.samples[0]
             target = min(target, sampled if sampled_at <= now - self.policy.keep_s else 0)
         return max(target, 0)

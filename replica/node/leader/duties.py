@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Coroutine, Sequence
+from pathlib import Path
 from typing import Any, Final, Protocol
 
+from msgspec.structs import replace
+
 from replica.consensus.interface import Reject
-from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.operations import AnyOperation, Compact, RaiseFeatureLevel, RevokeLease
+from replica.kv.retention import Retention, read_retention
 from replica.node.config import CompactionPolicy, NodeConfig
 from replica.node.peers.features import FeatureGate
 from replica.node.state import ReplicatedState
@@ -17,8 +21,12 @@ from replica.platforms import now
 
 from .compaction import Compactor
 from .lease_expiry import TICK_S, LeaseExpiry
+from .revision_samples import load_samples, save_samples
 
 __all__ = ["LeaderDuties"]
+
+COMPACTION_POLL_S: Final = 1.0
+"""The longest time until a start, or a policy that was turned on, leads to the first compaction check."""
 
 RAISE_RETRY_S: Final = 0.1
 """Interval between attempts to record the cluster's feature level in the replicated state."""
@@ -32,9 +40,14 @@ class Proposer(Protocol):
     features: FeatureGate
     state: ReplicatedState
 
+    @property
+    def running(self) -> bool: ...
+
     def spawn(self, work: Coroutine[Any, Any, object]) -> None: ...
 
     def leader_term(self) -> str: ...
+
+    def expiry_term(self) -> str: ...
 
     def propose_system(
         self, operations: Sequence[AnyOperation], done: Callable[[bytes | Reject], None] = ...
@@ -42,12 +55,15 @@ class Proposer(Protocol):
 
 
 class LeaderDuties:
-    """Runs on every replica, so that a new leader has the timers and samples; only the leader proposes."""
+    """Runs on every replica, so that a new leader has the timers and samples; only the leader proposes.
+
+    Without a single leader, every replica that accepts commands proposes. A duplicate proposal has no effect.
+    """
 
     def __init__(self, engine: Proposer) -> None:
         self._engine = engine
         self.expiry = LeaseExpiry(
-            lambda: engine.state.machine.leases, clock=now, term=engine.leader_term, propose=self._revoke
+            lambda: engine.state.machine.leases, clock=now, term=engine.expiry_term, propose=self._revoke
         )
         self._compactor = Compactor(
             engine.config.compaction,
@@ -57,14 +73,14 @@ class LeaderDuties:
             propose=self._compact,
         )
         self._has_leases = asyncio.Event()
-        self._compacting = False
+        self._configured = engine.config.compaction
         self._raise_in_flight = False
 
     def start(self) -> None:
         """Start the background tasks."""
         self._engine.spawn(self._expire_leases())
-        self.set_compaction_policy(self._engine.config.compaction)
-        self._engine.spawn(self._replicate_feature_level())
+        self._engine.spawn(self._compact_periodically())
+        self._engine.spawn(self.replicate_feature_level())
 
     def leases_changed(self) -> None:
         """Handle leases that were granted, renewed or loaded from a snapshot."""
@@ -91,27 +107,52 @@ class LeaderDuties:
             self._engine.propose_system(expired[start : start + batch])
 
     def set_compaction_policy(self, policy: CompactionPolicy) -> None:
-        """Compact according to ``policy`` from now on."""
-        self._compactor.policy = policy
-        if policy.enabled and not self._compacting:
-            self._compacting = True
-            self._engine.spawn(self._compact_periodically())
+        """Use ``policy`` as the configured one from now on."""
+        self._configured = policy
+
+    def compaction_policy(self) -> CompactionPolicy:
+        """Return the policy in force: the replicated one, or the configured one if none is recorded."""
+        machine = self._engine.state.ordered
+        if machine is None or (retention := read_retention(machine)) is None:
+            return self._configured
+        return replace(self._configured, keep_s=retention.keep_s, keep_revisions=retention.keep_revisions)
+
+    def propose_initial_retention(self) -> None:
+        """Propose the policy of a new store, if one is configured and nothing was written yet."""
+        policy, machine = self._configured, self._engine.state.ordered
+        is_new = policy.initial_keep_s and not policy.enabled and machine is not None and not machine.revision
+        if is_new and self._engine.leader_term():
+            self._engine.propose_system([Retention(policy.initial_keep_s, initial=True).to_put()])
 
     async def _compact_periodically(self) -> None:
-        while self._compactor.policy.enabled:
-            self._compactor.check()
-            await asyncio.sleep(self._compactor.policy.every_s)
-        self._compacting = False
+        compactor, directory = self._compactor, Path(self._engine.config.data)
+        saved: list[tuple[float, int]] | None = None
+        checked_at = -math.inf
+        while self._engine.state.ordered is not None:
+            await asyncio.sleep(min(self._configured.every_s, COMPACTION_POLL_S))
+            if now() - checked_at < self._configured.every_s or not self._engine.running:
+                continue
+            compactor.policy = self.compaction_policy()
+            if not compactor.policy.enabled:
+                continue
+            if saved is None:
+                saved = await asyncio.to_thread(load_samples, directory)
+                compactor.samples.extend(saved)
+            checked_at = now()
+            compactor.check()
+            if compactor.samples and [compactor.samples[-1]] != saved[-1:]:
+                saved = list(compactor.samples)
+                await asyncio.to_thread(save_samples, directory, saved)
 
     def _compact(self, revision: int) -> None:
         self._engine.log.debug("compaction", revision=revision)
         self._engine.propose_system([Compact(revision)])
 
-    async def _replicate_feature_level(self) -> None:
-        """Keep the gate and the replicated state at the same level, until both have this release's highest."""
+    async def replicate_feature_level(self) -> None:
+        """Keep the gate and the replicated state at the same level, until both have the advertised one."""
         while (machine := self._engine.state.ordered) is not None:
             self._engine.features.raise_to(machine.feature_level)
-            if machine.feature_level >= SUPPORTED_LEVEL:
+            if machine.feature_level >= self._engine.features.own:
                 return
             self.propose_feature_level()
             await asyncio.sleep(RAISE_RETRY_S)

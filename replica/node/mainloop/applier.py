@@ -25,11 +25,11 @@ from replica.kv.steps import Steps
 from replica.node.clients.descriptions import describe_command
 from replica.node.clients.sessions import Sessions
 from replica.node.clients.stream import PendingRead
-from replica.node.peers.learners import Learners
 from replica.node.slices import SLICE_COST
 from replica.node.state import ReplicatedState
 from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.stages import StageTracer
+from replica.peering.learners import Learners
 
 from .interfaces import LoopHooks
 
@@ -152,9 +152,13 @@ class Applier:
         """Deliver the outcomes to local clients, and clear the list."""
         attached, detached, stages = self._sessions.by_session, self.detached, self._stages
         applied = 0
+        rights_changed = False
         for outcome in outcomes:
             applied += outcome.count
             session = outcome.session
+            if outcome.audited:
+                local = session in attached if session else outcome.sequence in detached
+                rights_changed |= self._sessions.audit(outcome, local=local)
             if session:
                 if outcome.sequence == stages.sequence and session == stages.session:
                     self._traced = True
@@ -166,6 +170,8 @@ class Applier:
                     done(outcome.encoded())
         outcomes.clear()
         self._applied += applied
+        if rights_changed:
+            self._sessions.close_unauthorized()
 
     def _describe(self) -> str:
         return describe_command(max((command.payload for command in self._commands), key=len))

@@ -37,5 +37,9 @@ class Writer(Protocol):
     def in_flight(self) -> int:
         """Groups that were submitted and not yet reported."""
 
+    @property
+    def stall_s(self) -> float:
+        """The age of the commit in progress or the duration of the last one, whichever is longer."""
+
     def submit(self, group: int, writes: Sequence[Write], notify: Callable[[], None] | None = None, /) -> int:
         """Commit a group, and call ``notify`` when it is durable. Return the group if it already is, else 0."""

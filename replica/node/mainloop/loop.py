@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from time import perf_counter
 from typing import Any, Final
@@ -19,10 +19,10 @@ from replica.node.clients.sessions import Sessions
 from replica.node.clients.stream import PendingRead
 from replica.node.clients.watches import Watches
 from replica.node.config import Limits
-from replica.node.peers.learners import Learners
 from replica.node.state import ReplicatedState
 from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.metrics import NodeMetrics
+from replica.peering.learners import Learners
 
 from .applier import Applier, ResultCallback
 from .interfaces import LoopHooks, Network, Writer
@@ -92,7 +92,12 @@ class MainLoop:
         self.scheduler = scheduler = Scheduler(
             driver,
             applier.queue,
-            SchedulerLimits(limits.turn_events_max, limits.turn_operations_max, limits.queued_bytes_max),
+            SchedulerLimits(
+                limits.turn_events_max,
+                limits.turn_operations_max,
+                limits.queued_bytes_max,
+                unsynced_bytes_max=limits.unsynced_bytes_max,
+            ),
             Probes(
                 has_local_writes=partial(getattr, sessions.writes, "in_flight_operations"),
                 has_observers=lambda: self._waiters or applier.detached or watches.count,
@@ -104,11 +109,11 @@ class MainLoop:
         """The loop has stopped permanently. Set only by `halt`."""
         self._protocol_timer: asyncio.Handle | None = None
         self._deferral_timer: asyncio.Handle | None = None
-        self._drained: asyncio.Future[None] | None = None
         self._commits: list[asyncio.Future[None]] = []
         """The futures of `commit` whose writes are not submitted yet."""
         self._idle: asyncio.Future[None] | None = None
         self._idle_needs_applies = True
+        self._suspensions = 0
         call_soon: Callable[..., object] = self._events.call_soon
         soon = partial(partial, call_soon, self._handle)
         handlers: dict[Action, Callable[[], object]] = {
@@ -131,19 +136,12 @@ class MainLoop:
 
     # ------------------------------------------------------------------------------------------------------------ input
 
-    def received(self, sender: int, messages: list[Any]) -> None:
-        """Queue a peer's messages of the current epoch, in sending order."""
-        for action in self.scheduler.on_messages(sender, messages):
+    def received(self, sender: int, messages: list[Any], size: int = 0) -> Awaitable[None] | None:
+        """Queue a peer's frame of the current epoch. Return an awaitable if reading must pause until it completes."""
+        for action in self.scheduler.on_messages(sender, messages, size):
             self._handlers[action]()
-
-    async def drained(self) -> None:
-        """Wait until the queued peer messages have been processed."""
-        if self.halted or not self.inbox.received_count:
-            return
-        if self._drained is None or self._drained.done():
-            self._drained = self._events.create_future()
-            self.inbox.on_drained = partial(self._drained.set_result, None)
-        await asyncio.shield(self._drained)
+        backpressure = self.scheduler.backpressure
+        return None if backpressure.may_read() else self.until(backpressure.may_read)
 
     def propose(self, *commands: Command) -> None:
         """Queue commands for the next iteration."""
@@ -153,7 +151,7 @@ class MainLoop:
                 stages.trace(commands[stages.to_skip], perf_counter())
             else:
                 stages.to_skip -= len(commands)
-        self.inbox.commands += commands
+        self.inbox.add_commands(commands)
         self.wake()
 
     def propose_detached(self, operations: bytes, count: int, done: ResultCallback, *, system: bool = False) -> None:
@@ -234,7 +232,11 @@ class MainLoop:
         self._handle(lambda: self.scheduler.start(self._clock()))
 
     def switch(self, manifest: SnapshotManifest, *, installed: bool) -> None:
-        """Pass a durable manifest to the protocol, or start the next epoch's protocol. The loop must be quiesced."""
+        """Pass a durable manifest to the protocol, or start the next epoch's protocol.
+
+        The loop must be quiesced, except for a local snapshot of the same epoch.
+        """
+        self._handle(self.scheduler.prepare_switch)
         self._handle(lambda: self.scheduler.switch(self._clock(), manifest, installed=installed))
 
     def durable(self, group: int) -> None:
@@ -397,12 +399,12 @@ class MainLoop:
     def suspend(self) -> None:
         """Stop stepping until `unsuspend` and drop incoming messages, as if this replica were partitioned.
 
-        Queued requests are rejected definitely. Those already proposed stay pending.
+        Queued requests are rejected definitely. Those already proposed stay pending. Calls nest.
         """
+        self._suspensions += 1
         self._handle(self.scheduler.suspend)
         inbox, grants = self.inbox, self.grants
-        commands, inbox.commands = inbox.commands, []
-        for command in commands:
+        for command in inbox.take_commands():
             self.applier.reject(Reject(command, Reason.OVERLOADED, True))
         reads, grants.incoming = grants.incoming, []
         for read in reads:
@@ -411,7 +413,9 @@ class MainLoop:
 
     def unsuspend(self) -> None:
         """Continue after `suspend`."""
-        self._handle(self.scheduler.unsuspend)
+        self._suspensions = max(0, self._suspensions - 1)
+        if not self._suspensions:
+            self._handle(self.scheduler.unsuspend)
 
     def halt(self) -> None:
         """Stop permanently."""
@@ -425,6 +429,10 @@ class MainLoop:
         for future in self._commits:
             future.cancel()
         self._check_waiters()
+
+    def sync_stall_s(self) -> float:
+        """Return the age of the log sync in progress or the duration of the last one, whichever is longer."""
+        return self._writer.stall_s
 
     @property
     def sealed(self) -> bool:

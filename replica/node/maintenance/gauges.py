@@ -15,12 +15,14 @@ from replica.node.engine import Engine
 from replica.node.persistence.replica_storage import ReplicaStorage
 
 from .consistency_check import ConsistencyChecker
+from .health_monitor import HealthMonitor
+from .reachability import nominal_leader
 
 __all__ = ["sample_gauges"]
 
 
 def sample_gauges(
-    engine: Engine, disk: ReplicaStorage, links: PeerLinks, checker: ConsistencyChecker, *, ready: bool
+    engine: Engine, disk: ReplicaStorage, links: PeerLinks, checker: ConsistencyChecker, monitor: HealthMonitor
 ) -> None:
     """Replace the gauge values in ``engine.metrics``. `replica.node.telemetry.metrics.GAUGES` describes them."""
     status, manifest = engine.driver.status(), engine.driver.manifest
@@ -31,15 +33,27 @@ def sample_gauges(
     metrics.round_trips = {peer: state.round_trip_s for peer, state in peers.items() if state.round_trip_s is not None}
     metrics.counted = dict(status.counters)
     metrics.protocol = manifest.configuration.protocol
+    metrics.certificate_expiry = {
+        (check.listener, role): certificate.not_after
+        for check in monitor.certificates
+        for role, certificate in check.in_use(time.time()).items()
+    }
+    leader = nominal_leader(engine, links.transport)
     metrics.gauges = {
-        "ready": ready,
+        "ready": not engine.health.why_not_ready(),
         "leading": status.leader == engine.config.replica,
-        "has_leader": status.leader is not None and Condition.ISOLATED not in engine.availability,
+        "has_leader": bool(leader) and Condition.ISOLATED not in engine.availability,
+        "nominal_leader": leader == engine.config.replica,
+        "sync_stall_seconds": disk.writer.pending_s,
+        "disk_free_bytes": disk.storage.space.free_bytes,
+        "backup_timestamp_seconds": disk.storage.directory.backup_time,
+        "apply_lag_seconds": monitor.apply_lag.lag_s,
         "damaged": Condition.DAMAGED in engine.availability,
         "replicas_differing": len(checker.result.differing) if checker.result else 0,
         "resting": Condition.LOW_DISK in engine.availability,
         "epoch": engine.driver.epoch,
         "feature_level": engine.features.level,
+        "feature_level_held": engine.features.held,
         "feature_level_supported": SUPPORTED_LEVEL,
         "applied": engine.state.progress,
         "revision": machine.revision,
@@ -53,7 +67,7 @@ def sample_gauges(
         "log_take_over_seconds": log.checkpoints.seconds,
         "state_bytes": disk.storage.state.used_bytes,
         "peers_connected": sum(peer.connected for peer in peers.values()),
-        "members_to_replace": sum(bool(links.disks.alarm(each)) for each in engine.driver.configuration.replicas),
+        "members_to_replace": sum(bool(links.validator.alarm(each)) for each in engine.driver.configuration.replicas),
         "peer_messages_dropped": sum(link.dropped_down + link.dropped_full for link in outbound),
         "sessions": len(machine.sessions),
         "sessions_attached": sessions.attached,
@@ -63,6 +77,7 @@ def sample_gauges(
         "response_bytes": engine.responses.used,
         "sliced_jobs": len(engine.slicer),
         "received_waiting": engine.loop.inbox.received_count,
+        "unsynced_bytes": engine.loop.scheduler.backpressure.unsynced_bytes(),
         "protocol_queued": status.queued,
         "protocol_in_flight": status.in_flight,
         "groups_in_flight": disk.writer.in_flight,

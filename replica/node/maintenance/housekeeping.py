@@ -1,4 +1,4 @@
-"""Periodic housekeeping of a replica: polls readiness, leadership and free disk space, and refreshes the gauges."""
+"""Periodic housekeeping of a replica: polls health, leadership and free disk space, and refreshes the gauges."""
 
 from __future__ import annotations
 
@@ -9,15 +9,16 @@ from typing import Final
 
 from replica.consensus.interface import PeerReset, ReplicaId, Yield
 from replica.node.availability import Condition
-from replica.node.cluster.links import PeerLinks
+from replica.node.cluster.links import PERSIST_INTERVAL_S, PeerLinks
 from replica.node.engine import Engine
-from replica.node.peers.disk_registry import PERSIST_INTERVAL_S
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.telemetry.health import HealthService
+from replica.node.telemetry.health_state import Check
 from replica.wire import typed as wire
 
 from .consistency_check import ConsistencyChecker
 from .gauges import sample_gauges
+from .health_monitor import HealthMonitor
 
 __all__ = ["Housekeeper"]
 
@@ -47,6 +48,7 @@ class Housekeeper:
         self._links = links
         self._checker = checker
         self._health = health
+        self.monitor = HealthMonitor(engine, disk, links)
         self.ready = False
         """Whether the replica was ready at the last poll."""
         self.first_ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -75,6 +77,7 @@ class Housekeeper:
         """Run one round of housekeeping."""
         engine = self._engine
         engine.sessions.close_unauthorized()
+        engine.access.audit_log.flush()
         self._links.peer_sessions.close_unauthorized()
         if engine.running:
             self._check_disk_space()
@@ -108,19 +111,22 @@ class Housekeeper:
 
     async def _update_readiness(self) -> None:
         engine = self._engine
-        ready = not self._links.readiness_problem()
+        self.monitor.check()
+        problem = engine.health.why_not_ready()
+        ready = not problem
         if ready != self.ready:
             self.ready = ready
             self._gauges_taken_at = -inf
-            engine.log.info("ready" if ready else "not ready", problem=self._links.readiness_problem() or None)
+            engine.log.info("ready" if ready else "not ready", problem=problem or None)
             await self._health.set(ready)
             if ready and not self.first_ready.done():
                 self.first_ready.set_result(None)
-        if ready:
+        # An invalid certificate does not affect established watches.
+        if not engine.health.why_not_ready(ignoring=[Check.CERTIFICATE]):
             self._unready_since = time.monotonic()
             engine.availability.clear(Condition.ISOLATED)
         elif time.monotonic() - self._unready_since > ISOLATED_S:
-            engine.availability.set(Condition.ISOLATED, self._links.readiness_problem())
+            engine.availability.set(Condition.ISOLATED, problem)
             engine.watches.end_all(wire.Code.UNAVAILABLE, engine.availability.message(Condition.ISOLATED))
 
     def _report_progress(self) -> None:
@@ -149,5 +155,6 @@ class Housekeeper:
 
     def refresh_gauges(self) -> None:
         """Sample the gauges now."""
+        self.monitor.check()
         if self._engine.started:
-            sample_gauges(self._engine, self._disk, self._links, self._checker, ready=self.ready)
+            sample_gauges(self._engine, self._disk, self._links, self._checker, self.monitor)

@@ -1,1 +1,1 @@
-"""Bookkeeping about other replicas: their disk identities, feature levels, learner catch-up and log retention."""
+"""Bookkeeping about other replicas: their feature levels, learner catch-up and log retention."""

@@ -2,14 +2,17 @@
 
 Theory of operation
 -------------------
-In the peer handshake, every replica advertises the level that its release supports, and the cluster's level as it knows
-it. The cluster's level rises to the lowest level that the members last advertised, and never falls. Two rules ensure
-that all members keep supporting it:
+A replica sends and writes nothing that needs a level above the cluster's, `FeatureGate.level`. That level rises to the
+lowest one that the members *advertise*, and never falls. These rules ensure that all members keep supporting it:
 
-- A release that raises `SUPPORTED_LEVEL` also raises the format of the data directory, and converts the directory
-  before its first handshake. Earlier releases refuse it from then on, so a member cannot take back what it advertised.
-- A replica adds a new member only if the newcomer supports at least the level that the replica itself supports. So
-  every learner has the level, even one that is being added while the level rises.
+- A replica advertises a level only after it has durably locked the releases that lack it out of its data directory
+  (`replica.storage.upgrade`), so it cannot retract it. Until then it can be downgraded.
+- It locks them out once every member runs a release with that level and the operator holds no lower one
+  (`replica.node.cluster.upgrade`). A newcomer does so when it learns that the cluster has the level already.
+- A replica adds a new member only if the newcomer's release supports what the replica itself advertises, and no replica
+  locks out while a member is being added.
+- No message and no snapshot goes to a peer that has not advertised the cluster's level. So a newcomer that was
+  downgraded while the level rose is merely cut off until it is upgraded.
 
 Any replica may therefore use a level as soon as it learns it, from its own handshakes, a peer or the log. That is all
 that per-key and register protocols need. Where there is one log, the leader also records the level in the replicated
@@ -21,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from replica.consensus.interface import ReplicaId
-from replica.kv.features import BASE_LEVEL, SUPPORTED_LEVEL, unmet_requirement
+from replica.kv.features import ALL_REQUESTS_LEVEL, BASE_LEVEL, SUPPORTED_LEVEL, unmet_requirement
 from replica.kv.operations import AnyOperation
 from replica.wire import typed as wire
 
@@ -32,7 +35,7 @@ class FeatureGate:
     """One replica's knowledge of feature levels. Used on the event loop's thread."""
 
     def __init__(self, replica: ReplicaId, on_change: Callable[[], None] = lambda: None) -> None:
-        """``on_change`` is called after ``level`` or ``advertised`` has changed."""
+        """``on_change`` is called after a level has changed."""
         self._replica = replica
         self._on_change = on_change
         self._members: Sequence[ReplicaId] = ()
@@ -42,11 +45,25 @@ class FeatureGate:
         self.level = BASE_LEVEL
         """The cluster's level. Operations up to this level may be proposed."""
         self.advertised: dict[ReplicaId, int] = {}
-        """The level that each peer advertised last."""
+        """The level that each peer advertises."""
+        self.own = SUPPORTED_LEVEL
+        """The level that this replica advertises. Its data directory determines it, if it has one."""
+        self.reported_level = BASE_LEVEL
+        """The cluster's level as reported. It exceeds `level` while this replica has yet to advertise it."""
+        self.releases: dict[ReplicaId, int] = {}
+        """The highest level of each peer's release, from its last handshake with this process."""
+        self.held = 0
+        """The level at which the operator holds the cluster, or 0."""
 
     def load(self, level: int, advertised: Mapping[ReplicaId, int]) -> None:
         """Resume from what an earlier start has stored."""
-        self.level, self.advertised = level, dict(advertised)
+        self.level = self.reported_level = level
+        self.advertised = dict(advertised)
+
+    def advertise(self, level: int) -> None:
+        """Count ``level`` as this replica's, after it has locked out the releases below it."""
+        self.own = level
+        self.raise_to(self._common_level())
 
     def enter_epoch(self, epoch: int, members: Sequence[ReplicaId]) -> None:
         """Use the members of a new epoch."""
@@ -59,9 +76,11 @@ class FeatureGate:
         self.raise_to(self._common_level())
 
     def observe(self, peer: ReplicaId, *, epoch: int, supported: int, cluster_level: int) -> None:
-        """Record a member's handshake: its epoch, the level that it supports, and the cluster's as it knows it."""
+        """Record a member's handshake: its epoch, the level that it advertises, and the cluster's as it knows it."""
         if self._members and peer not in self._members:  # a replica that is joining knows no members yet
             return
+        # A handshake may have been overtaken by a later report.
+        supported = max(supported, self.advertised.get(peer, 0), self._deferred.get(peer, (0, 0))[1])
         if epoch > self._epoch:
             # That epoch may have members that this replica does not know of, and they may run an earlier release.
             self._deferred[peer] = epoch, supported
@@ -74,35 +93,39 @@ class FeatureGate:
             self._on_change()
 
     def raise_to(self, level: int) -> bool:
-        """Adopt a level that all members are known to support. Return True if it is higher than the present one."""
-        level = min(level, SUPPORTED_LEVEL)
-        if level <= self.level:
+        """Adopt a level that all members are known to support. Return True if that changes anything."""
+        reported = max(self.reported_level, min(level, SUPPORTED_LEVEL))
+        usable = min(reported, self.own)
+        if reported == self.reported_level and usable <= self.level:
             return False
-        self.level = level
+        self.reported_level, self.level = reported, usable
         self._on_change()
         return True
 
     def supported_by(self, member: ReplicaId) -> int:
         """Return the level that a member advertised last, or 0 if it has never connected."""
-        return SUPPORTED_LEVEL if member == self._replica else self.advertised.get(member, 0)
+        return self.own if member == self._replica else self.advertised.get(member, 0)
 
     def refusal(self, level: int, what: str) -> str:
         """Return the error message for using ``what``, which needs ``level``; empty if the cluster has that level."""
         if level <= self.level:
             return ""
+        problem = f"{what} needs feature level {level}, and the cluster is at level {self.level}; nothing was changed"
+        if 0 < self.held < level:
+            return f"{problem}: the level is held, so upgrade all replicas and run `synod upgrade release`"
+        if list(self._members) == [self._replica]:
+            return f"{problem}: an existing local or file: store keeps its level until it is restored from a backup"
         lagging = [
             f"replica {member} " + ("runs an earlier release" if self.supported_by(member) else "has not connected yet")
             for member in self._members
-            if self.supported_by(member) < level
+            if member != self._replica and max(self.supported_by(member), self.releases.get(member, 0)) < level
         ]
-        return (
-            f"{what} needs feature level {level}, and the cluster is at level {self.level}; nothing was changed: "
-            f"finish the upgrade of all replicas ({', '.join(lagging) or 'this replica is not a member yet'})"
-        )
+        otherwise = "all must be up for the level to rise" if self._members else "this replica is not a member yet"
+        return f"{problem}: finish the upgrade of all replicas ({', '.join(lagging) or otherwise})"
 
     def check(self, operations: Iterable[AnyOperation]) -> tuple[wire.Code, str] | None:
         """Return the code and message with which to refuse ``operations``, or None if they may be proposed."""
-        if self.level == SUPPORTED_LEVEL or (needed := unmet_requirement(operations, self.level)) is None:
+        if self.level >= ALL_REQUESTS_LEVEL or (needed := unmet_requirement(operations, self.level)) is None:
             return None
         code = wire.Code.TOO_LARGE if needed.oversized else wire.Code.UNSUPPORTED
         return code, self.refusal(needed.level, needed.what)

@@ -21,6 +21,12 @@ __all__ = ["Checkpointer"]
 CHECKPOINT_OPERATIONS: Final = 200_000
 """This many applied operations trigger a checkpoint before the interval has passed."""
 
+LARGE_OPERATION_BYTES: Final = 16 << 10
+LARGE_OPERATIONS_SHARE: Final = 1 / 4
+"""Operations of this mean size are checkpointed after this share of ``storage.state_commit_bytes``. They share no
+pages, so waiting saves nothing, and a checkpoint's final commit delays heartbeats in proportion to its size.
+"""
+
 CHECKPOINT_DELAYS_MAX: Final = 4
 """How often a busy loop may postpone a checkpoint, by a quarter of the interval each time."""
 
@@ -58,7 +64,8 @@ class Checkpointer:
         self._delays = 0
         self._jitter = random.uniform(JITTER_MIN, 1.0)
         self._committed_bytes = 0
-        """Bytes written to the log at the last checkpoint."""
+        """Bytes of commands applied at the last checkpoint."""
+        self._learner_bytes = 0
         self._checkpointing = False
         self._collecting = asyncio.Lock()
         self._snapshot_in: float = 0
@@ -67,18 +74,21 @@ class Checkpointer:
     def applied(self, operations: int) -> None:
         """Count applied operations, and schedule a checkpoint or a snapshot if one is due."""
         self._uncommitted += operations
-        jitter = self._jitter
         written = self._disk.writer.statistics.bytes
-        if (
-            self._uncommitted >= jitter * CHECKPOINT_OPERATIONS
-            or written - self._committed_bytes >= jitter * self._engine.config.storage.state_commit_bytes
-        ):
+        if self._is_due(self._engine.loop.applier.queue.applied_bytes - self._committed_bytes):
             self._checkpoint_soon()
         elif self._timer is None:
-            self._commit_in(jitter)
+            self._commit_in(self._jitter)
         self._snapshot_in -= operations
         if self._snapshot_in <= 0 or written >= self._snapshot_at_bytes:
             self._snapshot_in, self._snapshot_at_bytes = self._consider_snapshot()
+
+    def _is_due(self, size: int) -> bool:
+        """Return True if the operations since the last checkpoint, of ``size`` bytes, call for the next."""
+        bytes_max = self._jitter * self._engine.config.storage.state_commit_bytes
+        if size >= self._uncommitted * LARGE_OPERATION_BYTES:
+            bytes_max *= LARGE_OPERATIONS_SHARE
+        return size >= bytes_max or self._uncommitted >= self._jitter * CHECKPOINT_OPERATIONS
 
     def _due(self) -> None:
         self._timer = None
@@ -156,7 +166,7 @@ class Checkpointer:
         self._snapshot_in = 0  # a commit may remove much, and positions without operations are not counted
         self._jitter = random.uniform(JITTER_MIN, 1.0)
         engine = self._engine
-        self._committed_bytes = self._disk.writer.statistics.bytes
+        self._committed_bytes = engine.loop.applier.queue.applied_bytes
         if engine.loop.halted:
             return
         try:
@@ -168,11 +178,12 @@ class Checkpointer:
         if engine.state.machine.gc_pending and not (self._checkpointing or self._collecting.locked()):
             self._commit_in(self._jitter)  # no further write may trigger it: a full store accepts no puts
 
-    def applied_as_learner(self, operations: int) -> None:
+    def applied_as_learner(self, operations: int, size: int) -> None:
         """Like `applied`, for a learner, which has no main loop yet."""
         self._uncommitted += operations
-        if self._uncommitted >= CHECKPOINT_OPERATIONS:
-            self._uncommitted = 0
+        self._learner_bytes += size
+        if self._is_due(self._learner_bytes):
+            self._uncommitted = self._learner_bytes = 0
             self._engine.state.machine.commit()
 
     def reset(self) -> None:

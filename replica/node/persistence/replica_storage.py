@@ -19,6 +19,7 @@ from replica.storage.errors import StorageError
 from replica.storage.log.records import ForcedRecovery
 from replica.storage.log.writer import GroupWriter
 from replica.storage.recovery import Storage
+from replica.storage.upgrade import advertised_level
 
 __all__ = ["ReplicaStorage"]
 
@@ -52,6 +53,7 @@ class ReplicaStorage:
             raise
         self._opened = True
         engine.availability.space = storage.space
+        engine.features.own = advertised_level(storage.identity)
         if (stored := storage.log.feature_levels) is not None:
             engine.features.load(stored.level, stored.advertised)
             engine.protocols.advertised = dict(stored.protocols)
@@ -71,7 +73,7 @@ class ReplicaStorage:
                 deliver=asyncio.get_running_loop().call_soon_threadsafe,
                 on_durable=self._durable,
                 on_failure=engine.fail,
-                observe=engine.metrics.sync_seconds.observe,
+                observe=self._observe_sync,
             )
         except (CorruptState, StorageError) as error:
             storage.close()
@@ -80,6 +82,12 @@ class ReplicaStorage:
                 raise to_node_failure(error) from error
             raise DataDamaged(f"{engine.config.data}: {error}") from error
         self.finish_forced_recovery()
+
+    def _observe_sync(self, seconds: float) -> None:
+        engine = self._engine
+        engine.metrics.sync_seconds.observe(seconds)
+        if engine.started:
+            engine.driver.disk.sync_s = seconds
 
     def _durable(self, group: int) -> None:
         self._engine.loop.durable(group)

@@ -238,12 +238,12 @@ class Snapshotter:
             raise NodeFailure(f"the snapshot cannot be written: {error}") from error
         except (StorageError, OSError) as error:
             raise NodeFailure(f"the snapshot cannot be written: {error}") from error
-        async with engine.loop.quiesced(applies=False):
-            if driver.epoch != task.manifest.configuration.epoch or engine.loop.sealed:
-                storage.remove_snapshot(task.manifest.snapshot)
-                raise NodeFailure("the epoch was changed meanwhile, which took a snapshot by itself")
-            await self.commit(task.manifest)
-            engine.loop.switch(task.manifest, installed=False)
+        if driver.epoch != task.manifest.configuration.epoch or engine.loop.sealed:
+            storage.remove_snapshot(task.manifest.snapshot)
+            raise NodeFailure("the epoch was changed meanwhile, which took a snapshot by itself")
+        # The loop is not quiesced: it would send no heartbeat until the log writer had worked off its backlog.
+        await self.commit(task.manifest)
+        engine.loop.switch(task.manifest, installed=False)
         engine.metrics.snapshots_taken += 1
         engine.log.info("snapshot taken", frontier=frontier, bytes=written.bytes)
         return SnapshotReport(frontier, written.bytes, task.space_limited)
@@ -260,7 +260,7 @@ class Snapshotter:
         return await self.scans.run_exclusively(task, task.write)
 
     async def commit(self, manifest: SnapshotManifest) -> None:
-        """Make a written snapshot the current one, durably. The loop must be quiesced."""
+        """Make a written snapshot the current one, durably, and in order with the protocol's writes."""
         await self._engine.loop.commit(self._engine.driver.manifest_writes(manifest))
         self._disk.storage.snapshot_taken(manifest)
 

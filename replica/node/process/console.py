@@ -11,8 +11,9 @@ import contextlib
 import shlex
 from typing import Any, Final
 
+from replica.addresses import join_address, split_address
 from replica.children import python_command
-from replica.node.config import NodeConfig, split_address
+from replica.node.config import NodeConfig
 
 __all__ = ["console_command", "supervise_console"]
 
@@ -32,7 +33,7 @@ def console_command(config: NodeConfig, client_port: int) -> list[str]:
     own, _ = split_address(config.listen.client)
     if own in WILDCARD_HOSTS:
         own = "localhost"
-    endpoint = f"[{own}]:{client_port}" if ":" in own else f"{own}:{client_port}"
+    endpoint = join_address(own, client_port)
     fixed = ["--endpoints", endpoint, "--host", host, "--port", str(port), "--until-input-ends"]
     return python_command("-m", "replica.cli", "console", *fixed, *shlex.split(config.console.options))
 

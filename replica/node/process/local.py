@@ -18,12 +18,23 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from replica.atomic_files import write_atomically
+from replica.kv.retention import DEFAULT_KEEP_S
 from replica.node.clients.access import hash_token
-from replica.node.config import Listen, LogConfig, MemberConfig, NodeConfig, ProtocolConfig, SecurityConfig
+from replica.node.config import (
+    CompactionPolicy,
+    Listen,
+    LogConfig,
+    MemberConfig,
+    NodeConfig,
+    ProtocolConfig,
+    SecurityConfig,
+)
 from replica.node.embedded import CLUSTER
 from replica.node.errors import NodeFailure
 from replica.node.replica import Replica
 from replica.node.telemetry.logs import configure_standard_logging, make_logger
+from replica.storage.data_directory import resolve_cluster
 
 IDLE_S: Final = 60.0
 """The default of ``SYNOD_LOCAL_IDLE_S``."""
@@ -38,7 +49,7 @@ async def serve(directory: Path, idle_s: float) -> None:
     tokens, address = directory / "tokens.toml", directory / "address.json"
     tokens.write_text(f'[[tokens]]\nname = "local"\nsha256 = "{hash_token(token)}"\nrole = "admin"\n')
     config = NodeConfig(
-        cluster=CLUSTER,
+        cluster=resolve_cluster(directory / "data", CLUSTER),
         replica=1,
         data=str(directory / "data"),
         members=(MemberConfig(replica=1, peer="embedded:1"),),
@@ -46,17 +57,19 @@ async def serve(directory: Path, idle_s: float) -> None:
         protocol=ProtocolConfig(name="null"),
         security=SecurityConfig(tokens=str(tokens)),
         log=LogConfig(level="warning"),
+        compaction=CompactionPolicy(initial_keep_s=DEFAULT_KEEP_S),
         bootstrap=True,
     )
     configure_standard_logging(config.log)
-    replica = Replica(config, make_logger(config.log, cluster=config.cluster, replica=config.replica))
+    logger = make_logger(config.log, cluster=config.cluster, replica=config.replica)
+    # Level 3 adds nothing for a store without peers, and environments with the previous release may share this one.
+    replica = Replica(config, logger, finalize_upgrades=False)
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     await replica.start()
     try:
         record = {"address": f"127.0.0.1:{replica.client_port}", "token": token, "host": socket.gethostname()}
-        (directory / "address.new").write_text(json.dumps(record | {"pid": os.getpid()}))
-        (directory / "address.new").replace(address)
+        write_atomically(address, json.dumps(record | {"pid": os.getpid()}).encode(), mode=0o600, durable=False)
         used_at = time.monotonic()
         while not stop.is_set() and not replica.failed.done() and address.exists():
             if replica.engine.sessions.attached:

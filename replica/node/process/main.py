@@ -13,7 +13,8 @@ from typing import Any, Final
 
 import click
 
-from replica.node.config import NodeConfig, split_address
+from replica.addresses import join_address, split_address
+from replica.node.config import NodeConfig
 from replica.node.errors import NodeFailure
 from replica.node.replica import GatewayFactory, Replica
 from replica.node.telemetry.logs import configure_standard_logging, make_logger
@@ -118,7 +119,7 @@ async def _announce_ready(replica: Replica) -> None:
 
 def _with_port(address: str, port: int) -> str:
     host, _ = split_address(address)
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return join_address(host, port)
 
 
 def _print_line(line: str) -> None:

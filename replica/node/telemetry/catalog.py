@@ -29,7 +29,7 @@ def metric_catalog(*collectors: Callable[[NodeMetrics], Collector]) -> list[Metr
     """
     metrics = NodeMetrics()
     metrics.gauges, metrics.round_trips, metrics.counted = dict.fromkeys(GAUGES, 0), {0: 0.0}, {"NAME": 0}
-    metrics.protocol = "NAME"
+    metrics.protocol, metrics.certificate_expiry = "NAME", {("peer", "leaf"): 0.0}
     for make in collectors:
         metrics.registry.register(make(metrics))
     return [

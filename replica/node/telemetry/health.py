@@ -17,9 +17,10 @@ from replica.node.errors import CannotListen
 from replica.rpc import Server
 from replica.wire import typed as wire
 
+from .health_state import HealthState
 from .metrics import NodeMetrics
 
-__all__ = ["MetricsServer", "HealthService"]
+__all__ = ["MetricsServer", "HealthService", "ReadinessProbes"]
 
 SERVICES: Final = (wire.SESSION, wire.ADMIN)
 
@@ -43,12 +44,27 @@ class HttpProbes(Protocol):
         """Return the HTTP status, the body and its content type."""
 
 
+class ReadinessProbes:
+    """``/livez`` and ``/readyz`` of a replica without a gateway. Both fail if the event loop does not run them."""
+
+    def __init__(self, state: HealthState) -> None:
+        self._state = state
+
+    def serves(self, target: str, /) -> bool:
+        """See `HttpProbes.serves`."""
+        return target.partition("?")[0] in {"/livez", "/readyz"}
+
+    async def run(self, target: str, /) -> tuple[int, bytes, str]:
+        """See `HttpProbes.run`."""
+        problem = self._state.why_not_ready() if target.startswith("/readyz") else ""
+        return 503 if problem else 200, f"{problem or 'ok'}\n".encode(), "text/plain; charset=utf-8"
+
+
 class HealthService:
     """`grpc.health.v1` on the client listener.
 
     SERVING means ready: the replica accepts linearizable commands, or can reach a leader to redirect clients to. It is
-    NOT_SERVING while it waits to join or to be admitted, has no leader, or is stopping. The service `ALIVE` is SERVING
-    as long as the process responds.
+    NOT_SERVING while a health problem is blocking. The service `ALIVE` is SERVING as long as the process responds.
     """
 
     def __init__(self) -> None:
@@ -99,6 +115,7 @@ class _ProbingApp:
 
     def __init__(self, metrics: NodeMetrics, probes: HttpProbes) -> None:
         self._metrics = make_wsgi_app(metrics.registry)
+        self._health = metrics.health
         self._probes = probes
         self._loop = asyncio.get_running_loop()
 
@@ -112,6 +129,7 @@ class _ProbingApp:
             status, body, content_type = running.result(PROBE_TIMEOUT_S)
         except TimeoutError:
             running.cancel()
-            status, body, content_type = 503, b"the replica's event loop does not respond\n", "text/plain"
+            problems = filter(None, ("the replica's event loop does not respond", self._health.why_not_ready()))
+            status, body, content_type = 503, f"{': '.join(problems)}\n".encode(), "text/plain"
         start_response(f"{status} {HTTPStatus(status).phrase}", [("Content-Type", content_type)])
         return [body]

@@ -6,6 +6,7 @@ time. Each replica has its own registry, so that several can run in one process.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -14,6 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
+from .health_state import HealthState
 from .histogram import Histogram
 from .stages import STAGES, StageTracer
 
@@ -28,12 +30,18 @@ SIZES: Final = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 8192)
 GAUGES: Final = {
     "ready": "1 if linearizable commands can be served, here or through the leader.",
     "leading": "1 if this replica is the leader.",
-    "has_leader": "1 if this replica knows a leader and is not cut off from it.",
+    "has_leader": "1 if this replica knows a leader and is not cut off from it, or serves without one.",
+    "nominal_leader": "1 on the leader or, if the protocol has none, on the reachable member with the lowest id.",
+    "sync_stall_seconds": "Age of the log sync in progress.",
+    "disk_free_bytes": "Free space in the data directory's file system.",
+    "apply_lag_seconds": "How long the oldest decided position has waited to be applied; 0 without a total order.",
     "damaged": "1 if this replica has stopped serving because its state is corrupt or has diverged.",
     "replicas_differing": "Members whose state differed from others' in the last consistency check.",
     "resting": "1 while this replica is paused for low disk space.",
+    "backup_timestamp_seconds": "Unix time of the last complete backup that was reported here; 0 if none was.",
     "epoch": "Current configuration epoch.",
     "feature_level": "Feature level of the cluster, as this replica knows it.",
+    "feature_level_held": "Feature level at which the operator holds the cluster; 0 without a hold.",
     "feature_level_supported": "Highest feature level that this release supports.",
     "applied": "Last applied log position.",
     "revision": "Current revision of the store.",
@@ -56,6 +64,7 @@ GAUGES: Final = {
     "reads_waiting": "Reads that wait for a grant, for the state to catch up, or for their next slice.",
     "response_bytes": "Memory reserved for responses to large reads.",
     "sliced_jobs": "Large reads and background jobs that wait for their next slice.",
+    "unsynced_bytes": "Estimated size of the peer messages and log writes that wait for the disk.",
     "received_waiting": "Peer messages queued for the main loop.",
     "protocol_queued": "Commands queued inside the protocol.",
     "protocol_in_flight": "Log positions that are proposed but not decided.",
@@ -101,12 +110,16 @@ class NodeMetrics(Collector):
     def __init__(self) -> None:
         self.gauges: Mapping[str, float] = {}
         """The latest sample of `GAUGES`; empty before the first."""
+        self.health = HealthState()
+        self.certificate_expiry: Mapping[tuple[str, str], float] = {}
+        """Unix time by listener and certificate."""
         self.iterations = 0
         self.events = 0
         self.operations_proposed = 0
         self.operations_applied = 0
         self.operations_refused = 0
         self.reads_served = 0
+        self.reads_by_method: Counter[str] = Counter(local=0)
         self.checkpoints = 0
         self.snapshots_taken = 0
         self.snapshots_installed = 0
@@ -119,6 +132,7 @@ class NodeMetrics(Collector):
         """Like `leader_changes`, without the changes to no leader."""
         self.sessions_opened = 0
         self.sessions_closed_slow = 0
+        self.access_denied = 0
         self.watches_opened = 0
         self.watches_ended_slow = 0
         self.iteration_seconds = Histogram(SECONDS)
@@ -173,6 +187,7 @@ class NodeMetrics(Collector):
             ("scrubs", "Completed checksum verifications of the whole state.", self.scrubs),
             ("leader_changes", "Leader changes observed, including to no leader.", self.leader_changes),
             ("sessions_attached_ever", "Client streams that completed the handshake.", self.sessions_opened),
+            ("access_denied", "Requests denied for their credentials or rights.", self.access_denied),
             ("sessions_closed_slow", "Streams closed because the client read too slowly.", self.sessions_closed_slow),
             ("watches_opened", "Watches opened.", self.watches_opened),
             ("watches_ended_slow", "Watches ended because the client read too slowly.", self.watches_ended_slow),
@@ -204,7 +219,14 @@ class NodeMetrics(Collector):
         for what, number in counters:
             counted.add_metric([what], float(number))
         yield counted
-        for name, gauge in self.gauges.items():
+        reads = CounterMetricFamily("synod_read_batches", "Native clients' read batches, by method.", labels=["method"])
+        for method, number in sorted(self.reads_by_method.items()):
+            reads.add_metric([method], float(number))
+        yield reads
+        yield from self._collect_health()
+        # The sample is stale while the event loop is blocked.
+        gauges = {**self.gauges, "ready": not self.health.why_not_ready()} if self.gauges else {}
+        for name, gauge in gauges.items():
             text = GAUGES[name]
             if total := RUNNING_TOTALS.get(name):
                 yield CounterMetricFamily(PREFIX + total, text, value=float(gauge))
@@ -213,6 +235,21 @@ class NodeMetrics(Collector):
         for what, number in counters:
             text = f"The protocol-specific counter {what}, as a gauge."
             yield GaugeMetricFamily(f"synod_protocol_{what}", text, value=float(number))
+
+    def _collect_health(self) -> Iterator[Metric]:
+        text = "Result of a health check: 0 passes, 1 is a warning, 2 keeps the replica from serving."
+        health = GaugeMetricFamily("synod_health", text, labels=["check"])
+        for check, level in self.health.levels().items():
+            health.add_metric([check.value], level)
+        yield health
+        expiry = GaugeMetricFamily(
+            "synod_certificate_expiry_timestamp_seconds",
+            "When a listener's leaf, intermediate or CA certificate expires, in Unix time.",
+            labels=["listener", "certificate"],
+        )
+        for labels, timestamp in self.certificate_expiry.items():
+            expiry.add_metric(labels, timestamp)
+        yield expiry
 
 
 _COUNTER_ALIASES: Final = frozenset(f"{PREFIX}{name}_total" for name in RUNNING_TOTALS.values())

@@ -8,7 +8,7 @@ import pytest
 from replica.client import AsyncStore, ConditionFailed, Unavailable, Unsupported, connect, connect_async
 from replica.kv.operations import VALUE_BYTES_MAX
 from replica.wire.typed import YieldRequest
-from tests.support.nodes import Nodes, admin, nodes
+from tests.support.nodes import Nodes, admin, nodes, shared_nodes
 
 
 @pytest.fixture
@@ -22,6 +22,19 @@ async def cluster(tmp_path) -> AsyncIterator[Nodes]:
 @pytest.fixture
 async def store(cluster) -> AsyncIterator[AsyncStore]:
     async with connect_async(endpoints(cluster), timeout_s=60) as store:
+        yield store
+
+
+@pytest.fixture(scope="module")
+def shared_endpoints(tmp_path_factory):
+    with shared_nodes(tmp_path_factory.mktemp("shared")) as addresses:
+        yield addresses
+
+
+@pytest.fixture
+async def shared_store(shared_endpoints) -> AsyncIterator[AsyncStore]:
+    """A store for tests that need neither an empty one nor its replicas."""
+    async with connect_async(shared_endpoints, timeout_s=60) as store:
         yield store
 
 
@@ -46,15 +59,15 @@ async def test_every_operation(store, cluster):
 
 
 @pytest.mark.parametrize("consistency", ["linearizable", "log", "read-index"])
-async def test_every_consistency_level_reflects_acknowledged_writes(store, consistency):
+async def test_every_consistency_level_reflects_acknowledged_writes(shared_store, consistency):
     for n in range(20):
-        await store.put("key", str(n))
-        assert (await store.get("key", consistency=consistency)).value == b"%d" % n
+        await shared_store.put("key", str(n))
+        assert (await shared_store.get("key", consistency=consistency)).value == b"%d" % n
 
 
-async def test_an_unsupported_consistency_level_is_rejected(store):
+async def test_an_unsupported_consistency_level_is_rejected(shared_store):
     with pytest.raises(Unsupported):
-        await store.get("key", consistency="quorum")
+        await shared_store.get("key", consistency="quorum")
 
 
 async def test_lease_reads_reflect_acknowledged_writes_and_are_opt_in(tmp_path):

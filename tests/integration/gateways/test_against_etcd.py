@@ -1,7 +1,12 @@
 """Differential tests of the gateway against a real etcd. `python -m tests.integration.gateways` runs longer ones."""
 
+import asyncio
+import os
 import shutil
 import subprocess
+from collections import Counter
+from contextlib import AsyncExitStack
+from itertools import cycle, islice
 
 import httpx
 import pytest
@@ -17,6 +22,7 @@ from tests.support.etcd import (
     running_etcd,
     watches,
 )
+from tests.support.etcd_auth import AuthRequests, UsersClient, cheapen_password_hashes
 from tests.support.nodes import nodes
 
 
@@ -27,12 +33,11 @@ def etcd_version():
     return tuple(int(part) for part in words[2].split("-")[0].split("."))
 
 
-needs_etcd = pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed (Debian: etcd-server)")
-needs_reference = pytest.mark.skipif(
-    not (3, 5, 16) <= etcd_version() < (3, 6), reason="no etcd 3.5.16 or later 3.5 on the PATH (Debian 13: etcd-server)"
-)
+needs_etcd = pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd: run `make peers`")
+needs_reference = pytest.mark.skipif(etcd_version() < (3, 5, 16), reason="needs etcd 3.5.16 or later: run `make peers`")
 
 
+@pytest.mark.peers
 @needs_etcd
 @pytest.mark.parametrize(("protocol", "seed"), [("multipaxos", 1), ("raft", 2)])
 async def test_random_requests_are_answered_as_etcd_answers_them(tmp_path, protocol, seed):
@@ -47,6 +52,7 @@ async def test_random_requests_are_answered_as_etcd_answers_them(tmp_path, proto
         assert found is None, found
 
 
+@pytest.mark.peers
 @needs_etcd
 @pytest.mark.parametrize("seed", [3, 13])
 async def test_watches_receive_the_same_events_as_from_etcd(tmp_path, seed):
@@ -66,6 +72,7 @@ async def test_watches_receive_the_same_events_as_from_etcd(tmp_path, seed):
         assert await collect_watch_events(here, requests) == expected
 
 
+@pytest.mark.peers
 @needs_reference
 async def test_watches_across_a_compaction_receive_the_same_events_as_from_etcd(tmp_path):
     async with running_etcd(tmp_path) as etcd, nodes(tmp_path, 1, protocol__name="null", etcd__enabled=True) as cluster:
@@ -77,6 +84,99 @@ async def test_watches_across_a_compaction_receive_the_same_events_as_from_etcd(
             assert await compact_and_watch(cluster.members[1][1], seed) == expected, seed
             deletions += expected[99][1].type == expected[99][1].DELETE
         assert deletions == 4  # at the very revision of the compaction
+
+
+@needs_reference
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("protocol", "seed", "count"),
+    [
+        pytest.param("multipaxos", 1, 800, marks=pytest.mark.peers),
+        pytest.param("raft", 2, 6000, marks=pytest.mark.slow),
+    ],
+)
+async def test_users_are_allowed_and_denied_as_by_etcd(tmp_path, monkeypatch, protocol, seed, count):
+    cheapen_password_hashes(monkeypatch)
+    monkeypatch.setattr("replica.node.clients.password_checks.FAILURES_MAX", count)  # etcd has no limit
+    monkeypatch.setattr("replica.node.cluster.auth_client.CATCH_UP_TIMEOUT_S", 60)
+    async with (
+        running_etcd(tmp_path) as etcd,
+        nodes(tmp_path, 3, etcd__enabled=True, protocol__name=protocol) as cluster,
+        AsyncExitStack() as stack,
+    ):
+        await cluster.start()
+        await cluster.ready()
+        theirs, tokens = UsersClient(await stack.enter_async_context(Channel(etcd, keepalive_s=None))), {}
+        channels = [await stack.enter_async_context(Channel(address)) for _, address in cluster.members.values()]
+        replicas = cycle(UsersClient(channel, tokens) for channel in channels)
+        allowed, denied = Counter(), Counter()
+        for number, (user, request) in enumerate(islice(AuthRequests(seed), count)):
+            ours = next(replicas)
+            if isinstance(request, pb.WatchRequest) or "serializable" in str(request):
+                await ours("", "MemberList", linearizable=True)  # catch up: these are served by the local state
+            expected = await theirs.outcome(user, request)
+            assert await ours.outcome(user, request) == expected, (number, user, type(request), request)
+            if user != "root":
+                (denied if "permission denied" in str(expected) else allowed)[type(request)] += 1
+        kinds = {pb.RangeRequest, pb.PutRequest, pb.DeleteRangeRequest, pb.TxnRequest, pb.WatchRequest}
+        assert kinds | {pb.LeaseRevokeRequest, pb.LeaseTimeToLiveRequest} <= allowed.keys() & denied.keys()
+
+
+ETCDCTL_SESSION = """
+auth status
+auth enable
+user add root:secret
+auth enable
+put app/a 1
+--user root:wrong user list
+--user root:secret role add app
+--user root:secret role grant-permission app --prefix readwrite app/
+--user root:secret role grant-permission app --from-key read x
+--user root:secret role grant-permission app write log
+--user root:secret user add ann:first
+--user root:secret user add bot --no-password
+--user root:secret user grant-role ann app
+--user root:secret user get ann --detail
+--user root:secret user list
+--user root:secret role list
+--user root:secret role get root
+--user root:secret user passwd ann --interactive=false
+--user ann:first get app/a
+--user ann:second put app/a 1
+--user ann:second get --prefix app/
+--user ann:second get log
+--user ann:second watch log
+--user ann:second lock app/lock true
+--user ann:second role get app
+--user root:secret role revoke-permission app --prefix app/
+--user ann:second put app/a 2
+--user root:secret user revoke-role ann app
+--user root:secret role delete app
+--user root:secret user delete ann
+--user root:secret auth status
+--user root:secret auth disable
+get app/a
+"""
+
+
+@pytest.mark.peers
+@needs_reference
+async def test_etcdctl_manages_users_and_roles_as_on_etcd(tmp_path, monkeypatch):
+    def run(address, line):
+        command = ["etcdctl", "--endpoints", address, "--dial-timeout=60s", "--command-timeout=60s", *line.split()]
+        done = subprocess.run(
+            command, input="second\n", capture_output=True, text=True, check=False, env={"PATH": os.environ["PATH"]}
+        )
+        return done.returncode, done.stdout, [text for text in done.stderr.splitlines() if not text.startswith("{")]
+
+    cheapen_password_hashes(monkeypatch)
+    async with running_etcd(tmp_path) as etcd, nodes(tmp_path, 1, etcd__enabled=True) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        for line in ETCDCTL_SESSION.strip().splitlines():
+            expected = await asyncio.to_thread(run, etcd, line)
+            assert await asyncio.to_thread(run, cluster.members[1][1], line) == expected, line
+        assert expected == (0, "app/a\n1\n", [])
 
 
 KEY, NAME = {"key": "aw"}, {"name": "bg=="}
@@ -95,9 +195,17 @@ ROUTES = [
     *((f"maintenance/{name}", {}) for name in ("alarm", "hashkv", "transfer-leadership")),
     *((f"cluster/member/{name}", {}) for name in ("list", "remove", "update", "promote")),
     *((f"auth/{name}", {}) for name in ("authenticate", "user/list", "user/get", "role/list", "role/get")),
+    ("auth/user/add", {"name": "u", "password": "p"}),
+    ("auth/role/add", {"name": "r"}),
+    ("auth/role/grant", {"name": "r", "perm": KEY | {"permType": "WRITE"}}),
+    ("auth/user/grant", {"user": "u", "role": "r"}),
+    *((f"auth/role/{name}", KEY | {"role": "r"}) for name in ("get", "list", "revoke", "revoke")),
+    *((f"auth/user/{name}", {"name": "u", "role": "r"}) for name in ("get", "list", "changepw", "revoke", "delete")),
+    *((f"auth/{name}", {"role": "r"}) for name in ("role/delete", "enable", "disable", "status")),
 ]
 
 
+@pytest.mark.peers
 @needs_reference
 async def test_http_routes_and_probes_answer_with_etcds_statuses_and_fields(tmp_path):
     async def answers(address):

@@ -19,7 +19,7 @@ from replica.wire.etcd import election_pb2 as elections
 from replica.wire.etcd import lock_pb2 as locks
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import StreamClient, call, until
-from tests.support.nodes import eventually, nodes
+from tests.support.nodes import eventually, nodes, shared_nodes
 
 ALONE = {"protocol__name": "null", "etcd__enabled": True}
 """One replica is enough to test the semantics of a call."""
@@ -32,6 +32,13 @@ async def endpoint(tmp_path):
         await cluster.start()
         await cluster.ready()
         yield cluster.members[1][1]
+
+
+@pytest.fixture(scope="module")
+def shared_endpoint(tmp_path_factory):
+    """The same, for tests that change nothing."""
+    with shared_nodes(tmp_path_factory.mktemp("shared"), 1, **ALONE) as address:
+        yield address
 
 
 @pytest.fixture
@@ -321,9 +328,9 @@ async def test_json_responses_match_etcds(endpoint):
         ("", "key is not provided"),
     ],
 )
-async def test_malformed_json_is_rejected(endpoint, body, problem):
+async def test_malformed_json_is_rejected(shared_endpoint, body, problem):
     async with httpx.AsyncClient() as client:
-        refused = await client.post(f"http://{endpoint}/v3/kv/range", content=body)
+        refused = await client.post(f"http://{shared_endpoint}/v3/kv/range", content=body)
         assert refused.status_code == 400
         assert problem in refused.json()["message"]
 

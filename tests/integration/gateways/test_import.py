@@ -202,12 +202,12 @@ async def test_a_read_that_an_import_overtakes_is_refused(tmp_path, cluster, add
     barrier, held = cluster.running[1]._gateway.store._barrier, []
     await store.put("a", "b")
     await store.delete("a")
-    monkeypatch.setattr(barrier, "set_result", held.append)  # like a follower that lags behind the leader's answer
+    monkeypatch.setattr(barrier, "_end_round", lambda *outcome: held.extend(outcome))  # like a follower that lags
     reading = asyncio.ensure_future(dump(address))
     await eventually(lambda: held, "the leader's answer")
     await interrupted(snapshot_of(tmp_path / "etcd.db", items_of(600)), store)
     monkeypatch.undo()
-    barrier.set_result(*held)
+    barrier._end_round(*held)
     with pytest.raises(RpcError, match="being filled by an import"):
         await reading
 

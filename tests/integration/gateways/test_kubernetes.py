@@ -1,5 +1,6 @@
 """A real kube-apiserver and controller manager on three replicas with mutual TLS, with the leader killed midway.
 
+The API server is a certificate user that may use only its own keys.
 The same checks run on etcd, which exposes checks that are too strict and errors that any store causes.
 """
 
@@ -8,13 +9,17 @@ import contextlib
 import itertools
 import re
 import shutil
+from pathlib import Path
 
 import pytest
+from cryptography import x509
 
+from deploy.certificates import CertificateAuthority
 from deploy.cluster import Cluster
-from replica.rpc import Channel, TlsFiles
+from replica.rpc import Channel, RpcError, TlsFiles
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import call, running_etcd
+from tests.support.etcd_auth import READWRITE, UsersClient
 from tests.support.kubernetes import CONFIG_MAPS, TIMEOUT_S, config_map, control_plane, needs_kubernetes, wait_for
 
 pytestmark = [pytest.mark.slow, needs_kubernetes, pytest.mark.timeout(900)]
@@ -270,15 +275,35 @@ async def synod(directory, protocol):
         await asyncio.to_thread(cluster.down)
 
 
+async def confine_api_server(cluster):
+    """Enable authentication with the manual's users, and return the API server's certificate."""
+    access = cluster.access
+    files = CertificateAuthority(Path(access.authority).parent).client("apiserver")
+    tls = TlsFiles(authority=access.authority, certificate=str(files.certificate), key=str(files.key))
+    operator = x509.load_pem_x509_certificate(await asyncio.to_thread(Path(access.certificate).read_bytes))
+    (name,) = operator.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    async with Channel(cluster.endpoints[0], tls=tls) as channel:
+        client = UsersClient(channel)
+        await client.enable()
+        await client.add_user(
+            "apiserver", (READWRITE, b"/registry/", b"/registry0"), (READWRITE, b"compact_rev_key", b"")
+        )
+        await client.add_user(name.value)
+        await client("root", "UserGrantRole", user=name.value, role="root")
+        for method in ("Range", "Put"):
+            with pytest.raises(RpcError, match="permission denied"):
+                await client("", method, key=b"md/other")
+    return tls
+
+
 @pytest.mark.parametrize(
     ("protocol", "switch_to"),
-    [("multipaxos", ""), ("raft", ""), ("multipaxos", "raft")],
-    ids=["multipaxos", "raft", "switched from multipaxos to raft"],
+    [("multipaxos", ""), ("raft", ""), ("bodega", ""), pytest.param("multipaxos", "raft", marks=pytest.mark.peers)],
+    ids=["multipaxos", "raft", "bodega", "switched from multipaxos to raft"],
 )
 async def test_kubernetes_runs_on_synod(tmp_path, protocol, switch_to):
     async with synod(tmp_path / "synod", protocol) as cluster:
-        access = cluster.access
-        tls = TlsFiles(authority=access.authority, certificate=access.certificate, key=access.key)
+        tls = await confine_api_server(cluster)
         async with control_plane(tmp_path / "kubernetes", cluster.endpoints, etcd_tls=tls, flags=FLAGS) as kube:
             await check_storage(kube)
             if switch_to:
@@ -287,7 +312,9 @@ async def test_kubernetes_runs_on_synod(tmp_path, protocol, switch_to):
             assert not unexpected_errors(kube, EXPECTED_ERRORS)  # a switch causes none
             await check_failover(kube, lambda: cluster.kill(cluster.leader()))
             survivor = next(each.client for each in await asyncio.to_thread(cluster.status) if each.running)
-            async with Channel(survivor, tls=tls) as channel:
+            access = cluster.access
+            operator = TlsFiles(authority=access.authority, certificate=access.certificate, key=access.key)
+            async with Channel(survivor, tls=operator) as channel:
                 await check_background_work(kube, channel)
             assert not unexpected_errors(kube, EXPECTED_ERRORS, FAILOVER_ERRORS)
         for log in (tmp_path / "synod").glob("replica-*/log"):

@@ -9,6 +9,7 @@ from replica.rpc import Channel, RpcError
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import call
 from tests.support.nodes import nodes
+from tests.support.releases import imitate_release
 
 KEY = b"/registry/\x00".ljust(KEY_BYTES_MAX, b"k")
 FIRST, SECOND = (random.Random(seed).randbytes(VALUE_BYTES_MAX) for seed in (1, 2))
@@ -65,7 +66,7 @@ def delete(key, range_end=b""):
 
 
 async def test_long_bounds_work_below_the_feature_level(tmp_path, monkeypatch):
-    monkeypatch.setattr("replica.node.cluster.links.SUPPORTED_LEVEL", 1)  # what the replicas advertise
+    imitate_release(monkeypatch, 1)
     async with nodes(tmp_path, 3, etcd__enabled=True) as cluster:
         await cluster.start()
         await cluster.ready()

@@ -11,14 +11,16 @@ from deploy.certificates import CertificateAuthority
 from deploy.drivers.base import free_ports
 from replica.client import connect_async
 from replica.gateways.etcd.migration import Etcd, MigrationError, Synod, migrate, move
+from replica.kv.auth.records import Permission, User
 from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from replica.rpc import Channel, RpcError, TlsFiles
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import StreamClient, call, running_etcd, until
+from tests.support.etcd_auth import READ, WRITE, UsersClient
 from tests.support.etcd_tools import dump, etcdctl, needs_etcd, new_etcd, save_snapshot, synod_migrate
 from tests.support.nodes import nodes
 
-pytestmark = needs_etcd
+pytestmark = [pytest.mark.peers, needs_etcd]
 
 LEASE = 77
 
@@ -173,20 +175,56 @@ async def test_a_migration_back_is_rejected_before_any_write(etcd, synod):
     assert "not empty" in (await synod_migrate(synod, "etcd", etcd, "--back", status=1)).stderr
 
 
-async def test_uncopied_users_and_roles_are_listed(tmp_path, etcd, synod):
-    await put(etcd, b"a")
-    for command in ("role add root", "role add ops", "user add root:secret", "user add ann:secret"):
-        await etcdctl("--endpoints", etcd, *command.split())
-    snapshot = await save_snapshot(etcd, tmp_path / "etcd.db")
-    for command in ("user grant-role root root", "auth enable"):
-        await etcdctl("--endpoints", etcd, *command.split())
-    named = "not copied: users ann, root; roles ops, root"
-    assert named in (await synod_migrate(synod, "etcd", snapshot, "--dry-run")).stderr
+async def add_accounts(etcd):
+    async with Channel(etcd, keepalive_s=None) as channel:
+        client = UsersClient(channel)
+        await client("", "Put", key=b"a")
+        await client.enable()
+        # etcd keeps both permissions for the single key, and they add up.
+        await client.add_user("ann", (READ, b"a", b"b"), (WRITE, b"a", b""), (READ, b"a", b""), password="secret")
+        await client.add_user("bot", (WRITE, b"x", b"\x00"))
+
+
+async def assert_accounts(store):
+    records = await store.auth.describe(secrets=True)
+    assert records.users == tuple(User(name, roles=(name,)) for name in ("ann", "bot", "root"))
+    assert [set(role.permissions) for role in records.roles] == [
+        {Permission("read", b"a", b"b"), Permission("readwrite", b"a")},
+        {Permission("write", b"x", b"\x00")},
+        set(),
+    ]
+
+
+async def test_users_and_roles_come_along_and_the_missing_passwords_are_named(tmp_path, etcd, synod):
+    await add_accounts(etcd)
+    await etcdctl("--endpoints", etcd, "--user", "root:secret", "snapshot", "save", tmp_path / "etcd.db")
     assert "nothing was changed" in (await synod_migrate(synod, "etcd", etcd, status=1)).stderr
-    assert await dump(synod) == (1, [])
-    done = await synod_migrate(synod, "etcd", etcd, "--user", "root:secret", "--json")
-    assert named in done.stderr
-    assert json.loads(done.stdout)["users"] == ["ann", "root"]
+    planned = await synod_migrate(synod, "etcd", etcd, "--user", "root:secret", "--dry-run")
+    assert "for: ann, bot, root" in planned.stderr  # a running etcd does not say who has none
+    async with connect_async(synod) as store:
+        assert not (await store.auth.describe()).users
+        done = await synod_migrate(synod, "etcd", tmp_path / "etcd.db", "--json")
+        assert json.loads(done.stdout)["passwords_to_set"] == ["ann", "root"]
+        assert "synod auth enable" in done.stderr
+        await assert_accounts(store)
+
+
+async def test_partly_copied_accounts_are_completed_and_different_ones_stop_the_migration(etcd, synod):
+    await add_accounts(etcd)
+    source = Etcd([etcd], user="root:secret")
+    async with connect_async(synod) as store:
+        try:
+            await store.auth.add_role("ann")
+            await store.auth.grant_permission("ann", "read", "other")
+            with pytest.raises(MigrationError, match="the role 'ann' exists here"):
+                await migrate(source, Synod(store), lambda *_: None)
+            assert (await migrate(source, Synod(store), lambda *_: None, dry_run=True, skip_users=True)).keys == 1
+            assert (await dump(synod), (await store.auth.describe()).users) == ((1, []), ())
+            await store.auth.revoke_permission("ann", "other")
+            await migrate(source, Synod(store), lambda *_: None)
+        finally:
+            await source.close()
+        await assert_accounts(store)
 
 
 async def test_a_live_source_resumes_at_its_first_revision_unless_that_is_compacted(etcd, synod):

@@ -17,13 +17,12 @@ from replica import __version__
 from replica.client.errors import Unavailable
 from replica.gateways.etcd.metrics import EtcdMetrics
 from replica.node.availability import Condition
-from replica.node.clients.access import Role, Tokens
 from replica.node.telemetry.catalog import metric_catalog
 from replica.rpc import Channel, RpcError, Status
 from replica.wire import typed as wire
-from replica.wire.etcd import auth_pb2
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import StreamClient, call, until
+from tests.support.etcd_auth import READWRITE, UsersClient
 from tests.support.nodes import admin, eventually, free_addresses, nodes
 
 ALONE = {"protocol__name": "null", "etcd__enabled": True}
@@ -134,39 +133,24 @@ async def test_etcds_series_and_the_process_metrics_are_exposed_as_documented(no
         assert 0 < values["process_open_fds"] < values["process_max_fds"]
 
 
-async def command_for(address, method, request, secret=None):
+async def command_for(address, method, request):
     """Return the arguments of the first ``synod`` command that the call's error names."""
     async with Channel(address) as channel:
         with pytest.raises(RpcError, match="nothing was changed") as refused:
-            await call(channel, method, request, pb.MemberAddResponse, metadata=(("token", secret),) if secret else ())
+            await call(channel, method, request, pb.MemberAddResponse)
     assert refused.value.status is Status.UNIMPLEMENTED
-    return shlex.split(re.search(r"`synod ((?:token|member) .*?)`", refused.value.details())[1])
+    return shlex.split(re.search(r"`synod (member .*?)`", refused.value.details())[1])
 
 
-async def test_the_commands_suggested_for_user_changes_work(secured):
-    address, file, tokens = secured
-    name = "-o'hara; $(x)"
-
-    async def follow(method, request):
-        _, *arguments = await command_for(address, f"Auth/{method}", request, tokens["admin"])
-        return run_token(*(f"--name={name}" if each == "--name=USER" else each for each in arguments))
-
-    def grant_of(secret):
-        return Tokens(str(file)).grant_of([("authorization", secret)])
-
-    secret = await follow("UserAdd", pb.AuthUserAddRequest(name=name, password="unused"))
-    assert (grant_of(secret).name, grant_of(secret).role) == (name, Role.WRITE)
-    await follow("UserGrantRole", pb.AuthUserGrantRoleRequest(user=name, role="root"))
-    assert grant_of(secret).role is Role.ADMIN
-    await follow("UserRevokeRole", pb.AuthUserRevokeRoleRequest(name=name, role="root"))
-    assert grant_of(secret).role is Role.READ
-    permission = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=b"a b/", range_end=b"a b0")
-    await follow("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name="any", perm=permission))
-    rotated = await follow("UserChangePassword", pb.AuthUserChangePasswordRequest(name=name))
-    assert (grant_of(rotated).role, grant_of(rotated).prefixes) == (Role.WRITE, (b"a b/",))
-    assert len(Tokens(str(file)).grants) == 4
-    await follow("UserDelete", pb.AuthUserDeleteRequest(name=name))
-    assert [each.name for each in Tokens(str(file)).grants] == ["read", "write", "admin"]
+async def test_the_tokens_of_a_file_are_listed_as_users(secured):
+    address, _, tokens = secured
+    async with Channel(address) as channel:
+        client = UsersClient(channel, tokens)
+        assert (await client("admin", "UserList")).users == ["admin", "read", "write"]
+        assert (await client("read", "UserGet", name="read")).roles == ["read"]
+        assert (await client("read", "RoleGet", role="write")).perm[0].permType == READWRITE
+        with pytest.raises(RpcError, match=r"without the setting security\.tokens"):
+            await client("admin", "AuthDisable")
 
 
 @pytest.mark.parametrize(
@@ -206,7 +190,7 @@ async def test_the_commands_suggested_for_member_changes_work(tmp_path):
 async def test_renewals_that_fail_together_leave_a_clean_log(node, monkeypatch, caplog):
     renewals = []
 
-    def write(_operation):
+    def write(_operation, _grant):
         renewals.append(asyncio.get_running_loop().create_future())
         return renewals[-1]
 

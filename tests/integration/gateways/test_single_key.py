@@ -42,6 +42,7 @@ async def swap(channel, key, revision, value, **options):
     return await call(channel, "KV/Txn", request, pb.TxnResponse, **options)
 
 
+@pytest.mark.peers
 @needs_etcd
 async def test_responses_are_those_of_etcd(tmp_path, cluster):
     async with running_etcd(tmp_path) as etcd:
@@ -124,7 +125,22 @@ async def test_a_deposed_leader_serves_no_stale_get(cluster):
         await eventually(lambda: any(each.engine.driver.status().accepting for each in followers), "a new leader")
         await put(current, b"k", b"new")
         read = asyncio.ensure_future(get(stale, b"k"))
-        await eventually(lambda: read.done() or not old._gateway.store._barrier.done(), "the read arriving")
+        await eventually(lambda: read.done() or not old._gateway.store._barrier.idle, "the read arriving")
         for each in (old, *followers):
             each.links.transport.set_faults({}, heal=True)
         assert (await read).kvs[0].value == b"new"
+
+
+async def test_followers_read_without_a_session_and_see_every_write_and_compaction(cluster):
+    leader, followers = await cluster.leader(), await cluster.followers()
+    await eventually(lambda: all(follower.engine.serves_follower_reads for follower in followers), "feature level 3")
+    async with channel_to(leader) as writer:
+        for follower in followers:
+            async with channel_to(follower) as reader:
+                for value in (b"1", b"2", b"3"):
+                    revision = (await put(writer, b"k", value)).header.revision
+                    assert (await get(reader, b"k")).kvs[0].value == value
+                await call(writer, "KV/Compact", pb.CompactionRequest(revision=revision), pb.CompactionResponse)
+                with pytest.raises(RpcError, match="has been compacted"):
+                    await call(reader, "KV/Range", pb.RangeRequest(key=b"k", revision=revision - 1), pb.RangeResponse)
+            assert follower._gateway.store._connection is None

@@ -80,7 +80,11 @@ async def survives_writes(directory, snapshot, expected):
 
 @needs_etcd
 @pytest.mark.parametrize(
-    "counts", [[124], pytest.param([0, 1, 2, 3, 122, 123, 125, 126, 246, 247, 248], marks=pytest.mark.slow)]
+    "counts",
+    [
+        pytest.param([124], marks=pytest.mark.peers),
+        pytest.param([0, 1, 2, 3, 122, 123, 125, 126, 246, 247, 248], marks=pytest.mark.slow),
+    ],
 )
 async def test_a_restored_etcd_survives_writes_compaction_and_a_restart(tmp_path, synod, counts):
     async with connect_async(synod) as store:
@@ -92,6 +96,7 @@ async def test_a_restored_etcd_survives_writes_compaction_and_a_restart(tmp_path
             await asyncio.to_thread(shutil.rmtree, tmp_path / str(count))
 
 
+@pytest.mark.peers
 @needs_etcd
 async def test_a_snapshot_keeps_revisions_leases_and_the_deletions_of_its_last_revision(tmp_path, synod):
     async with Channel(synod, keepalive_s=None) as channel:

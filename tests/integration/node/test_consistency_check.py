@@ -103,8 +103,10 @@ async def test_two_replicas_that_differ_both_raise_an_alarm_and_keep_serving(tmp
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "mencius", "chain"])
-async def test_the_check_runs_periodically(tmp_path, protocol):
+async def test_the_check_runs_periodically(tmp_path, protocol, monkeypatch):
     """Includes protocols without a leader."""
+    # The pause grows with the duration of the last check, to minutes on a busy machine.
+    monkeypatch.setattr("replica.node.maintenance.integrity.COMPARING_SHARE_MAX", 1.0)
     async with nodes(tmp_path, protocol__name=protocol, integrity__compare_every_s=0.2) as cluster:
         await cluster.start()
         await cluster.ready()

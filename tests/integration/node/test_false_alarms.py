@@ -42,6 +42,7 @@ async def test_another_cluster_at_the_address_of_a_member_stops_no_replica(tmp_p
                 await session.put(b"key", b"value")
 
 
+@pytest.mark.replica_failure("Too many open files")
 async def test_running_out_of_file_descriptors_is_not_reported_as_corruption(tmp_path, monkeypatch):
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
@@ -88,6 +89,7 @@ def only_new_files():
     return open_it
 
 
+@pytest.mark.replica_failure("a bug in the scrub")
 async def test_an_internal_error_in_a_scrub_does_not_stop_the_replica(tmp_path, monkeypatch):
     def fail(_storage):
         raise RuntimeError("a bug in the scrub")

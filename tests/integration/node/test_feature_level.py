@@ -4,18 +4,16 @@ import asyncio
 
 import pytest
 
-import replica.node.cluster.links
 from replica.client import connect, connect_async
 from tests.support.nodes import eventually, nodes, state_of
+from tests.support.releases import imitate_release
 
 
-async def start_as_old(cluster, number):
+async def start_as_old(cluster, number, level=1):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(replica.node.cluster.links, "SUPPORTED_LEVEL", 1)
+        imitate_release(patch, level)
         await cluster.start(number)
-    node = cluster.running[number]
-    node.engine.features.raise_to = lambda _level: False
-    return node
+    return cluster.running[number]
 
 
 def levels(cluster):
@@ -25,7 +23,7 @@ def levels(cluster):
 @pytest.mark.parametrize("url", ["memory:", "file:{}/data"])
 def test_an_embedded_store_has_the_level_at_once(tmp_path, url):
     with connect(url.format(tmp_path)) as store:
-        assert [status.feature_level for status in store.status()] == [2]
+        assert [status.feature_level for status in store.status()] == [3]
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "epaxos", "abd"])
@@ -36,21 +34,21 @@ def test_the_level_rises_with_the_last_member_persists_and_excludes_earlier_rele
             await start_as_old(cluster, 3)
             await cluster.ready()
             assert levels(cluster) == {1}
-            assert cluster.running[1].engine.features.advertised == {2: 2, 3: 1}
+            assert cluster.running[1].engine.features.advertised == {2: 3, 3: 1}
 
             # Replica 1 remembers what replica 2 has advertised.
             await cluster.stop()
             await cluster.start(1, 3)
-            await eventually(lambda: cluster.running[1].engine.features.level == 2, "level 2")
+            await eventually(lambda: cluster.running[1].engine.features.level == 3, "level 3")
             await cluster.start(2)
-            await eventually(lambda: levels(cluster) == {2}, "level 2 everywhere")
+            await eventually(lambda: levels(cluster) == {3}, "level 3 everywhere")
             if protocol == "multipaxos":
                 running = cluster.running.values()
-                await eventually(lambda: all(state_of(node).feature_level == 2 for node in running), "the log entry")
+                await eventually(lambda: all(state_of(node).feature_level == 3 for node in running), "the log entry")
 
             await cluster.stop()
             await cluster.start(1)
-            assert levels(cluster) == {2}
+            assert levels(cluster) == {3}
             old = await start_as_old(cluster, 3)
             for node, peer in ((old, 1), (cluster.running[1], 3)):
                 await eventually(
@@ -69,6 +67,6 @@ def test_the_first_client_of_a_new_cluster_finds_the_level_in_the_log(tmp_path):
             await cluster.start()
             async with connect_async(",".join(client for _, client in cluster.members.values())) as store:
                 await store.put("key", "value")
-                assert state_of(await cluster.leader()).feature_level == 2
+                assert state_of(await cluster.leader()).feature_level == 3
 
     asyncio.run(scenario())

@@ -8,6 +8,7 @@ import grpc
 import grpc.aio
 import pytest
 
+from replica.node.administration import reconfiguration
 from replica.node.replica import Replica
 from replica.transport import LinkRefused, RefusalCode
 from replica.wire import typed as wire
@@ -113,15 +114,15 @@ async def test_a_learner_catches_up_before_it_votes(tmp_path: Path, protocol: st
             await session.put(b"before %d" % number, b"value")
         peer, client = free_addresses(2)
         held, release = asyncio.Event(), asyncio.Event()
-        caught_up = leader.engine.learners.wait_until_caught_up
+        caught_up = reconfiguration.wait_until_caught_up
 
-        async def hold_when_caught_up(learner: int) -> None:
-            await caught_up(learner)
+        async def hold_when_caught_up(learners: Any, learner: int) -> None:
+            await caught_up(learners, learner)
             held.set()
             await release.wait()
-            await caught_up(learner)
+            await caught_up(learners, learner)
 
-        monkeypatch.setattr(leader.engine.learners, "wait_until_caught_up", hold_when_caught_up)
+        monkeypatch.setattr(reconfiguration, "wait_until_caught_up", hold_when_caught_up)
         new = await cluster.join(4, peer, client)
 
         async def never_fetch(*_: Any) -> bool:
@@ -176,7 +177,7 @@ async def test_an_interrupted_learner_catch_up_changes_nothing_and_is_retried(tm
             feed = begin(learner, start)
             feeds.append(feed)
             if len(feeds) == 1:
-                feed.sender.abort("injected failure")
+                feed.abort("injected failure")
             return feed
 
         monkeypatch.setattr(learners, "begin", abort_first)
@@ -197,11 +198,12 @@ async def test_a_leader_change_during_learner_catch_up_changes_nothing(tmp_path:
         leader = await cluster.leader()
         peer, client = free_addresses(2)
         never = asyncio.Event()
+        caught_up = reconfiguration.wait_until_caught_up
 
-        async def not_yet(_learner: int) -> None:
-            await never.wait()
+        async def not_yet(learners: Any, learner: int) -> None:
+            await (never.wait() if learners is leader.engine.learners else caught_up(learners, learner))
 
-        monkeypatch.setattr(leader.engine.learners, "wait_until_caught_up", not_yet)
+        monkeypatch.setattr(reconfiguration, "wait_until_caught_up", not_yet)
         await cluster.join(4, peer, client)
         changing = asyncio.create_task(change(leader, add=4, peer_address=peer, client_address=client))
         await eventually(lambda: leader.engine.learners.feeds, "the start of the catch-up")

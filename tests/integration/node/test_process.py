@@ -173,6 +173,7 @@ def error_line(result: subprocess.CompletedProcess[str]) -> str:
     return problem
 
 
+@pytest.mark.replica_failure("status 2")
 def test_a_configuration_can_be_checked_without_starting(configuration, tmp_path):
     result = synod("serve", "--config", configuration, "--check-config")
     assert (result.returncode, result.stderr) == (0, "")
@@ -186,6 +187,7 @@ def test_a_configuration_can_be_checked_without_starting(configuration, tmp_path
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.replica_failure("status 2")
 def test_an_unformatted_directory_is_not_served(configuration):
     result = synod("serve", "--config", configuration)
     assert result.returncode == 2
@@ -203,6 +205,7 @@ def test_a_directory_is_formatted_only_once(configuration):
         pass
 
 
+@pytest.mark.replica_failure("status 3")
 def test_a_port_in_use_has_its_own_exit_status(configuration):
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -213,6 +216,7 @@ def test_a_port_in_use_has_its_own_exit_status(configuration):
     assert f"listen.client: cannot listen on {address}" in result.stderr.splitlines()[-1]
 
 
+@pytest.mark.replica_failure("status 2")
 def test_an_unwritable_data_directory_is_a_one_line_error(configuration, tmp_path):
     (tmp_path / "file").touch()
     result = synod("serve", "--config", configuration, "--bootstrap", "--data", tmp_path / "file" / "data")
@@ -265,6 +269,7 @@ def test_sighup_reloads_the_configuration_and_logs_what_changed(configuration, t
         assert (warning["file"], warning["mode"]) == (str(key), "0644")
 
 
+@pytest.mark.replica_failure("status 2")
 def test_with_json_logs_a_fatal_error_is_json_too(configuration):
     with serving("--config", configuration, "--bootstrap"):
         other = synod("serve", "--config", configuration, "--set", "log.announce=false")

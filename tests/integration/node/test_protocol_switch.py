@@ -62,21 +62,21 @@ async def started(tmp_path, count=3, **settings):
 
 async def all_voting(cluster):
     engines = [node.engine for node in cluster.running.values()]
-    await eventually(lambda: all(each.driver.voting and each.features.level == 2 for each in engines), "all vote")
+    await eventually(lambda: all(each.driver.voting and each.features.level >= 2 for each in engines), "all vote")
 
 
 async def test_a_client_carries_on_through_every_protocol_and_no_election_timeout_passes(tmp_path):
     async with started(tmp_path) as cluster, connect(cluster) as store, store.lock("job", ttl_s=60) as lock:
         watch = store.watch("count", revision=1)
         first = await store.add("count", 1)
-        tour = ["raft", "mencius", "pigpaxos", "sdpaxos", "fpaxos", "multipaxos"]
+        tour = ["raft", "mencius", "pigpaxos", "bodega", "sdpaxos", "fpaxos", "multipaxos"]
         for number, name in enumerate(tour, 2):
             done = await switch(cluster, name, NO_ELECTIONS)
             assert (done.protocol, done.epoch, done.changed) == (name, number, True)
             added = await store.add("count", 1)
             assert (added.value, added.revision) == (number, first.revision + number - 1)
             assert (await store.get("count")).version == number
-        assert [(await watch.next()).revision for _ in range(7)] == list(range(first.revision, first.revision + 7))
+        assert [(await watch.next()).revision for _ in range(8)] == list(range(first.revision, first.revision + 8))
         assert lock.held
         await cluster.converge()
         async with admin(await cluster.leader()) as stub:
@@ -85,7 +85,7 @@ async def test_a_client_carries_on_through_every_protocol_and_no_election_timeou
         assert (status.protocol, status.switched, status.sessions) == ("multipaxos", True, 1)
         assert all(list(member.protocols) == list(available()) for member in status.members)
         assert 'synod_protocol_info{protocol="multipaxos"} 1.0' in metrics
-        assert "synod_protocol_switches_total 6.0" in metrics
+        assert "synod_protocol_switches_total 7.0" in metrics
 
 
 async def test_clients_learn_the_read_modes_and_a_configured_mode_gives_way(tmp_path):
@@ -309,3 +309,14 @@ async def test_the_command_fails_if_the_new_protocol_does_not_serve(tmp_path, mo
 def test_the_usage_line_has_one_name():
     result = CliRunner().invoke(main, ["protocol", "switch", "--help"], prog_name="synod")
     assert result.output.startswith("Usage: synod protocol switch [OPTIONS] NAME\n")
+
+
+async def test_a_switch_to_bodega_is_refused_while_the_previous_release_is_a_member(tmp_path):
+    async with nodes(tmp_path) as cluster:
+        await cluster.start(1, 2)
+        await start_as_old(cluster, 3, 2)
+        await all_voting(cluster)
+        await cluster.stop(3)
+        problem = await refusal(cluster, "bodega")
+        assert "protocol 'bodega' needs feature level 3" in problem
+        assert "replica 3 runs an earlier release" in problem

@@ -167,6 +167,7 @@ async def test_snapshots_are_taken_automatically(tmp_path):
         await eventually(lambda: len(list(snapshots.glob("*.snapshot"))) == 1, "only the newest snapshot kept")
 
 
+@pytest.mark.replica_failure("in the middle of an iteration")
 async def test_a_snapshot_request_to_a_failed_replica_does_not_commit_a_partial_iteration(tmp_path):
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()
@@ -239,6 +240,7 @@ async def test_a_lost_state_is_rebuilt_from_snapshot_and_log(tmp_path):
             assert await session.get(b"behind") == b"2"
 
 
+@pytest.mark.replica_failure("WrongIdentity")
 async def test_a_wiped_disk_is_refused_under_its_old_id(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
@@ -510,6 +512,7 @@ async def test_a_corrupt_log_fails_the_start(stopped_cluster):
     assert "replace" in str(failure)
 
 
+@pytest.mark.replica_failure("Input/output error")
 async def test_a_failed_sync_stops_the_replica_at_once_and_loses_nothing_acknowledged(tmp_path, monkeypatch):
     async with nodes(tmp_path, count=1, sync_mode="thread") as cluster:
         await cluster.start()
@@ -533,6 +536,7 @@ async def test_a_failed_sync_stops_the_replica_at_once_and_loses_nothing_acknowl
             assert await session.read(kv.Get(b"k")) == [kv.Got(1)]
 
 
+@pytest.mark.replica_failure("something broke")
 async def test_partial_writes_are_discarded_after_a_failure(tmp_path):
     async with nodes(tmp_path, count=1) as cluster:
         await cluster.start()

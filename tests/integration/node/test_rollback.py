@@ -8,6 +8,7 @@ from replica.node.errors import EXIT_IDENTITY, WrongIdentity
 from tests.support.nodes import attach, eventually, failure_of, nodes
 
 
+@pytest.mark.replica_failure("WrongIdentity")
 async def test_a_restarted_peer_still_detects_a_rolled_back_directory(tmp_path):
     """The copy is from the same incarnation, and the peer that saw later writes has restarted since."""
     async with nodes(tmp_path) as cluster:
@@ -37,11 +38,12 @@ async def test_a_restarted_peer_still_detects_a_rolled_back_directory(tmp_path):
         assert isinstance(failure, WrongIdentity)
         assert failure.exit_status == EXIT_IDENTITY
         assert "rolled back" in str(failure)
-        assert cluster.running[peer].links.disks.alarm(victim)
+        assert cluster.running[peer].links.validator.alarm(victim)
         assert remembered.starts == cluster.running[peer].disk.storage.log.peers[victim].starts
         assert not rolled_back.housekeeper.ready
 
 
+@pytest.mark.replica_failure("WrongIdentity")
 async def test_the_original_directory_is_accepted_after_a_copy_was_refused(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
@@ -58,15 +60,16 @@ async def test_the_original_directory_is_accepted_after_a_copy_was_refused(tmp_p
         await cluster.start(victim)
         await failure_of(cluster.running[victim])
         others = [node for replica, node in cluster.running.items() if replica != victim]
-        assert any(node.links.disks.alarm(victim) for node in others)
+        assert any(node.links.validator.alarm(victim) for node in others)
         await cluster.stop(victim)
         shutil.rmtree(directory)
         original.rename(directory)
         await cluster.start(victim)
         await cluster.ready()
-        await eventually(lambda: not any(node.links.disks.alarm(victim) for node in others), "the alarm clears")
+        await eventually(lambda: not any(node.links.validator.alarm(victim) for node in others), "the alarm clears")
 
 
+@pytest.mark.replica_failure("WrongIdentity")
 async def test_a_rollback_is_detected_once_a_peer_that_saw_later_writes_starts(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
@@ -85,7 +88,7 @@ async def test_a_rollback_is_detected_once_a_peer_that_saw_later_writes_starts(t
         rolled_back = cluster.running[3]
         await cluster.start(2)
         assert "rolled back" in str(await failure_of(rolled_back))
-        assert cluster.running[2].links.disks.alarm(3)
+        assert cluster.running[2].links.validator.alarm(3)
         await cluster.stop(1, 2, 3)
         with pytest.raises(WrongIdentity, match="is an older copy"):
             await cluster.start(3)

@@ -305,10 +305,12 @@ async def test_a_client_that_does_not_read_its_responses_is_disconnected(tmp_pat
             assert closing is None or closing.code == wire.Code.OVERLOADED
 
 
-async def test_a_full_disk_rejects_writes_before_proposing_until_space_is_freed(cluster):
+async def test_a_full_disk_rejects_writes_before_proposing_until_space_is_freed(cluster, monkeypatch):
     leader = await cluster.leader()
     async with admin(leader) as operator, await attach(leader) as session:
         await session.put(b"key", b"before")
+        for follower in await cluster.followers():
+            monkeypatch.setattr(follower.disk.storage.space, "pretend_full", True)  # or it would take over
         await operator.InjectFaults(wire.InjectFaultsRequest(disk_full=True))
         with pytest.raises(RequestRejected) as refused:
             await session.put(b"key", b"never")
@@ -351,6 +353,19 @@ async def test_link_shaping_is_independent_of_faults_and_shows_in_round_trips(cl
         with pytest.raises(grpc.RpcError) as refused:
             await operator.InjectFaults(wire.InjectFaultsRequest(shapes=[wrong], reshape=True))
         assert "jitter_shape" in str(refused.value.details())
+
+
+async def test_link_shaping_survives_a_restart(tmp_path):
+    async with nodes(tmp_path) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        async with admin(cluster.running[1]) as operator:
+            shapes = [wire.LinkFault(peer=2, delay_ms=30)]
+            await operator.InjectFaults(wire.InjectFaultsRequest(shapes=shapes, reshape=True))
+        for enabled, delay_s in ((True, 0.03), (False, 0.0)):
+            await cluster.stop(1)
+            await cluster.start(1, enable_fault_injection=enabled)
+            assert cluster.running[1].links.transport._fault_towards(2).delay_s == delay_s
 
 
 async def test_a_replica_keeps_serving_while_it_computes_a_digest(tmp_path, monkeypatch):

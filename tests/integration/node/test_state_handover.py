@@ -14,13 +14,14 @@ from replica.client.options import Consistency
 from replica.node.errors import NotAMember
 from replica.node.replica import Replica
 from replica.wire import typed as wire
+from tests.support.marks import slow
 from tests.support.nodes import WAIT_TIMEOUT_S, Nodes, eventually, free_addresses, nodes
 
 KEYS = 300
 
 PROTOCOLS = [
-    *("abd", "wpaxos", "epaxos", "vpaxos", "wankeeper", "sdpaxos", "dynamo"),
-    *(pytest.param(protocol, marks=pytest.mark.slow) for protocol in ("kpaxos", "mencius", "m2paxos")),
+    *("abd", "wpaxos", "epaxos", "sdpaxos", "dynamo"),
+    *map(slow, ("vpaxos", "wankeeper", "kpaxos", "mencius", "m2paxos")),
 ]
 
 

@@ -50,7 +50,7 @@ def write_tokens(path, *, role="write"):
     return str(path)
 
 
-async def test_the_leader_enforces_the_token_of_a_forwarded_client(tmp_path):
+async def test_the_leader_enforces_the_token_of_a_forwarded_client(tmp_path, monkeypatch):
     authority = CertificateAuthority(tmp_path / "certs")
     tls = client_tls(authority.client("app"))
     async with behind_nat(tmp_path) as cluster:
@@ -62,8 +62,10 @@ async def test_the_leader_enforces_the_token_of_a_forwarded_client(tmp_path):
                 await store.put("other", "value")
             with pytest.raises(PermissionDenied):
                 await store.get("other")
+            streams = [stream for node in cluster.running.values() for stream in node.engine.sessions._streams]
+            monkeypatch.setattr("replica.node.clients.access.RELOAD_INTERVAL_S", 0)  # all replicas reload together
             write_tokens(tmp_path / "tokens.toml", role="read")
-            await eventually(lambda: not any(n.engine.sessions.attached for n in cluster.running.values()), "no stream")
+            await eventually(lambda: all(stream.ended for stream in streams), "the old streams have ended")
             await store.get("app/key")  # reconnects: a write on the closed stream would have an unknown outcome
             with pytest.raises(PermissionDenied):
                 await store.put("app/key", "other")
@@ -78,7 +80,7 @@ async def test_nothing_is_forwarded_while_only_one_end_requires_tokens(tmp_path,
         await cluster.start(security__tokens=write_tokens(tmp_path / "tokens.toml"))
         address = await follower_address(cluster)
         other = (await cluster.followers())[0] if secured == "leader" else await cluster.leader()
-        other.engine.sessions.callers._tokens = None
+        other.engine.access.tokens = None
         async with connect_async(address, token="app") as store:
             with pytest.raises(Unauthenticated, match="only some replicas require tokens"):
                 await store.put("other", "value")

@@ -86,6 +86,7 @@ async def test_health_and_reflection_answer_generated_stubs():
 
 
 @on_both_loops
+@pytest.mark.replica_failure("the handler failed")
 async def test_a_failing_handler_ends_its_call_without_leaking_the_exception(caplog):
     async def fail(request, context):
         if request == b"trailers":

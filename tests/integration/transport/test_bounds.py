@@ -122,3 +122,14 @@ async def test_messages_to_an_unknown_or_unreachable_peer_are_dropped():
         one.transport.send((2, 99), b"was not sent")
         await eventually(lambda: one.transport.peers()[2].problem.startswith("unavailable"))
         assert one.transport.peers()[2].counters.dropped_down == 1
+
+
+async def test_a_heartbeat_is_neither_framed_with_bulk_data_nor_displaced_by_it(monkeypatch):
+    monkeypatch.setattr("replica.transport.links.QUEUE_BYTES_MAX", 2 << 20)
+    one, two = Peer(1), Peer(2)
+    async with running(one, two):
+        for message in (b"first", *[bytes(500_000)] * 5, *[bytes(250)] * 2000, b"last" * 60):
+            one.transport.send((2,), message)
+        assert one.transport.peers()[2].counters.dropped_full
+        await two.host.until(lambda: b"last" * 60 in two.host.messages)
+        assert two.host.frames[0] == (1, [b"first"])

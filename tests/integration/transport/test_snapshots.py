@@ -148,6 +148,7 @@ async def test_another_cluster_gets_no_snapshot(pair):
     assert not two.host.queries
 
 
+@pytest.mark.replica_failure("Input/output error")
 async def test_a_source_that_fails_is_an_interruption_and_is_closed(pair):
     one, two = pair
     source = Source(CONTENT, error_at=1_000_000)

@@ -47,7 +47,7 @@ async def test_flush_sends_queued_messages():
 
 
 async def test_more_than_fits_in_a_frame_travels_in_several(monkeypatch):
-    monkeypatch.setattr("replica.transport.links.FRAME_BYTES_MAX", 1000)
+    monkeypatch.setattr("replica.transport.links.FRAME_TARGET_BYTES", 1000)
     one, two = Peer(1), Peer(2)
     async with running(one, two):
         expected = [bytes([number]) * 300 for number in range(20)]

@@ -29,6 +29,7 @@ from replica.client import (
     connect_async,
 )
 from replica.kv.operations import REVISION_MAX, TRANSACTION_OPERATIONS_MAX
+from tests.support.sweeps import sweep
 
 
 class Colour(enum.StrEnum):
@@ -274,7 +275,7 @@ def calls(draw):
     return method, arguments
 
 
-@settings(max_examples=300, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+@settings(max_examples=sweep(300), deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(call=calls())
 @example(call=("put", {"key": "k", "value": "v", "timeout_s": -1.0}))
 def test_any_argument_works_or_is_rejected_in_isolation(memory, call):

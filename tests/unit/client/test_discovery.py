@@ -211,3 +211,12 @@ def test_a_port_that_has_the_leaders_address_but_leads_to_a_follower_asks_for_fo
     found.learn(["a", "b", "c"])
     found.hint(found.next()[0])
     assert (found.next(), found.unreachable) == (("a", 0.0), "a")
+
+
+def test_the_rotation_skips_a_hinted_leader_that_has_just_failed() -> None:
+    endpoints = discovery("follower", "dead", "other")
+    attempts = []
+    for hint in ("dead", "", "", "", ""):
+        attempts.append(endpoints.next()[0])
+        endpoints.hint(hint)
+    assert attempts == ["follower", "dead", "other", "follower", "dead"]

@@ -16,9 +16,10 @@ from replica.client.errors import (
 from replica.client.session.batching import FRAME_SPACING_S, LARGE_BATCH, LINGER_S
 from replica.client.session.engine import FRAME_OVERHEAD_BYTES
 from replica.client.session.frames import QUEUE_OPERATIONS_MAX
+from replica.client.session.reads import LOCAL
 from replica.kv.batches import encode_results
 from replica.kv.operations import AnyResult, Failed, Failure, Get, Written
-from replica.wire.typed import Code, Consistency, Endpoint, RunResult
+from replica.wire.typed import Code, Consistency, Endpoint, RunResult, ServerFrame
 
 from .engine_driver import Driver, found, limits, operations_of, result_too_large
 
@@ -350,6 +351,38 @@ def test_the_client_does_not_switch_replicas_while_non_idempotent_writes_are_in_
     assert not client.engine.switch_to_nearer("near")
     client.answer(1)
     assert client.engine.switch_to_nearer("near")
+
+
+def test_a_switch_to_a_nearer_replica_leaves_no_write_in_doubt():
+    client = Driver()
+    client.put(2)
+    client.attach(routing="nearest", endpoints=PLACES, limits=limits(run_operations_max=1))
+    assert client.sent_batches() == [(1, 1), (2, 1)]
+    assert client.engine.switch_to_nearer("near")
+    client.put()
+    client.answer(1)
+    client.pass_time(1)
+    assert client.sent() is None
+    assert client.engine.take_reconnect() is None
+    client.reject(2, 1, Code.OVERLOADED)
+    assert client.reconnect().hint == "near"
+    client.lose_stream()
+    client.pass_time(10)
+    assert isinstance(client.outcomes["w2"], NotCommitted)
+
+
+def test_a_switch_to_a_nearer_replica_does_not_wait_for_a_silent_one():
+    client = Driver()
+    client.put()
+    client.attach(routing="nearest", endpoints=PLACES)
+    client.sent()
+    assert client.engine.switch_to_nearer("near")
+    client.pass_time(3)
+    client.reconnect()
+    client.lose_stream()
+    client.attach()
+    assert client.engine.take_reconnect() is None
+    assert client.sent_batches() == [(1, 1)]
 
 
 def test_a_stale_reader_prefers_its_own_zone_then_its_region():
@@ -748,6 +781,81 @@ def test_overload_causes_exponential_backoff():
     assert client.outcomes == {"w1": Written(1)}
 
 
+@pytest.mark.parametrize("in_doubt", [False, True])
+def test_a_refused_write_is_not_retried_just_before_its_deadline_unless_it_is_in_doubt(in_doubt):
+    client = Driver()
+    client.put(timeout_s=10)
+    client.attach()
+    if in_doubt:
+        client.sent()
+        client.lose_stream()
+        client.attach()
+    for seconds in (0, 6):
+        client.now += seconds
+        assert client.sent_batches() == [(1, 1)]
+        client.reject(1, 1, Code.OVERLOADED)
+    client.now += 2
+    assert client.sent_batches() == [(1, 1)] * in_doubt
+    outcome = client.outcomes.get("w1")
+    assert isinstance(outcome, Overloaded) == isinstance(outcome, Unavailable) == (not in_doubt)
+
+
+def test_a_write_whose_first_refusal_comes_late_is_not_retried():
+    client = Driver()
+    client.put(timeout_s=3)
+    client.attach()
+    client.sent()
+    client.now += 2
+    client.reject(1, 1, Code.OVERLOADED)
+    client.now += 0.1
+    assert client.sent() is None
+    assert isinstance(client.outcomes["w1"], Overloaded)
+
+
+@pytest.mark.parametrize("exactly_once", [True, False])
+def test_a_write_that_failed_definitely_is_not_resent_with_the_rest_of_its_batch(exactly_once):
+    client = Driver()
+    for timeout_s in (10, 1, 10, 20, 1):
+        client.put(timeout_s=timeout_s)
+    client.attach(exactly_once=exactly_once)
+    assert client.sent_batches() == [(1, 5)]
+    client.reject(1, 5, Code.OVERLOADED)
+    client.pass_time(1)
+    assert [token for token, error in client.outcomes.items() if isinstance(error, NotCommitted)] == ["w2", "w5"]
+    frame = client.frame()
+    assert [[operation[1] for operation in batch] for batch in operations_of(frame)] == [[b"w1"], [b"w3", b"w4"]]
+    client.answer(1)
+    client.pass_time(10)
+    client.answer(3, 2)
+    assert isinstance(client.outcomes["w3"], MaybeCommitted)
+    assert client.outcomes["w4"] == Written(4)
+    assert client.engine.idle
+
+
+def test_a_write_in_flight_stays_in_doubt_when_the_rejected_part_of_its_batch_expires():
+    client = Driver()
+    client.put(timeout_s=1)
+    client.put(timeout_s=10)
+    client.attach()
+    client.sent()
+    client.reject(1, 1, Code.OVERLOADED)
+    client.pass_time(1)
+    assert client.sent_batches() == [(2, 1)]
+    client.reject(2, 1, Code.OVERLOADED)
+    client.pass_time(10)
+    assert isinstance(client.outcomes["w2"], MaybeCommitted)
+
+
+def test_a_frame_of_many_small_batches_stays_within_the_limit():
+    client = Driver()
+    client.put(1000, value=bytes(60))
+    for _ in ("sent", "resent"):
+        client.attach(limits=limits(run_operations_max=1, frame_bytes_max=1 << 16))
+        assert 1 << 15 < client.frame().ByteSize() <= 1 << 16
+        client.sent_batches()
+        client.lose_stream()
+
+
 def test_an_abandoned_operation_is_never_sent():
     client = Driver()
     client.put(3)
@@ -996,3 +1104,32 @@ def test_a_rejected_frame_or_lost_stream_causes_no_lingering():
     client.put()
     client.attach()
     assert client.sent_batches() == [(1, 4), (5, 1), (6, 1)]
+
+
+@pytest.mark.parametrize("waiting", [Driver.put, Driver.get])
+@pytest.mark.parametrize("response", ["pong", "local read"])
+def test_responses_that_need_no_quorum_do_not_hide_a_stall(waiting, response):
+    client = Driver(stall_s=3)
+    waiting(client)
+    client.attach()
+    client.frame()
+    client.pass_time(2)
+    if response == "pong":
+        client.receive(pong=ServerFrame.Pong())
+    else:
+        client.get(consistency=LOCAL)
+        client.answer_read(client.frame().reads[0].id, [found()])
+    client.pass_time(2)
+    assert "no answer" in client.reconnect().reason
+
+
+def test_a_replica_that_works_through_local_reads_has_not_stalled():
+    client = Driver(stall_s=3)
+    client.attach()
+    for _ in range(2):
+        client.get(consistency=LOCAL)
+        read = client.frame().reads[0]
+    client.pass_time(2)
+    client.answer_read(read.id, [found()])
+    client.pass_time(2)
+    assert client.engine.take_reconnect() is None

@@ -387,6 +387,13 @@ async def test_a_deadline_while_the_replica_is_silent_is_indefinite(store, clust
         await store.put("key", "2", timeout_s=0.1)
 
 
+async def test_deadlines_hold_throughout_a_reconnect_backoff(store, monkeypatch):
+    monkeypatch.setattr("replica.client.transport.discovery.Discovery._delay", lambda _discovery: 3600)
+    for _ in range(4):
+        with pytest.raises(Unavailable):
+            await asyncio.wait_for(store.get("key", timeout_s=0.01), 30)
+
+
 async def test_the_client_switches_away_from_a_silent_replica(cluster):
     async with connected(cluster, stall_s=0.2) as store:
         await store.put("key", "1")

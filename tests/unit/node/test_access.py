@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from replica.kv import operations as kv
+from replica.kv.auth.rights import denial
 from replica.node.clients.access import AccessDenied, Grant, Role, TokenFileError, Tokens, hash_token
 from replica.node.clients.callers import Caller
 from replica.wire import typed as wire
@@ -111,7 +112,7 @@ BOUND = Grant(name="b", role=Role.WRITE, prefixes=(b"runs/", b"m\xff"))
     ],
 )
 def test_permitted_operations_pass(grant: Grant, operation: kv.ClientOperation) -> None:
-    grant.check([operation])
+    assert not denial(grant.rights, operation, None)
 
 
 @pytest.mark.parametrize(
@@ -131,18 +132,14 @@ def test_permitted_operations_pass(grant: Grant, operation: kv.ClientOperation) 
         (BOUND, kv.Transaction((kv.Compare(b"x", "exists", "=", 1),), (kv.Put(b"runs/1", b""),))),
         (BOUND, kv.Transaction((kv.Unchanged(b"", b"", 3),), ())),
         (BOUND, kv.Transaction((), (kv.Put(b"runs/1", b""),), (kv.Put(b"x", b""),))),
-        (BOUND, kv.RevokeLease(3)),
-        (BOUND, kv.DescribeLease(3, True)),
     ],
 )
 def test_forbidden_operations_are_denied(grant: Grant, operation: kv.ClientOperation) -> None:
-    with pytest.raises(AccessDenied) as refused:
-        grant.check([kv.Get(b"runs/1"), operation])
-    assert refused.value.code == wire.Code.PERMISSION_DENIED
+    assert f"the token {grant.name!r}" in denial(grant.rights, operation, None)
 
 
 def test_a_client_is_rate_limited_and_a_large_batch_leaves_a_debt() -> None:
-    caller = Caller("app", None, 0.0, 100.0)
+    caller = Caller("app", 0.0, 100.0)
     assert caller.take(60, 0.0, 100.0)
     assert not caller.take(60, 0.0, 100.0)
     assert caller.take(60, 0.25, 100.0)

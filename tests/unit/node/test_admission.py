@@ -17,3 +17,8 @@ def test_a_minority_that_is_down_does_not_block_admission_after_a_replacement(me
     majority = members // 2 + 1
     assert admissions_needed(members) == members - majority + 1
     assert admissions_needed(members) <= majority, "the others that decided the change suffice"
+
+
+@pytest.mark.parametrize(("members", "needed"), [(1, 0), (2, 1), (3, 2), (4, 2), (5, 3), (7, 4)])
+def test_admission_needs_a_majority_of_the_other_members(members, needed):
+    assert admissions_needed(members) == needed

@@ -21,7 +21,14 @@ def gate_of(*members):
 
 
 def test_a_replica_that_is_alone_has_its_own_level():
-    assert gate_of(1).level == 2
+    assert gate_of(1).level == 3
+
+
+def test_a_local_store_at_an_earlier_level_says_how_to_raise_it():
+    gate = FeatureGate(1)
+    gate.own = 2
+    gate.enter_epoch(1, [1])
+    assert "restored from a backup" in gate.refusal(3, "that")
 
 
 def test_the_level_rises_with_the_last_member_and_never_falls():
@@ -35,6 +42,16 @@ def test_the_level_rises_with_the_last_member_and_never_falls():
     assert (gate.level, gate.refusal(2, "that")) == (2, "")
     gate.enter_epoch(2, (1, 2, 4))
     assert gate.level == 2
+
+
+def test_a_replica_uses_a_level_only_once_it_advertises_it():
+    gate = gate_of(1, 2)
+    gate.own = 2
+    gate.observe(2, epoch=1, supported=3, cluster_level=3)
+    assert (gate.level, gate.reported_level) == (2, 3)
+    gate.observe(2, epoch=1, supported=2, cluster_level=2)  # an overtaken handshake
+    gate.advertise(3)
+    assert (gate.level, gate.advertised) == (3, {2: 3})
 
 
 def test_removing_the_last_old_member_raises_the_level():

@@ -52,11 +52,11 @@ from replica.node.config import Limits
 from replica.node.mainloop.interfaces import LoopHooks
 from replica.node.mainloop.loop import MainLoop
 from replica.node.peers.features import FeatureGate
-from replica.node.peers.learners import Learners
 from replica.node.slices import Slicer
 from replica.node.state import make_state
 from replica.node.telemetry.lag import LagMonitor
 from replica.node.telemetry.metrics import NodeMetrics
+from replica.peering.learners import Learners
 from replica.wire import typed as wire
 from tests.support.nodes import eventually
 
@@ -150,6 +150,8 @@ SPEC = ProtocolSpec(
 class LoopFixture:
     """A main loop with a fake network, writer and backend, and a trace of their calls."""
 
+    serves_follower_reads = False
+
     def __init__(self, mode: str = "inline", **limits: int) -> None:
         self.trace: list[str] = []
         self.failure: BaseException | None = None
@@ -203,6 +205,7 @@ class LoopFixture:
         self.loop.start()
 
     features = FeatureGate(1)
+    access = Mock(required=False)
 
     def _fail(self, error: BaseException) -> None:
         self.failure = error
@@ -404,11 +407,9 @@ async def test_an_iteration_processes_a_bounded_number_of_messages():
     for _ in range(5):
         fixture.loop.received(2, [Say("hello")] * 6)
     assert fixture.loop.inbox.received_count == 30
-    drained = asyncio.ensure_future(fixture.loop.drained())
     await run_callbacks()
     assert [len(events) for events in fixture.protocol.seen] == [12, 12, 6]
     assert fixture.loop.inbox.received_count == 0
-    await asyncio.wait_for(drained, 10)
 
 
 async def test_reads_that_arrive_together_share_one_token_and_wait_for_their_frontier():
@@ -739,7 +740,7 @@ async def test_no_timer_is_called_before_it_is_due(remaining):
 
     fixture.protocol.on[Received] = arm
     fixture.loop._events = type("Events", (), {"call_later": staticmethod(call_later)})()
-    fixture.loop.inbox.received.append((2, [Say("set the alarm")]))
+    fixture.loop.inbox.received.append((2, [Say("set the alarm")], 0))
     fixture.loop._step()
     assert asked
     assert asked[-1] >= remaining

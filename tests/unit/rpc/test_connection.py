@@ -287,6 +287,7 @@ def test_header_blocks_that_use_the_dynamic_table_are_not_cached():
         assert server.receivers[-1].stream.metadata == (("x", str(count)),)
 
 
+@pytest.mark.replica_failure("the receiver of the call failed")
 def test_a_receiver_that_fails_ends_its_call_alone(caplog):
     class FailingReceiver(Recorder):
         def message(self, data):
@@ -301,6 +302,7 @@ def test_a_receiver_that_fails_ends_its_call_alone(caplog):
     assert "ValueError" in caplog.text
 
 
+@pytest.mark.replica_failure("not a valid metadata name")
 def test_an_rpc_error_with_invalid_trailers_still_ends_the_call(caplog):
     class RejectingReceiver(Recorder):
         def message(self, data):

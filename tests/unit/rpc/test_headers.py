@@ -7,6 +7,7 @@ import pytest
 from hpack import Decoder, Encoder
 
 from replica.rpc.headers import BlockReader, independent_fields, read_request, request_block
+from tests.support.sweeps import sweep
 
 NAMES = [b":path", b":method", b"te", b"x", b"x-long-name", b"grpc-timeout", b"authorization"]
 
@@ -19,7 +20,7 @@ def random_fields(rng):
     ]
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(sweep(30)))
 def test_cached_and_decoded_blocks_agree(seed):
     rng = random.Random(seed)
     encoder, plain, reader = Encoder(), Decoder(1 << 20), BlockReader(lambda fields: fields)
@@ -49,7 +50,7 @@ def test_a_self_contained_block_is_cached():
     assert reader.known == {block: reader.read(block)}
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(sweep(20)))
 def test_random_bytes_are_rejected_or_split_without_loss(seed):
     rng = random.Random(seed)
     for _ in range(200):

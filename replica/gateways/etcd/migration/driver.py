@@ -10,8 +10,9 @@ from replica.kv.history_origin import REVISION_GAP
 from replica.kv.operations import ImportPhase
 
 from . import importer, replay
+from .accounts import copy_accounts
 from .etcd import Etcd, EtcdCallError
-from .model import KEY_SHOWN_BYTES, MigrationCounts, MigrationError, Progress, Report
+from .model import KEY_SHOWN_BYTES, Accounts, MigrationCounts, MigrationError, Progress, Report
 from .snapshot import Snapshot
 from .staging import Source, Stage
 from .synod import Synod
@@ -26,13 +27,20 @@ NO_CHECKSUM: Final = (
 
 
 async def migrate(
-    source: Source, target: Synod | Etcd, progress: Progress, *, gap: int = REVISION_GAP, dry_run: bool = False
+    source: Source,
+    target: Synod | Etcd,
+    progress: Progress,
+    *,
+    gap: int = REVISION_GAP,
+    dry_run: bool = False,
+    skip_users: bool = False,
 ) -> Report:
     """Copy all keys and leases into an empty target, or resume an interrupted copy.
 
     Args:
         gap: revisions that a Synod target skips. With 0, a watch that had reached the source's revision continues.
         dry_run: stop after the checks.
+        skip_users: leave out the users and roles, which only a Synod target with a total order receives.
 
     Raises:
         MigrationError: its message says what state the target is in.
@@ -49,7 +57,7 @@ async def migrate(
                 keys=stage.count(),
                 leases=len(stage.leases),
                 source_revision=stage.revision,
-                accounts=await source.accounts(),
+                accounts=Accounts() if skip_users else await source.accounts(),
                 warnings=warnings,
             )
             if isinstance(source, Snapshot) and not source.checksummed:
@@ -60,6 +68,10 @@ async def migrate(
                 if not resumed_revision:
                     await importer.check_leases(stage, into)
                 report.warnings += importer.lease_warnings(stage)
+                if not skip_users:
+                    if resumed_revision:
+                        await importer.check_source(into, stage.fingerprint())
+                    await copy_accounts(into, report, dry_run=dry_run)
                 if not dry_run:
                     await importer.write(stage, source, into, report, progress, gap=gap)
             else:

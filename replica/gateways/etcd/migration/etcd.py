@@ -7,10 +7,12 @@ from collections.abc import AsyncIterator, Collection, Sequence
 from typing import Any, Final
 
 from replica.gateways.etcd.ranges import END
+from replica.kv.auth.records import AuthRecords, Role, User
 from replica.kv.operations import KeyValue
 from replica.rpc import Channel, Metadata, RpcError, Status, TlsFiles
 from replica.wire.etcd import rpc_pb2 as pb
 
+from .accounts import to_role
 from .model import Accounts, MigrationError, from_etcd
 from .staging import MISREAD, Stage, batches
 
@@ -152,9 +154,28 @@ class Etcd:
         try:
             users = await self._call("Auth/UserList", pb.AuthUserListRequest(), pb.AuthUserListResponse)
             roles = await self._call("Auth/RoleList", pb.AuthRoleListRequest(), pb.AuthRoleListResponse)
+            records = AuthRecords(
+                enabled=await self._requires_authentication(),
+                users=tuple([await self._read_user(name) for name in users.users]),
+                roles=tuple([await self._read_role(name) for name in roles.roles]),
+            )
         except EtcdCallError as error:
             return Accounts(problem=str(error))
-        return Accounts(tuple(users.users), tuple(roles.roles))
+        return Accounts.of(records)
+
+    async def _read_user(self, name: str) -> User:
+        user = await self._call("Auth/UserGet", pb.AuthUserGetRequest(name=name), pb.AuthUserGetResponse)
+        return User(name, roles=tuple(user.roles))
+
+    async def _read_role(self, name: str) -> Role:
+        role = await self._call("Auth/RoleGet", pb.AuthRoleGetRequest(role=name), pb.AuthRoleGetResponse)
+        return to_role(name, role.perm)
+
+    async def _requires_authentication(self) -> bool:
+        try:
+            return bool((await self._call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)).enabled)
+        except EtcdCallError:  # etcd 3.4 lacks this call
+            return bool(self._user)
 
     # ------------------------------------------------------------------------------------------------------- writing
 

@@ -80,15 +80,21 @@ def lease_warnings(stage: Stage) -> list[str]:
     return [f"the time to live of {count} leases is shortened to Synod's limit of {limit_s} s"] if count else []
 
 
-async def write(stage: Stage, source: Source, target: Synod, report: Report, progress: Progress, *, gap: int) -> None:
-    """Import the keys after `check`, verify them, and open the store ``gap`` revisions further on."""
-    fingerprint = stage.fingerprint()
+async def check_source(target: Synod, fingerprint: bytes) -> kv.ImportStatus:
+    """Return the target's status. Raises `MigrationError` if it is importing another source."""
     status = await target.import_status()
     if status.phase == kv.ImportPhase.LOADING and status.source != fingerprint:
         raise MigrationError(
             f"nothing was changed, because the store holds an unfinished import of another source; resume with that "
             f"source, or run {ABANDON}"
         )
+    return status
+
+
+async def write(stage: Stage, source: Source, target: Synod, report: Report, progress: Progress, *, gap: int) -> None:
+    """Import the keys after `check`, verify them, and open the store ``gap`` revisions further on."""
+    fingerprint = stage.fingerprint()
+    status = await check_source(target, fingerprint)
     try:
         status = await target.begin_import(fingerprint, stage.revision)
         report.resumed = done = status.keys

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
+from replica.kv.auth.records import AuthRecords
 from replica.kv.operations import KeyValue
 from replica.wire.etcd import kv_pb2
 
@@ -24,12 +25,21 @@ class MigrationError(Exception):
 
 
 class Accounts(NamedTuple):
-    """The names of a source's users and roles, which a migration does not copy."""
+    """A source's users and roles."""
 
     users: tuple[str, ...] = ()
     roles: tuple[str, ...] = ()
     problem: str = ""
     """Why they could not be listed."""
+    records: AuthRecords = AuthRecords()
+    passwordless: tuple[str, ...] = ()
+    """The users that are known to have no password."""
+
+    @classmethod
+    def of(cls, records: AuthRecords, passwordless: tuple[str, ...] = ()) -> Accounts:
+        """Return the accounts in auth records."""
+        users, roles = tuple(user.name for user in records.users), tuple(role.name for role in records.roles)
+        return cls(users, roles, "", records, passwordless)
 
 
 class MigrationCounts(NamedTuple):
@@ -55,6 +65,10 @@ class Report(msgspec.Struct, kw_only=True):
     revision: int = 0
     """The target's revision at the end."""
     warnings: list[str] = []
+    accounts_copied: bool = False
+    """The target has the users and roles, or would have them after a dry run."""
+    passwords_to_set: tuple[str, ...] = ()
+    """The copied users that may have had a password, and have none here."""
 
     def note_source_revision(self, current: int) -> bool:
         """Warn if the source has moved past the revision that was copied; True if it has not."""

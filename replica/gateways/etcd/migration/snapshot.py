@@ -10,8 +10,10 @@ from pathlib import Path
 from typing import Final
 
 from replica.gateways.etcd import bolt, database
+from replica.kv.auth.records import AuthRecords, User
 from replica.kv.operations import KeyValue
 
+from .accounts import to_role
 from .model import Accounts, MigrationError, from_etcd
 from .staging import MISREAD, Stage, temporary_database
 
@@ -112,11 +114,13 @@ class Snapshot:
     async def accounts(self) -> Accounts:
         """Return the users and roles in the file."""
         with self._translate_errors():
-            users, roles = (
-                tuple(name.decode(errors="replace") for name, _ in self._reader.items(bucket))
-                for bucket in (database.USERS, database.ROLES)
-            )
-        return Accounts(users, roles)
+            users, roles, enabled = database.accounts_of(self._reader)
+        records = AuthRecords(
+            enabled=enabled,
+            users=tuple(User(name, roles=tuple(user.roles)) for name, user in users.items()),
+            roles=tuple(to_role(name, role.keyPermission) for name, role in roles.items()),
+        )
+        return Accounts.of(records, tuple(name for name, user in users.items() if not user.password))
 
     async def current_revision(self) -> int:
         """Return the revision of the file."""

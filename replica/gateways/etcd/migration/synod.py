@@ -6,9 +6,10 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final
 
-from replica.client import AsyncStore, Compacted, Indefinite, Overloaded, Unavailable, Unsupported
+from replica.client import AsyncStore, Compacted, Indefinite, Overloaded, PermissionDenied, Unavailable, Unsupported
 from replica.gateways.etcd.ranges import from_etcd_revision, to_etcd_revision
 from replica.kv import operations as kv
+from replica.kv.auth.records import AuthRecords
 
 from .model import Accounts, MigrationError
 from .per_key_target import PerKeyTarget
@@ -90,8 +91,21 @@ class Synod:
             raise MigrationError(f"{MISREAD}: the store counts {counted} keys, and {staged} were read")
 
     async def accounts(self) -> Accounts:
-        """Return no accounts: tokens are kept in a file on each replica, which clients cannot list."""
-        return Accounts(problem="Synod keeps them in its token file" if self._store.options.token else "")
+        """Return the users and roles, which only an administrator may list."""
+        try:
+            return Accounts.of(await self.auth_records())
+        except Unsupported:
+            return Accounts()
+        except PermissionDenied as error:
+            return Accounts(problem=error.reason)
+
+    async def auth_records(self) -> AuthRecords:
+        """Return the users and roles, without password hashes."""
+        return await self._store.auth.describe()
+
+    async def change_auth(self, operation: kv.AuthOperation) -> None:
+        """Change a user or a role."""
+        await self._store.execute(operation)
 
     # ----------------------------------------------------------------------------------------------------- the import
 

@@ -1,0 +1,161 @@
+"""Backs up a running store.
+
+Under a total order, a linearizable read proves that there is a quorum, and the replica that has applied the most then
+streams its state. Without a total order no replica need have every key, so the streams of all reachable replicas are
+merged, and the newest copy of each key wins.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from heapq import merge
+from itertools import chain, groupby
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from replica.client import KeyValue, RangeIterator, Store, SynodError
+from replica.client.errors import PermissionDenied, Unauthenticated, Unsupported
+from replica.client.port import open_port, scheme_of
+from replica.client.status import ReplicaStatus
+from replica.kv.export import Entry
+from replica.node.persistence.export import new_header, paginate
+from replica.storage.snapshots.backup import BackupError, BackupHeader, write_pages
+
+from .streams import AdminPort, BackupStreams, StreamDenied, StreamUnsupported
+from .summary import BackupSummary, Destination, write_entries
+
+STATUS_TIMEOUT_S: Final = 10.0
+"""A member that does not answer in this time is left out."""
+
+
+def take_backup(
+    destination: Destination, store: Store, *, revision: int = 0, quorum: bool | None = None
+) -> BackupSummary:
+    """Back up ``store``. Blocks, so call it outside any event loop. Raises `BackupError`, `SynodError`.
+
+    Args:
+        destination: A file that does not exist, or a binary stream.
+        store: A client. For ``file:PATH`` it must not have been used yet, because that locks the directory.
+        revision: The revision of the keys; 0 for the latest. Leases, users and roles are always the latest.
+        quorum: True fails without a quorum. None then takes a backup that is marked as possibly behind, and False does
+            so without trying.
+    """
+    port = open_port(store.url, store.options.port_options())
+    if scheme_of(store.url) == "file":
+        return _back_up_file_store(destination, store, Path(port.endpoints[0].removeprefix("file:")), revision)
+    if not isinstance(port, AdminPort):
+        return _read_as_client(destination, store, revision, keys_only="this kind of URL gives no access to them")
+    confirmed, failure = None, None
+    try:
+        if quorum is not False:
+            confirmed = _read_revision(store)
+    except SynodError as error:
+        if quorum or revision or isinstance(error, Unauthenticated | PermissionDenied):
+            raise
+        failure = error
+    statuses = store.status(timeout_s=STATUS_TIMEOUT_S)
+    members = [status for status in statuses if status.reachable and status.epoch]
+    if not members:
+        raise failure or BackupError(f"no member answers ({statuses[0].problem}); for a stopped one, use --data")
+    if len({member.cluster for member in members}) > 1:
+        raise BackupError("the endpoints belong to different clusters; no backup was made")
+    members.sort(key=lambda member: (member.applied, member.leader != member.replica), reverse=True)
+    with closing(BackupStreams(port)) as streams:
+        try:
+            header, pages = _open_streams(streams, members, confirmed)
+        except (StreamUnsupported, StreamDenied) as error:
+            if confirmed is None:
+                raise BackupError(
+                    f"{error}. Without a quorum it needs an administrator, and a replica later than 0.3.0: "
+                    "otherwise stop the replica, and use --data"
+                ) from None
+            reason = "only an administrator may read them" if isinstance(error, StreamDenied) else ""
+            return _read_as_client(destination, store, revision, keys_only=reason)
+        if not revision:
+            summary = write_entries(destination, header, pages)
+            for member in members if confirmed is not None else ():
+                streams.record(member.endpoint)
+            return summary
+    if header.per_key:
+        raise BackupError(f"protocol {header.protocol!r} orders by key, so there is no revision {revision}")
+    return _write_range(destination, header, store.range(prefix=b"", revision=revision))
+
+
+def _read_revision(store: Store) -> int:
+    """Make a linearizable read, and return the store's revision; 0 without a total order."""
+    items = store.range(prefix=b"", limit=1, keys_only=True)
+    try:
+        items.page()
+    except Unsupported:
+        with suppress(Unsupported):  # an eventually consistent store has no quorum to lose
+            store.get(b"\x00")
+    return items.revision or 0
+
+
+def _open_streams(
+    streams: BackupStreams, members: Sequence[ReplicaStatus], confirmed: int | None
+) -> tuple[BackupHeader, Iterable[list[Entry]]]:
+    first, *others = members
+    header, pages = streams.open(first.endpoint, confirmed or 0)
+    if header.per_key:
+        names = ", ".join(map(str, sorted(member.replica for member in members)))
+        behind = f"{header.protocol} has no total order, so it has each key's newest copy on replicas {names}"
+        sources = [pages, *(streams.open(member.endpoint, 0)[1] for member in others)]
+        return replace(header, behind=behind), paginate(merge_newest(map(chain.from_iterable, sources)))
+    if confirmed is None:
+        header = replace(header, behind=f"it was read from replica {first.replica} without a quorum")
+    return header, pages
+
+
+def merge_newest(sources: Iterable[Iterable[Entry]]) -> Iterator[Entry]:
+    """Merge ascending entries, keeping the one with the highest stamp for each key."""
+    for _, copies in groupby(merge(*sources, key=_key_of), _key_of):
+        yield max(copies, key=lambda entry: entry[1])
+
+
+def _key_of(entry: Entry) -> bytes:
+    return entry[0].key
+
+
+def _back_up_file_store(destination: Destination, store: Store, data: Path, revision: int) -> BackupSummary:
+    from .offline import export_directory
+
+    with export_directory(data, destination) as (header, pages):
+        if not revision:
+            return write_entries(destination, header, pages)
+    return _write_range(destination, header, store.range(prefix=b"", revision=revision))
+
+
+def _read_as_client(destination: Destination, store: Store, revision: int, *, keys_only: str) -> BackupSummary:
+    """Back up the keys and leases with ordinary reads."""
+    revision = revision or _read_revision(store)
+    member = store.status(timeout_s=STATUS_TIMEOUT_S)[0]
+    leases = tuple((lease.lease, lease.ttl_ms) for lease in store.leases())
+    header = replace(new_header(member.cluster, member.protocol), leases=leases, keys_only=keys_only)
+    return _write_range(destination, header, store.range(prefix=b"", revision=revision))
+
+
+def _write_range(destination: Destination, header: BackupHeader, items: RangeIterator) -> BackupSummary:
+    head = items.page()
+    revision = items.revision or 0
+    system_keys = tuple(  # the latest ones, which may have been written after the revision
+        replace(
+            item, create_revision=min(item.create_revision, revision), mod_revision=min(item.mod_revision, revision)
+        )
+        for item in header.system_keys
+    )
+    header = replace(header, revision=revision, system_keys=system_keys)
+    return BackupSummary(header, write_pages(destination, header, chain([head], _prefetch(items))))
+
+
+def _prefetch(items: RangeIterator) -> Iterator[Sequence[KeyValue]]:
+    """Yield the remaining pages, fetching each while the previous one is written."""
+    with ThreadPoolExecutor(1) as ahead:
+        coming = ahead.submit(items.page)
+        while page := coming.result():
+            coming = ahead.submit(items.page)
+            yield page

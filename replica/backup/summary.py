@@ -1,0 +1,63 @@
+"""Writes exported pages as a backup, and describes the result."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import BinaryIO, TypeAlias
+
+import msgspec
+
+from replica.kv.auth.records import AuthRecords
+from replica.kv.auth.state import read_auth
+from replica.kv.export import Entry
+from replica.kv.memory import MemoryStore
+from replica.storage.snapshots.backup import BackupFooter, BackupHeader, write_pages
+
+Destination: TypeAlias = Path | BinaryIO
+
+
+class BackupSummary(msgspec.Struct, frozen=True):
+    """The header and footer of a complete backup."""
+
+    header: BackupHeader
+    footer: BackupFooter
+
+
+def warnings_of(header: BackupHeader) -> list[str]:
+    """Return what a backup may lack."""
+    warnings = []
+    if header.behind:
+        warnings.append(f"the backup is possibly behind, and may lack acknowledged writes: {header.behind}")
+    if header.keys_only:
+        warnings.append(f"the backup holds no users, roles or retention policy: {header.keys_only}")
+    return warnings
+
+
+def requires_login(header: BackupHeader) -> bool:
+    """Return True if a store that is restored from the backup has authentication enabled."""
+    return _auth_of(header).enabled
+
+
+def describe_rights(header: BackupHeader) -> str:
+    """Say which users and roles a restore brings back."""
+    auth = _auth_of(header)
+    if not (auth.users or auth.roles or auth.tokens or auth.revoked):
+        return "the backup has no users or roles; token files and certificates are not part of it"
+    return (
+        f"rights are as of the backup, {header.created}: {len(auth.users)} users, {len(auth.roles)} roles and "
+        f"{len(auth.tokens)} tokens; repeat any revocation or password change made since"
+    )
+
+
+def _auth_of(header: BackupHeader) -> AuthRecords:
+    store = MemoryStore()
+    for record in header.records:
+        store.put(*record)
+    return read_auth(store)
+
+
+def write_entries(destination: Destination, header: BackupHeader, pages: Iterable[list[Entry]]) -> BackupSummary:
+    """Write a backup of the entries that are not tombstones. Raises `BackupError`."""
+    live = ([item for item, _ in page if item.version] for page in pages)
+    return BackupSummary(header, write_pages(destination, header, live))

@@ -1,0 +1,213 @@
+"""`AsyncAuth`, the client API of access control."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Iterable
+from typing import Any, Protocol, cast
+
+from replica.client.arguments import as_seconds
+from replica.client.errors import AuthChangeFailed, InvalidArgument, Unsupported
+from replica.client.options import Consistency
+from replica.client.ranges import Text, as_bytes, interval
+from replica.kv import operations as kv
+from replica.kv.auth.records import TO_END, Access, AuthRecords, Permission, Token, TokenRole
+from replica.kv.batches import MalformedOperation, check_operation
+from replica.passwords import hash_password, hash_token, new_token
+
+
+class _Store(Protocol):
+    def execute(self, operation: Any, /) -> Awaitable[Any]: ...
+
+    def read(self, operation: Any, /, *, consistency: Consistency) -> Awaitable[Any]: ...
+
+
+class AsyncAuth:
+    """`AsyncStore.auth`: the cluster's users, roles and tokens.
+
+    All methods but `whoami`, `login` and `status` need an administrator. A change holds on every replica when it
+    returns. One that does not apply raises `AuthChangeFailed`. Under a protocol without a total order, and during an
+    upgrade from release 0.3, all but `whoami` and `file_tokens` raise `Unsupported`; at a replica of that release,
+    all do.
+    """
+
+    def __init__(self, store: _Store) -> None:
+        self._store = store
+
+    async def whoami(self) -> kv.Identity:
+        """Return this client's name and current rights."""
+        return cast("kv.Identity", await self._read(kv.WhoAmI()))
+
+    async def login(self, *, ttl_s: float = 12 * 3600) -> str:
+        """Exchange this client's password for a token, which is valid for ``ttl_s`` or until the password changes."""
+        token = new_token()
+        await self._change(kv.AddLogin(hash_token(token), _expiry(ttl_s)))
+        return token
+
+    async def status(self) -> kv.AuthStatus:
+        """Return whether authentication is enabled, and the auth revision."""
+        return cast("kv.AuthStatus", await self._read(kv.GetAuthStatus()))
+
+    async def describe(self, *, secrets: bool = False) -> AuthRecords:
+        """Return all users, roles and named tokens; with ``secrets``, the password hashes too."""
+        return cast("kv.AuthDescribed", await self._read(kv.DescribeAuth(secrets))).records
+
+    async def enable(self) -> kv.AuthStatus:
+        """Deny anonymous clients. The user ``root`` must have the role ``root``."""
+        return await self._change(kv.EnableAuth())
+
+    async def disable(self) -> kv.AuthStatus:
+        """Give every client all rights, except at replicas that have a token file. Users and roles are kept."""
+        return await self._change(kv.DisableAuth())
+
+    async def add_user(self, name: str, password: str | None = None) -> kv.AuthStatus:
+        """Create a user. Without a password, only a certificate with this common name or a token identifies it."""
+        return await self._change(kv.AddUser(_name(name), await _hash(password)))
+
+    async def set_password(self, name: str, password: str | None) -> kv.AuthStatus:
+        """Replace or remove a user's password, and end the logins and streams that used the old one."""
+        return await self._change(kv.SetPassword(name, await _hash(password)))
+
+    async def delete_user(self, name: str) -> kv.AuthStatus:
+        """Remove a user, and revoke its tokens."""
+        return await self._change(kv.DeleteUser(name))
+
+    async def grant_role(self, user: str, role: str) -> kv.AuthStatus:
+        """Give a user a role. The role ``root`` is built in."""
+        return await self._change(kv.GrantRole(user, role))
+
+    async def revoke_role(self, user: str, role: str) -> kv.AuthStatus:
+        """Take a role from a user."""
+        return await self._change(kv.RevokeRole(user, role))
+
+    async def add_role(self, name: str) -> kv.AuthStatus:
+        """Create a role without permissions."""
+        return await self._change(kv.AddRole(_name(name)))
+
+    async def delete_role(self, name: str) -> kv.AuthStatus:
+        """Remove a role, also from its users."""
+        return await self._change(kv.DeleteRole(name))
+
+    async def grant_permission(
+        self,
+        role: str,
+        access: Access,
+        key: Text | None = None,
+        *,
+        prefix: Text | None = None,
+        first: Text | None = None,
+        last: Text | None = None,
+    ) -> kv.AuthStatus:
+        """Let a role ``read``, ``write`` or ``readwrite`` one key, the keys with a prefix, or ``[first, last)``."""
+        return await self._change(kv.GrantPermission(role, Permission(access, *_range(key, prefix, first, last))))
+
+    async def revoke_permission(
+        self,
+        role: str,
+        key: Text | None = None,
+        *,
+        prefix: Text | None = None,
+        first: Text | None = None,
+        last: Text | None = None,
+    ) -> kv.AuthStatus:
+        """Remove the permission that was granted for exactly these keys."""
+        return await self._change(kv.RevokePermission(role, *_range(key, prefix, first, last)))
+
+    async def create_token(
+        self,
+        name: str,
+        role: TokenRole | None = None,
+        *,
+        prefixes: Iterable[Text] = (),
+        user: str = "",
+        ttl_s: float | None = None,
+    ) -> str:
+        """Create a named token and return it; the cluster keeps only its digest.
+
+        It has either the rights of ``user``, or the ``role`` ``read``, ``write`` or ``admin`` within ``prefixes``.
+        """
+        if isinstance(prefixes, str | bytes) or not isinstance(prefixes, Iterable):
+            raise InvalidArgument("prefixes must be a list of prefixes")
+        scope = tuple(map(as_bytes, prefixes))
+        if bool(role) == bool(user) or (user and scope):
+            raise InvalidArgument("a token has either a user, or a role with optional prefixes")
+        token, expires_at = new_token(), None if ttl_s is None else _expiry(ttl_s)
+        await self.import_token(Token(_name(name), hash_token(token), role or "read", scope, expires_at, user))
+        return token
+
+    async def import_token(self, token: Token) -> kv.AuthStatus:
+        """Register an existing token by its digest, such as one of `file_tokens`, or change its settings."""
+        return await self._change(kv.AddToken(token))
+
+    async def file_tokens(self) -> tuple[Token, ...]:
+        """Return the entries of the token file of the replica that answers."""
+        return cast("kv.AuthDescribed", await self._read(kv.ListFileTokens())).records.tokens
+
+    async def revoke_token(self, name: str) -> int:
+        """Revoke the tokens of this name, in the cluster and among `file_tokens`, for good. Return their number."""
+        tokens = (*(await self.describe()).tokens, *await self.file_tokens())
+        digests = {token.digest for token in tokens if token.name == name}
+        if not digests:
+            raise AuthChangeFailed(f"there is no token {name!r}", kv.AuthFailure.TOKEN_UNKNOWN)
+        for digest in sorted(digests):
+            await self.revoke_digest(digest)
+        return len(digests)
+
+    async def revoke_digest(self, digest: str) -> kv.AuthStatus:
+        """Revoke the token with this hexadecimal SHA-256 for good, whatever any token file says."""
+        return await self._change(kv.RevokeToken(digest))
+
+    async def _read(self, operation: kv.AuthRead) -> object:
+        return await _supported(self._store.read(operation, consistency="linearizable"))
+
+    async def _change(self, operation: kv.AuthOperation) -> kv.AuthStatus:
+        try:
+            check_operation(operation)
+        except (MalformedOperation, UnicodeEncodeError) as error:
+            raise InvalidArgument(f"{type(operation).__name__}: {error}") from None
+        return cast("kv.AuthStatus", await _supported(self._store.execute(operation)))
+
+
+async def _supported(request: Awaitable[object]) -> object:
+    """Await a well-formed request. Raises `Unsupported` if the replica does not know its operation."""
+    try:
+        return await request
+    except InvalidArgument as error:
+        if "cannot be parsed" not in error.reason:
+            raise
+        raise Unsupported(
+            "the replica's release has no users and roles; nothing was changed: upgrade all replicas"
+        ) from None
+
+
+def _name(name: object) -> str:
+    if not (isinstance(name, str) and 0 < len(name) <= 255 and name.isprintable()):
+        raise InvalidArgument("a name has 1 to 255 printable characters")
+    return name
+
+
+async def _hash(password: object) -> str:
+    if password is None:
+        return ""
+    if not (isinstance(password, str) and 0 < len(password) <= 1024 and password.isprintable()):
+        raise InvalidArgument("a password has 1 to 1024 printable characters")
+    return await asyncio.to_thread(hash_password, password)
+
+
+def _expiry(ttl_s: float) -> float:
+    if not 0 < (seconds := as_seconds(ttl_s, "ttl_s")) < 1e10:
+        raise InvalidArgument("a token's lifetime must be more than 0, and less than 300 years")
+    return time.time() + seconds
+
+
+def _range(key: Text | None, prefix: Text | None, first: Text | None, last: Text | None) -> tuple[bytes, bytes]:
+    """Return a permission's key and end."""
+    if (key is None) == (prefix is None and first is None and last is None):
+        raise InvalidArgument("give a key, a prefix or bounds; for all keys, the empty prefix")
+    if key is not None:
+        return as_bytes(key), b""
+    start, end = interval(prefix, first, last)
+    if end == TO_END:
+        raise InvalidArgument("no key lies before a zero byte")
+    return start or b"\x00", end or TO_END

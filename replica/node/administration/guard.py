@@ -1,0 +1,86 @@
+"""Authenticates and authorizes the calls of the `Admin` service. A method that is not listed here needs an admin.
+
+A call that needs an admin first catches up with the leader. Without a quorum it is authorized by the applied state, so
+that operators can still inspect, drain and back up a survivor.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing
+from contextvars import ContextVar
+from typing import Any, Final
+
+from replica.client.errors import SynodError
+from replica.node.clients.access import AccessDenied, Credentials, Role
+from replica.node.clients.access_control import AccessControl
+from replica.node.clients.callers import name_caller
+from replica.rpc import RpcError, Status
+from replica.wire import typed as wire
+
+__all__ = ["CALLER", "AdminGuard"]
+
+READ_ONLY_METHODS: Final = frozenset({"Status", "Digest", "Metrics", "MeasureLinks"})
+"""The methods that every authenticated client may call."""
+
+QUORUM_METHODS: Final = frozenset({"ReplaceMember", "SwitchProtocol", "SetRetention"})
+"""The methods that change the whole cluster, and so are never authorized by a state that may be behind."""
+
+CATCH_UP_RETRIES: Final = 3
+"""So that those outlast an election."""
+
+ALL_KEYS_METHODS: Final = frozenset({"Backup"})
+"""The methods that an admin with prefixes may not call."""
+
+CALLER: Final[ContextVar[str]] = ContextVar("caller", default="the replica")
+"""The client of the current call, for the audit log."""
+
+
+class AdminGuard:
+    """A proxy of the service that authorizes each call first."""
+
+    def __init__(self, service: wire.AdminServicer, access: AccessControl) -> None:
+        self._service = service
+        self._access = access
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        method = getattr(self._service, name)
+
+        async def call(request: Any, context: Any) -> Any:
+            await self._authorize(name, context)
+            return await method(request, context)
+
+        async def stream(request: Any, context: Any) -> AsyncIterator[Any]:
+            await self._authorize(name, context)
+            async with aclosing(method(request, context)) as responses:
+                async for response in responses:
+                    yield response
+
+        return stream if inspect.isasyncgenfunction(method) else call
+
+    async def _catch_up(self) -> None:
+        for _ in range(CATCH_UP_RETRIES):
+            if await self._access.try_catch_up():
+                return
+        await self._access.catch_up()
+
+    async def _authorize(self, name: str, context: Any) -> None:
+        access, grant = self._access, None
+        client = Credentials.of_call(context.invocation_metadata(), context.auth_context(), context.peer())
+        role = Role.READ if name in READ_ONLY_METHODS else Role.ADMIN
+        try:
+            in_use = access.state is not None and access.state.changes > 0
+            if role is Role.ADMIN and (access.required or in_use):
+                await (self._catch_up() if name in QUORUM_METHODS else access.try_catch_up())
+            if (grant := await access.authenticate_client(client)) is not None:
+                grant.allow(role, name)
+                if name in ALL_KEYS_METHODS:
+                    grant.check_interval(b"", b"")
+        except AccessDenied as denied:
+            if grant is not None:
+                access.audit(grant, denied, name)
+            raise RpcError(Status.PERMISSION_DENIED if denied.known else Status.UNAUTHENTICATED, str(denied)) from None
+        except SynodError as error:
+            raise RpcError(Status.UNAVAILABLE, f"the caller's rights cannot be verified: {error.reason}") from None
+        CALLER.set(name_caller(context.auth_context(), context.peer(), grant))

@@ -1,0 +1,299 @@
+"""Authenticates a replica's clients against its token file and the replicated auth state (`replica.kv.auth`).
+
+Authentication is required if the replica has a token file or the cluster has enabled it. Otherwise credentials are
+ignored, and a client's grant is None.
+
+A grant reflects the applied state, which may lag. That never lets a revoked client through, because writes are
+authorized when they are applied, and linearizable reads after their read barrier. Nor does it turn a valid client
+away: the replica catches up with the leader before it rejects a credential.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final, Protocol
+
+from replica.client.errors import SynodError, Unauthenticated, Unavailable
+from replica.kv import operations as kv
+from replica.kv.auth.records import FULL_RIGHTS, AuthRecords, Principal, Proof, User
+from replica.kv.auth.rights import denial, has_full_access
+from replica.kv.auth.state import ANONYMOUS, AuthState, decode_principal
+from replica.kv.features import LEVEL_3
+from replica.kv.history import History
+from replica.kv.machine import StateMachine
+from replica.kv.memory import MemoryStore
+from replica.node.availability import Availability, Condition
+from replica.node.peers.features import FeatureGate
+from replica.passwords import hash_token, new_token, parse_password_token, password_token
+
+from .access import SYSTEM_GRANT, AccessDenied, Credentials, Grant, Tokens
+from .audit import AuditLog
+from .password_checks import PasswordChecker
+
+__all__ = ["AccessControl"]
+
+LOGIN_TTL_S: Final = 12 * 3600.0
+
+GRANTS_MAX: Final = 16_384
+"""Credentials whose grants are cached."""
+
+CUT_OFF: Final = "this replica is out of contact with its cluster, so it cannot verify the client's rights"
+
+WRONG_LOGIN: Final = "the user name or the password is wrong"
+
+
+class Cluster(Protocol):
+    """See `replica.node.cluster.auth_client.AuthClient`."""
+
+    async def catch_up(self) -> None: ...
+
+    async def apply(self, operation: kv.AnyOperation) -> None: ...
+
+
+class AccessControl:
+    """The access control of one replica, for all its APIs. Used on the event loop's thread."""
+
+    def __init__(
+        self,
+        tokens: Tokens | None,
+        features: FeatureGate,
+        availability: Availability,
+        audit_log: AuditLog,
+        wall: Callable[[], float] = time.time,
+    ) -> None:
+        self.tokens = tokens
+        self.audit_log = audit_log
+        self.passwords = PasswordChecker()
+        self.cluster: Cluster | None = None
+        self._features = features
+        self._availability = availability
+        self._wall = wall
+        self._grants: dict[tuple[str, str], Grant] = {}
+        self.load_state(None)
+
+    def load_state(self, machine: StateMachine | None) -> None:
+        """Use this state machine from now on; None if the protocol has no total order."""
+        self.state: AuthState | None = None if machine is None else machine.auth
+        self._auth = self.state or AuthState(MemoryStore())
+        self._history: History | None = None if machine is None else machine.history
+
+    @property
+    def required(self) -> bool:
+        """Whether clients must authenticate."""
+        return self._auth.enabled or self.tokens is not None
+
+    @property
+    def replicated(self) -> bool:
+        """Whether commands can name a principal. If not, the accepting replica authorizes them."""
+        return self.state is not None and self._features.level >= LEVEL_3
+
+    @property
+    def cut_off(self) -> bool:
+        """Whether the replica may have missed a revocation for so long that it must end its clients' streams.
+
+        A cluster that has only ever had token files keeps serving stale reads: each replica's own file revokes there.
+        """
+        return self._auth.changes > 0 and Condition.ISOLATED in self._availability
+
+    # ------------------------------------------------------------------------------------------------- authentication
+
+    def identify(self, token: str, certificate: str = "") -> Grant | None:
+        """Authenticate a token, or else a certificate's common name, by the applied state. Raises `AccessDenied`."""
+        if not self.required:
+            return None
+        credential = (token, certificate)
+        grant = self._grants.get(credential)
+        if grant is None or not self.is_current(grant):
+            if not (token or certificate in self._auth.users):
+                unknown = f", and its certificate names no user: {certificate!r}" if certificate else ""
+                raise AccessDenied(ANONYMOUS + unknown, known=False)
+            principal = (
+                Principal(Proof.TOKEN, hash_token(token)) if token else Principal(Proof.CERTIFICATE, certificate)
+            )
+            if len(self._grants) >= GRANTS_MAX:
+                self._grants.clear()
+            grant = self._grants[credential] = self.grant_of(principal)
+        return grant
+
+    def identify_client(self, client: Credentials) -> Grant | None:
+        """Like `identify`, and also for a client whose stream a member forwards."""
+        if not client.forwarded:
+            return self.identify(client.token, client.certificate)
+        if (client.principal is not None) != self.required:
+            raise AccessDenied("the request cannot be forwarded: only some replicas require tokens", known=False)
+        return None if client.principal is None else self.grant_of(client.principal)
+
+    async def authenticate(self, token: str, certificate: str = "", peer: str = "") -> Grant | None:
+        """Like `identify`, but also verify a `password_token`, catch up before a denial, and audit it.
+
+        Raises `AccessDenied`, or `Unavailable` if the credential is unknown and the replica cannot catch up.
+        """
+        return await self.authenticate_client(Credentials(token, certificate, peer))
+
+    async def authenticate_client(self, client: Credentials) -> Grant | None:
+        """See `authenticate`."""
+        with suppress(AccessDenied):
+            return await self._verify(client)
+        current = await self.try_catch_up()
+        try:
+            return await self._verify(client)
+        except AccessDenied as denied:
+            self.audit_log.record_denial(client.describe(), "Authenticate", str(denied))
+            if not current and self._auth.changes:
+                raise Unavailable(f"{denied}, as far as this replica knows: it cannot reach a quorum") from None
+            raise
+
+    async def _verify(self, client: Credentials) -> Grant | None:
+        if not self.required or (login := parse_password_token(client.token)) is None:
+            return self.identify_client(client)
+        name, password = login
+        with suppress(AccessDenied):  # clients that have only a name and a password can use a token that way
+            if (grant := self.identify(password)) is not None and grant.name == name:
+                return grant
+        user = self._auth.users.get(name) or User(name)
+        if not await self.passwords.verify(name, password, user.password_hash, client.host):
+            raise AccessDenied(WRONG_LOGIN, known=False)
+        return self.grant_of(Principal(Proof.PASSWORD, name, user.password_revision))
+
+    async def login(self, name: str, password: str, peer: str = "", ttl_s: float = LOGIN_TTL_S) -> str:
+        """Verify a password, and return a token that is valid on every replica. Raises `AccessDenied`, `SynodError`."""
+        grant = await self.authenticate(password_token(name, password), "", peer)
+        if grant is None:
+            raise AccessDenied("authentication is not enabled", known=False)
+        if grant.digest:
+            return password
+        assert self.cluster is not None
+        token = new_token()
+        try:
+            await self.cluster.apply(self.on_behalf(grant, kv.AddLogin(hash_token(token), self._wall() + ttl_s)))
+        except Unauthenticated:  # the password was changed meanwhile
+            raise AccessDenied(WRONG_LOGIN, known=False) from None
+        return token
+
+    async def hash_password(self, password: str) -> str:
+        """Hash a new password, off the event loop."""
+        return await self.passwords.hash(password)
+
+    async def catch_up(self) -> None:
+        """Wait until every auth change that has returned anywhere is applied here. Raises `SynodError`."""
+        if self.cluster is not None and self.replicated:
+            await self.cluster.catch_up()
+
+    async def try_catch_up(self) -> bool:
+        """Run `catch_up`, and return whether it succeeded."""
+        try:
+            await self.catch_up()
+        except SynodError:
+            return False
+        return True
+
+    def grant_of(self, principal: Principal) -> Grant:
+        """Return the grant of a principal whose proof was verified. Raises `AccessDenied`."""
+        auth, name, expires_at, entry = self._auth, principal.name, None, None
+        digest = principal.name if principal.proof is Proof.TOKEN else ""
+        if digest:
+            token = auth.tokens.get(digest)
+            if token is None and self.tokens is not None and (entry := self.tokens.find(digest)) is not None:
+                token = entry.to_token()
+            principal = Principal(Proof.TOKEN, digest, file_token=None if entry is None else token)
+            if token is not None:
+                name, expires_at = token.name, token.expires_at
+            elif (login := auth.logins.get(digest)) is not None:
+                name, expires_at = login.user, login.expires_at
+        encoded = principal.encode()
+        if isinstance(rights := auth.resolve(encoded), str):
+            raise AccessDenied(rights, known=False)
+        grant = Grant(
+            name=name,
+            role=rights.level,
+            expires_at=expires_at,
+            digest=digest,
+            rights=rights,
+            principal=encoded,
+            file_entry=entry,
+        )
+        grant.check_expiry(self._wall())
+        return grant
+
+    def is_current(self, grant: Grant) -> bool:
+        """Return True if a grant needs no `refresh`."""
+        return (
+            self._auth.resolved.get(grant.principal) is grant.rights
+            and (grant.expires_at is None or grant.expires_at > self._wall())
+            and (grant.file_entry is None or self.tokens is None or self.tokens.find(grant.digest) is grant.file_entry)
+        )
+
+    def refresh(self, grant: Grant | None) -> Grant | None:
+        """Return a client's grant as of the applied state. Raises `AccessDenied` if it is no longer authenticated."""
+        if grant is SYSTEM_GRANT:
+            return grant
+        if not self.required:
+            return None
+        if grant is not None and self.is_current(grant):
+            return grant
+        if grant is None or (principal := decode_principal(grant.principal)) is None:
+            raise AccessDenied(ANONYMOUS, known=False)
+        if self.tokens is not None and grant.file_entry is not None and grant.digest not in self._auth.tokens:
+            self.tokens.check(grant.file_entry)
+        return self.grant_of(principal)
+
+    # -------------------------------------------------------------------------------------------------- authorization
+
+    def check(self, grant: Grant | None, operations: Iterable[Any]) -> None:
+        """Authorize operations by the applied state, and audit a denial. Raises `AccessDenied`."""
+        try:
+            current = self.refresh(grant)
+        except AccessDenied as denied:
+            self.audit(grant, denied, "Authenticate")
+            raise
+        if current is not None and (reason := self.denial(current, operations)):
+            raise AccessDenied(reason)
+
+    def denial(self, grant: Grant, operations: Iterable[Any], *, leases: bool = True) -> str:
+        """Return why a current grant does not allow the operations; empty if it does.
+
+        Without ``leases``, the keys of leases are not checked.
+        """
+        history = self._history if leases else None
+        for operation in operations:
+            if not has_full_access(grant.rights, (operation,)) and (reason := denial(grant.rights, operation, history)):
+                self.audit_log.record_denial(grant.label, type(operation).__name__, reason)
+                return reason
+        return ""
+
+    def on_behalf(self, grant: Grant | None, operation: Any) -> Any:
+        """Return a gateway's write in the form in which it is authorized as its client's. May raise `AccessDenied`."""
+        if grant is None:
+            return operation
+        if self.replicated:
+            return kv.OnBehalf(grant.principal, operation)
+        self.check(grant, (operation,))
+        return operation
+
+    def audit(self, grant: Grant | None, denied: AccessDenied, action: str = "Request") -> None:
+        """Log a denial."""
+        self.audit_log.record_denial("anonymous" if grant is None else grant.label, action, str(denied))
+
+    def describe(self, encoded_principal: bytes) -> str:
+        """Name a command's principal for the audit log."""
+        principal = decode_principal(encoded_principal)
+        if principal is None or not principal.name:
+            return "the replica" if encoded_principal == SYSTEM_GRANT.principal else "anonymous"
+        if principal.proof is not Proof.TOKEN:
+            return f"user {principal.name}"
+        if (token := self._auth.tokens.get(principal.name) or principal.file_token) is not None:
+            return f"token {token.name}"
+        login = self._auth.logins.get(principal.name)
+        return f"token {principal.name[:12]}" if login is None else f"user {login.user}"
+
+    def answer(self, grant: Grant | None, query: kv.ReadOperation) -> kv.AnyResult:
+        """Answer an authorized `WhoAmI` or `ListFileTokens`."""
+        revision = 0 if self._history is None else self._history.revision
+        if isinstance(query, kv.ListFileTokens):
+            entries = () if self.tokens is None else self.tokens.grants
+            return kv.AuthDescribed(revision, AuthRecords(tokens=tuple(entry.to_token() for entry in entries)))
+        if grant is None:
+            return kv.Identity(revision, FULL_RIGHTS)
+        return kv.Identity(revision, grant.rights, grant.name, grant.user, required=True)

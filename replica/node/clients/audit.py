@@ -1,0 +1,64 @@
+"""The audit log of access control: denials, and changes of users, roles and tokens. It never holds a secret."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import asdict
+
+from replica.kv import operations as kv
+from replica.node.telemetry.logs import Logger
+from replica.node.telemetry.metrics import NodeMetrics
+
+__all__ = ["AuditLog"]
+
+DENIALS_PER_S_MAX: Final = 100
+"""Further denials within a second are only counted, so that no client can fill the disk. So are further logins."""
+
+
+class AuditLog:
+    """Writes one replica's audit lines."""
+
+    def __init__(
+        self, log: Callable[[], Logger], metrics: NodeMetrics, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._log = log
+        self._metrics = metrics
+        self._clock = clock
+        self._window_end = 0.0
+        self._counts: Counter[str] = Counter()
+
+    def record_denial(self, by: str, action: str, reason: str) -> None:
+        """Log that a client was denied."""
+        self._metrics.access_denied += 1
+        if self._within_limit("denied"):
+            self._log().warning("audit", action=action, by=by, outcome=f"denied: {reason}")
+
+    def record_applied(self, by: str, operation: kv.AnyOperation, result: kv.AnyResult) -> None:
+        """Log an operation that the state machine denied, or one that changes access control."""
+        action = type(operation).__name__
+        if isinstance(result, kv.Failed) and not result.code.startswith(kv.AuthFailure.PREFIX):
+            self.record_denial(by, action, result.message)
+            return
+        if isinstance(operation, kv.AddLogin) and not self._within_limit("login"):  # any client may attempt one
+            return
+        request = {name: str(value) for name, value in asdict(operation).items() if name != "password_hash"}
+        outcome = f"refused: {result.message}" if isinstance(result, kv.Failed) else "done"
+        self._log().info("audit", action=action, by=by, request=request, outcome=outcome)
+
+    def _within_limit(self, outcome: str) -> bool:
+        self.flush()
+        self._counts[outcome] += 1
+        return self._counts[outcome] <= DENIALS_PER_S_MAX
+
+    def flush(self) -> None:
+        """Once a second has passed, log how many of its lines were omitted."""
+        if (now := self._clock()) >= self._window_end:
+            for outcome, count in self._counts.items():
+                if count > DENIALS_PER_S_MAX:
+                    self._log().warning("audit", outcome=outcome, omitted=count - DENIALS_PER_S_MAX)
+            self._window_end = now + 1
+            self._counts.clear()

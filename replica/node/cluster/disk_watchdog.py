@@ -1,0 +1,157 @@
+"""The disk watchdog: runs the step-down and leader placement policies on asyncio, and answers peers' probes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import cached_property
+from typing import Final
+
+import msgspec
+
+from replica.consensus.interface import Configuration, Event, ReplicaId
+from replica.driver.leader_placement import LeaderPlacement
+from replica.driver.step_down import DiskSample, Participation, PeerReport, StepDownPolicy
+from replica.node.availability import Condition
+from replica.node.engine import Engine
+from replica.node.persistence.replica_storage import ReplicaStorage
+from replica.transport import Unanswered
+from replica.wire import typed as wire
+
+from .links import PeerLinks
+
+__all__ = ["DiskWatchdog"]
+
+LIMIT_MIN_S: Final = 0.5
+"""Lower bound on the policy's limit, however short the election timeout: healthy disks have outliers too."""
+
+PROBE_TIMEOUT_S: Final = 2.0
+
+PROBE_ITERATIONS_MAX: Final = 10
+"""Event loop iterations that a probe takes. With inline commits, each may block for a sync."""
+
+_MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+
+
+class Probe(msgspec.Struct, frozen=True, tag="check switch"):
+    """A request for a `PeerReport`.
+
+    Release 0.3 reads it as a check of a switch to the current configuration. That changes nothing, and its reply says
+    whether the replica votes.
+    """
+
+    configuration: Configuration
+    probes_disk: bool
+
+
+class DiskWatchdog:
+    """Implements `replica.driver.step_down.StepDownHost`."""
+
+    def __init__(
+        self, engine: Engine, disk: ReplicaStorage, links: PeerLinks, otherwise: Callable[[bytes], Awaitable[bytes]]
+    ) -> None:
+        """``otherwise`` answers all other requests of peers."""
+        self._engine = engine
+        self._disk = disk
+        self._links = links
+        self._otherwise = otherwise
+        self._probed: set[ReplicaId] = set()
+
+    @cached_property
+    def _policy(self) -> StepDownPolicy:
+        return StepDownPolicy(self._engine.driver, self._engine.config.replica, self, limit_min_s=LIMIT_MIN_S)
+
+    @cached_property
+    def _placement(self) -> LeaderPlacement:
+        return LeaderPlacement(self._engine.driver, self._engine.config.replica, self, self._policy)
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        engine, writer = self._engine, self._disk.writer
+        while True:
+            await asyncio.sleep(self._policy.poll_interval_s if engine.started else LIMIT_MIN_S)
+            engine.health.misplaced_leader = ""
+            if engine.running and Condition.LOW_DISK not in engine.availability:
+                low_space = engine.availability.nearly_full() is not None
+                self._policy.poll(DiskSample(writer.stall_s, writer.in_flight > 0, low_space))
+                engine.health.misplaced_leader = self._placement.poll(paused=engine.learners.expects_any)
+
+    async def handle_request(self, request: bytes) -> bytes:
+        """Answer another member's encoded request. Raises `Unanswered`."""
+        try:
+            msgspec.msgpack.decode(request, type=Probe)
+        except _MALFORMED:
+            return await self._otherwise(request)
+        engine, writer, transport = self._engine, self._disk.writer, self._links.transport
+        if self._replicates and not self._policy.is_slow(writer.stall_s):
+            await asyncio.wait([engine.loop.commit(())])
+        if not self._replicates:
+            return msgspec.msgpack.encode(PeerReport(voting=False))
+        links = transport.peers().items()
+        unreachable = (peer for peer, link in links if not (link.connected and link.heard and transport.reaches(peer)))
+        report = self._policy.report(
+            writer.stall_s,
+            has_space=self._disk.storage.space.has_headroom(),
+            unreachable=unreachable,
+            applied=engine.state.progress,
+            incarnation=self._disk.storage.incarnation,
+            ready=not (engine.availability.reason or engine.health.why_not_ready()),
+        )
+        return msgspec.msgpack.encode(report)
+
+    @property
+    def _replicates(self) -> bool:
+        return self._engine.running and self._engine.availability.replicating
+
+    # ---------------------------------------------------------------------------------------------- the policy's host
+
+    def test_disk(self) -> None:
+        """Start an empty commit."""
+        self._engine.loop.commit(())
+
+    def probe(self, peer: ReplicaId) -> None:
+        """Request a peer's report, unless a request is pending."""
+        if peer not in self._probed:
+            self._probed.add(peer)
+            self._engine.spawn(self._fetch_report(peer))
+
+    async def _fetch_report(self, peer: ReplicaId) -> None:
+        request = msgspec.msgpack.encode(Probe(self._engine.driver.configuration, probes_disk=True))
+        writer = self._disk.writer
+        blocked_s = PROBE_ITERATIONS_MAX * writer.last_sync_s if writer.mode == "inline" else 0.0
+        with suppress(Unanswered, OSError, ValueError, *_MALFORMED):  # the peer's last report expires
+            reply = await self._links.transport.ask(peer, request, timeout_s=PROBE_TIMEOUT_S + blocked_s)
+            report = msgspec.msgpack.decode(reply, type=PeerReport)
+            self._policy.on_report(peer, report)
+            if self._placement.on_report(peer, report):
+                self._engine.log.info("transferring the leadership to the preferred region", successor=peer)
+        self._probed.discard(peer)
+
+    def post(self, event: Event) -> None:
+        """Queue an event for the protocol."""
+        self._engine.loop.post(event)
+
+    def set_suspended(self, suspended: bool) -> None:
+        """Suspend the main loop, or let it continue."""
+        if suspended:
+            self._engine.loop.suspend()
+        else:
+            self._engine.loop.unsuspend()
+
+    def on_participation(self, participation: Participation) -> None:
+        """Log the change, and turn clients away or accept them again."""
+        engine, availability = self._engine, self._engine.availability
+        availability.quorum_has_space = participation is Participation.ABSTAINING
+        availability.clear(Condition.STALLED_DISK)
+        match participation:
+            case Participation.SERVING:
+                engine.log.info("step-down ended")
+            case Participation.ABSTAINING:
+                engine.log.warning("stepping down: low disk space", problem=availability.nearly_full())
+            case Participation.YIELDING:
+                engine.log.error("stepping down: the disk is stalled", sync_s=round(self._disk.writer.stall_s, 3))
+            case Participation.WITHDRAWN:
+                availability.set(Condition.STALLED_DISK)
+                engine.sessions.close_all(wire.Code.UNAVAILABLE, availability.reason)
+                engine.watches.end_all(wire.Code.UNAVAILABLE, availability.reason)

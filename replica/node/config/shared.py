@@ -1,0 +1,47 @@
+"""The parts of a replica's configuration that a new member should have too."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from .fields import NodeConfig, SecurityConfig
+from .loading import spell
+
+__all__ = ["protections_of", "shared_settings"]
+
+_PER_REPLICA: Final = frozenset({
+    "cluster", "replica", "data", "region", "zone", "members", "listen", "advertise", "protocol", "console",
+    "bootstrap", "join",
+})  # fmt: skip
+
+
+def protections_of(security: SecurityConfig) -> tuple[str, ...]:
+    """Return the fields that are set to protect the client listener. Peers cannot connect without the same TLS."""
+    files = {
+        "security.client.certificate": security.client.certificate,
+        "security.client.authority": security.client.authority,
+        "security.tokens": security.tokens,
+    }
+    return tuple(path for path, file in files.items() if file)
+
+
+def shared_settings(config: NodeConfig) -> dict[str, str]:
+    """Return the settings that differ from their defaults and do not identify the replica, as ``--set`` takes them."""
+    return dict(_differences(config, NodeConfig(cluster="", replica=0, data=""), ""))
+
+
+def _differences(actual: Any, default: Any, prefix: str) -> Iterator[tuple[str, str]]:
+    for name in actual.__struct_fields__:
+        path, value = prefix + name, getattr(actual, name)
+        if path in _PER_REPLICA or value == getattr(default, name):
+            continue
+        if isinstance(value, msgspec.Struct):
+            yield from _differences(value, getattr(default, name), f"{path}.")
+        elif path.startswith(("security.peer.", "security.client.")) or path == "security.tokens":
+            yield path, os.path.abspath(value)
+        else:
+            yield path, ",".join(value) if isinstance(value, list) else spell(value)

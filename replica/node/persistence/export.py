@@ -1,0 +1,96 @@
+"""Reads one replica's data as the header and the pages of a backup, whatever its protocol's kind of state."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Generator, Iterable
+from heapq import merge
+from itertools import islice
+from typing import Final, cast
+
+import msgspec
+
+from replica import __version__
+from replica.consensus.interface import PLAIN_KEY_BYTES_MAX, ProtocolSpec, Stable, bounded_key
+from replica.kv.export import Entry, object_entries, ordered_entries, setting_records, system_keys, tombstone
+from replica.kv.machine import StateMachine
+from replica.kv.objects import AtomicRegisters, PlainRegisters
+from replica.kv.store import Reader, Store
+from replica.storage.snapshots.backup import FRAME_BYTES, BackupError, BackupHeader
+
+__all__ = ["export_registers", "export_state", "new_header", "paginate"]
+
+PAGE_KEYS_MAX: Final = 256
+
+_LAST_KEY: Final = b"\xff" * 512
+
+Pages = Generator[list[Entry], None, None]
+
+
+def new_header(cluster: str, protocol: str) -> BackupHeader:
+    """Return the header of a backup that is taken now, without revision, leases and settings."""
+    created = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
+    return BackupHeader(1, cluster, 0, protocol, __version__, created)
+
+
+def export_state(cluster: str, spec: ProtocolSpec, reader: Reader) -> tuple[BackupHeader, Pages]:
+    """Export a committed state. Raises `BackupError`, `CorruptState`."""
+    header = new_header(cluster, spec.name)
+    if not spec.capabilities.total_order:
+        return msgspec.structs.replace(header, version=2, per_key=True), paginate(object_entries(reader))
+    machine = StateMachine(cast("Store", reader))  # loading writes nothing
+    if machine.importer.open:
+        raise BackupError("the store is being filled by an import: back it up when `synod migrate` has finished")
+    records = setting_records(reader)
+    header = msgspec.structs.replace(
+        header,
+        version=2 if records else 1,
+        revision=machine.revision,
+        leases=tuple((lease, machine.leases.require(lease).ttl_ms) for lease in machine.leases.ids()),
+        records=records,
+        system_keys=system_keys(machine),
+    )
+    return header, paginate(ordered_entries(machine))
+
+
+def export_registers(cluster: str, spec: ProtocolSpec, log: Stable) -> tuple[BackupHeader, Pages]:
+    """Export a register protocol's records, which are in its log. Pages may be empty. Raises `StorageError`."""
+    codec = spec.register_codec
+    if codec is None:
+        raise BackupError(f"protocol {spec.name!r} declares no register_codec, so its keys cannot be read")
+    atomic = spec.capabilities.compare_and_set
+    registers = AtomicRegisters() if atomic else PlainRegisters()
+
+    def entry_of(key: bytes, record: object) -> Entry:
+        stamp, content = codec.split(record)
+        return (registers.item_of(key, content) if content else None) or tombstone(key), stamp
+
+    def pages() -> Pages:
+        # A long key is stored under its digest, so out of order. Only an atomic register records the key itself.
+        long_keys: list[bytes] = []
+        names = log.scan(codec.table, b"", _LAST_KEY) if atomic else iter(())
+        while some := [entry_of(*row)[0].key for row in islice(names, PAGE_KEYS_MAX)]:
+            long_keys += [key for key in some if len(key) > PLAIN_KEY_BYTES_MAX]
+            yield []
+        rows = log.scan(codec.table, b"", _LAST_KEY)
+        in_order = (entry_of(key, record) for key, record in rows if not atomic or len(key) <= PLAIN_KEY_BYTES_MAX)
+        looked_up = ((key, log.get(codec.table, bounded_key(key))) for key in sorted(long_keys))
+        long_entries = (entry_of(key, record) for key, record in looked_up if record is not None)
+        yield from paginate(merge(in_order, long_entries, key=lambda entry: entry[0].key))
+
+    header = new_header(cluster, spec.name)
+    return msgspec.structs.replace(header, version=2, per_key=True, hashed_keys=not atomic), pages()
+
+
+def paginate(entries: Iterable[Entry]) -> Pages:
+    """Group entries into pages of bounded length and size."""
+    page: list[Entry] = []
+    size = 0
+    for entry in entries:
+        page.append(entry)
+        size += len(entry[0].key) + len(entry[0].value)
+        if size >= FRAME_BYTES or len(page) == PAGE_KEYS_MAX:
+            yield page
+            page, size = [], 0
+    if page:
+        yield page

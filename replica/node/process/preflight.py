@@ -1,0 +1,45 @@
+"""Checks the files that a configuration names, for `synod serve --check-config`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from replica.node.clients.access import TokenFileError, Tokens
+from replica.node.config import NodeConfig
+from replica.node.maintenance.certificates import CertificateCheck
+from replica.node.telemetry.health_state import Check
+from replica.storage.data_directory import is_formatted, read_identity
+from replica.storage.errors import StorageError
+from replica.transport.security import Credentials, TlsFiles, replica_name
+
+__all__ = ["file_problems"]
+
+
+def file_problems(config: NodeConfig) -> Iterator[str]:
+    """Yield what would keep the replica from starting, or others from connecting to it. Changes nothing."""
+    security = config.security
+    for listener, tls, name in (("peer", security.peer, replica_name(config.replica)), ("client", security.client, "")):
+        if not tls.certificate:
+            continue
+        try:
+            Credentials(TlsFiles(certificate=tls.certificate, key=tls.key, authority=tls.authority))
+        except (OSError, ValueError) as error:
+            yield f"security.{listener}: {error}"
+            continue
+        for problem in CertificateCheck(listener, tls, peer_name=name).problems(time.time()):
+            if problem.check is Check.CERTIFICATE:
+                yield f"security.{listener}: {problem.message}"
+    if security.tokens:
+        try:
+            Tokens(security.tokens)
+        except TokenFileError as error:
+            yield f"security.tokens: {error}"
+    try:
+        if is_formatted(data := Path(config.data)):
+            identity = read_identity(data)
+            if (identity.cluster, identity.replica) != (config.cluster, config.replica):
+                yield f"data: {data} belongs to replica {identity.replica} of cluster {identity.cluster!r}"
+    except (StorageError, OSError) as error:
+        yield f"data: {error}"

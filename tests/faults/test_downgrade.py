@@ -1,0 +1,187 @@
+"""Upgrades that are undone, under load, with real replicas of the previous release."""
+
+import asyncio
+import time
+
+import pytest
+from click.testing import CliRunner
+
+from deploy import Cluster, ClusterError, admin
+from deploy.upgrade_cli import upgrade
+from replica.cli import main
+from replica.client import connect
+from replica.kv.features import SUPPORTED_LEVEL
+from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION
+from tests.support.releases import PREVIOUS, released_sources, run_cli, using_release
+
+from .test_kill import digests_at_one_position
+from .test_kill_keyed import Load
+from .test_mixed_cluster import Upgrade
+from .test_upgrade import assert_linearizable, formats, levels
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+WORKERS = 3
+
+
+@pytest.fixture(scope="module")
+def sources(tmp_path_factory):
+    return released_sources(tmp_path_factory.mktemp("sources"), PREVIOUS)
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+def invoke(command, *arguments):
+    result = CliRunner().invoke(command, list(map(str, arguments)))
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+class Operator(Upgrade):
+    """Blocking steps, after each of which the load must make progress."""
+
+    def __init__(self, cluster, sources, load):
+        super().__init__(cluster, sources)
+        self.load = load
+
+    def status(self, replica):
+        return admin.status(self.cluster.layout.replica(replica).client)
+
+    def take_load(self):
+        target = self.load.acknowledged + 100
+        wait_until(lambda: self.load.acknowledged >= target)
+
+    def upgrade(self, replica):
+        self.cluster.restart(replica)
+        assert self.status(replica).supported_feature_level == SUPPORTED_LEVEL
+        self.take_load()
+
+    def downgrade(self, replica):
+        """Kill the replica, so that the previous release replays its WAL, and start it with that release's CLI."""
+        self.assert_all_messages_understood()
+        self.cluster.kill(replica)
+        run_cli(self.sources, "cluster", "start", replica, "--folder", self.cluster.folder)
+        self.cluster.layout = Cluster.open(self.cluster.folder).layout
+        assert self.status(replica).supported_feature_level == 2
+        self.take_load()
+
+    def lead(self, replica):
+        def has_moved():
+            if (leader := self.cluster.leader()) not in {None, replica}:
+                self.cluster.transfer_leadership(leader, replica)
+            return leader == replica
+
+        if self.capabilities.routing == "leader":
+            wait_until(has_moved)
+        self.take_load()
+
+    def assert_all_messages_understood(self):
+        for member in self.cluster.layout.replicas:
+            assert not [line for line in self.cluster.log_tail(member.replica, 10_000) if "not decode" in line]
+
+
+async def run_under_load(directory, sources, protocol, steps):
+    up = ["cluster", "up", "--folder", directory, "--protocol", protocol, "--base-port", "0"]
+    await asyncio.to_thread(run_cli, sources, *up)
+    cluster = Cluster.open(directory)
+    load = Load(cluster, 1)
+    workers = [asyncio.create_task(load.work(number)) for number in range(WORKERS)]
+    operator = Operator(cluster, sources, load)
+    try:
+        await asyncio.to_thread(steps, operator, cluster)
+        load.stopping = True
+        await asyncio.gather(*workers)
+        await load.end()
+        await asyncio.to_thread(operator.assert_data_intact)
+        operator.assert_all_messages_understood()
+        if operator.capabilities.total_order:
+            assert len(set(await asyncio.to_thread(digests_at_one_position, cluster))) == 1
+    finally:
+        for worker in workers:
+            worker.cancel()
+        cluster.down(timeout_s=5.0)
+    assert_linearizable(load)
+
+
+@pytest.mark.parametrize(
+    "protocol", [pytest.param("multipaxos", marks=pytest.mark.peers), "raft", "mencius", "epaxos", "wpaxos", "abd"]
+)
+async def test_a_canary_leads_sends_a_snapshot_and_is_downgraded(tmp_path, sources, protocol):
+    def steps(operator, cluster):
+        operator.upgrade(1)
+        operator.lead(1)
+        operator.leave_behind(3)
+        with using_release(sources):
+            operator.catch_up(3)
+        operator.downgrade(1)
+        operator.lead(1)
+        assert (levels(cluster), formats(cluster)) == ({2}, {COMPATIBLE_FORMAT})
+
+    await run_under_load(tmp_path / "cluster", sources, protocol, steps)
+
+
+@pytest.mark.parametrize("protocol", [pytest.param("raft", marks=pytest.mark.peers), "multipaxos", "epaxos", "abd"])
+async def test_all_replicas_are_upgraded_under_a_hold_and_downgraded(tmp_path, sources, protocol):
+    def steps(operator, cluster):
+        invoke(upgrade, "hold", "--level", 2, "--data", cluster.folder / "replica-1" / "data")
+        for replica in (1, 2, 3):
+            operator.upgrade(replica)
+        wait_until(lambda: all(operator.status(replica).held_feature_level == 2 for replica in (1, 2, 3)))
+        assert "feature level 2 (held at 2;" in invoke(main, "status", "--endpoints", cluster.endpoints[0])
+        for replica in (1, 2, 3):
+            operator.downgrade(replica)
+
+    await run_under_load(tmp_path / "cluster", sources, protocol, steps)
+
+
+@pytest.mark.replica_failure("status 2")
+async def test_members_of_both_releases_join_until_the_hold_is_released(tmp_path, sources):
+    def steps(operator, cluster):
+        assert "stored on replicas 1, 2, 3" in invoke(upgrade, "hold", "--folder", cluster.folder)
+        cluster.add()  # by a leader of the previous release
+        operator.downgrade(4)
+        cluster.remove_member(4)
+        for replica in (1, 2, 3):
+            operator.upgrade(replica)
+        cluster.switch_protocol("raft")
+        with using_release(sources):
+            cluster.add()
+        invoke(upgrade, "release", "--folder", cluster.folder)
+        operator.take_load()
+        assert formats(cluster) == {COMPATIBLE_FORMAT}
+        operator.upgrade(5)
+        wait_until(lambda: levels(cluster) == {SUPPORTED_LEVEL})
+        assert formats(cluster) == {FORMAT_VERSION}
+        with using_release(sources):
+            with pytest.raises(ClusterError, match="replica 6 runs an earlier release"):
+                cluster.add()
+            with pytest.raises(ClusterError, match="this release reads up to 6"):
+                cluster.restart(1)
+        cluster.start(1)
+
+    await run_under_load(tmp_path / "cluster", sources, "multipaxos", steps)
+
+
+def test_the_previous_release_reopens_its_store_and_restores_a_backup(tmp_path, sources):
+    old, new, backup = f"file:{tmp_path / 'old'}", f"file:{tmp_path / 'new'}", tmp_path / "backup"
+    run_cli(sources, "put", "key", "before", "--endpoints", old)
+    for url in (old, new):
+        with connect(url) as store:
+            store.put("key", "after")
+    assert run_cli(sources, "get", "key", "--endpoints", old).strip() == "after"
+    invoke(main, "backup", backup, "--endpoints", new)
+    restored = tmp_path / "restored"
+    run_cli(sources, "restore", backup, "--folder", restored, "--replicas", "1", "--base-port", "0")
+    cluster = Cluster.open(restored)
+    try:
+        with using_release(sources):
+            cluster.up()
+        with connect(cluster.endpoints[0], timeout_s=60) as store:
+            assert store.get("key").value == b"after"
+    finally:
+        cluster.down()

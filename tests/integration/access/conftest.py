@@ -1,0 +1,16 @@
+"""Access control through the gateways: etcd's API, the console and MLflow's API."""
+
+import pytest
+
+from tests.support.etcd_auth import cheapen_password_hashes
+
+
+@pytest.fixture(autouse=True)
+def cheap_passwords(monkeypatch):
+    cheapen_password_hashes(monkeypatch)
+
+
+@pytest.fixture(autouse=True)
+def short_backoff(monkeypatch):
+    """A client that was turned away would wait up to a second before each further request."""
+    monkeypatch.setattr("replica.client.transport.discovery.BACKOFF_MAX_S", 0.005)

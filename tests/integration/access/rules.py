@@ -1,0 +1,133 @@
+"""Who may call what: the right that each RPC, operation and route needs, with a harmless sample request."""
+
+from enum import Flag, auto
+
+from replica.kv import operations as kv
+from replica.kv.auth.records import Permission, Token
+from tests.support.mlflow_routes import READS, WRITES
+from tests.unit.console.test_page_budgets import PAGES
+
+
+class Right(Flag):
+    NONE = 0
+    AUTHENTICATED = auto()
+    READ = auto()
+    """The keys under ``md/``, as for `WRITE`."""
+    WRITE = auto()
+    LEASES = auto()
+    ALL_KEYS = auto()
+    ADMIN = auto()
+
+
+OPEN, ANY, READ, WRITE, LEASES, ALL_KEYS, ADMIN = Right.NONE, *Right
+ROOT = ADMIN | ALL_KEYS
+OWNER = ANY | READ | WRITE | LEASES
+
+CREDENTIALS = {
+    "certificate without a user": OPEN,
+    "unknown token": OPEN,
+    "expired token": OPEN,
+    "revoked file token": OPEN,
+    "wrong password": OPEN,
+    "user of other keys": ANY | LEASES,
+    "reading user": ANY | READ | LEASES,
+    "reading file token": ANY | READ | ALL_KEYS,
+    "password": OWNER,
+    "login token": OWNER,
+    "certificate": OWNER,
+    "prefix token": OWNER,
+    "writing token": OWNER | ALL_KEYS,
+    "admin prefix token": OWNER | ADMIN,
+    "admin token": OWNER | ROOT,
+    "root's password": OWNER | ROOT,
+}
+"""The rights of each kind of credential. Those that can change least come first."""
+
+KEY, LEASE = b"md/~key", 7
+"""The lease holds a key under ``md/``."""
+
+OPERATIONS = [
+    *((READ, read) for read in (kv.Get(KEY), kv.Range(b"md/~", b"md0"), kv.DescribeLease(LEASE, names=True))),
+    *((WRITE, write) for write in (kv.Put(KEY, b"1"), kv.Add(KEY, 1), kv.Delete(KEY), kv.DeleteRange(KEY, KEY + b"z"))),
+    (WRITE, kv.Transaction((), (), (kv.Delete(KEY),))),
+    (LEASES, kv.GrantLease(600_000)),
+    (LEASES, kv.KeepAlive(LEASE)),
+    (WRITE, kv.RevokeLease(LEASE)),
+    *((ANY, query) for query in (kv.ListLeases(), kv.GetAuthStatus(), kv.WhoAmI(), kv.AddLogin("1" * 64, 1.0))),
+    (ADMIN, kv.Compact(1 << 40)),
+    *(
+        (ROOT, operation)
+        for operation in (
+            *(kv.BeginImport(b"x", 1), kv.ImportLeases(b"x", ()), kv.ImportKeys(b"x", 0, ()), kv.FinishImport(b"x", 0)),
+            *(kv.AbortImport(), kv.DescribeImport(), kv.DescribeAuth(), kv.ListFileTokens()),
+            *(kv.AddUser("x"), kv.SetPassword("x", ""), kv.AddRole("x"), kv.GrantRole("x", "x")),
+            *(kv.GrantPermission("x", Permission("read", KEY)), kv.RevokePermission("x", KEY)),
+            *(kv.RevokeRole("x", "x"), kv.DeleteRole("x"), kv.DeleteUser("x")),
+            *(kv.AddToken(Token("x", "2" * 64)), kv.RevokeToken("2" * 64), kv.DisableAuth(), kv.EnableAuth()),
+        )
+    ),
+]
+"""What a client can send through `Session/Attach`."""
+
+SERVICES = {
+    **dict.fromkeys(("Health/Check", "Health/List", "Health/Watch", "ServerReflection/ServerReflectionInfo"), OPEN),
+    **{f"Admin/{name}": ANY for name in ("Status", "Digest", "Metrics", "MeasureLinks")},
+    **{f"Admin/{name}": ADMIN for name in ("Verify", "TakeSnapshot", "ReplaceMember", "SwitchProtocol", "Yield")},
+    **{
+        f"Admin/{name}": ADMIN
+        for name in ("Drain", "HoldFeatureLevel", "InjectFaults", "RecordBackup", "Settings", "SetRetention")
+    },
+    "Admin/Backup": ROOT,
+}
+"""The other gRPC methods that are not etcd's. Their samples are empty."""
+
+_QUEUE, _LEADER = {"name": b"md/~queue", "lease": LEASE}, {"leader": {"key": KEY, "rev": 1 << 40}}
+_NAME, _ROLE = {"name": "x"}, {"role": "x"}
+
+ETCD = {
+    "Range": (READ, {"key": KEY}),
+    "Put": (WRITE, {"key": KEY}),
+    "DeleteRange": (WRITE, {"key": KEY, "range_end": KEY + b"z"}),
+    "Txn": (WRITE, {"failure": [{"request_txn": {"success": [{"request_put": {"key": KEY}}]}}]}),
+    "Compact": (ADMIN, {"revision": 1 << 40}),
+    "Watch": (READ, {"create_request": {"key": KEY}}),
+    "Lock": (WRITE, _QUEUE),
+    "Unlock": (WRITE, {"key": KEY}),
+    "Campaign": (WRITE, _QUEUE),
+    **dict.fromkeys(("Proclaim", "Resign"), (WRITE, _LEADER)),
+    **dict.fromkeys(("Leader", "Observe"), (READ, {"name": b"md/~held"})),
+    "LeaseGrant": (LEASES, {"TTL": 600}),
+    "LeaseKeepAlive": (LEASES, {"ID": LEASE}),
+    "LeaseTimeToLive": (READ, {"ID": LEASE, "keys": True}),
+    "LeaseRevoke": (WRITE, {"ID": LEASE}),
+    **{name: (ANY, {}) for name in ("LeaseLeases", "Status", "Downgrade")},
+    **{name: (OPEN, {}) for name in ("MemberList", "AuthStatus", "Authenticate")},
+    **{f"Member{name}": (ADMIN, {}) for name in ("Add", "Remove", "Update", "Promote")},
+    **{name: (ADMIN, {}) for name in ("Defragment", "MoveLeader", "UserList", "RoleList")},
+    "Alarm": (ADMIN, {"action": "DEACTIVATE", "alarm": "NOSPACE"}),
+    **{name: (ALL_KEYS, {}) for name in ("Hash", "HashKV")},
+    "UserGet": (ADMIN, _NAME),
+    "RoleGet": (ADMIN, _ROLE),
+    **dict.fromkeys(("UserAdd", "UserChangePassword", "UserRevokeRole", "UserDelete", "RoleAdd"), (ROOT, _NAME)),
+    "RoleGrantPermission": (ROOT, _NAME | {"perm": {"key": KEY}}),
+    **dict.fromkeys(("UserGrantRole", "RoleRevokePermission", "RoleDelete"), (ROOT, _ROLE)),
+    **{name: (ROOT, {}) for name in ("Snapshot", "AuthDisable", "AuthEnable")},
+}
+"""For gRPC and JSON alike."""
+
+ETCD_PAGES = {"/metrics": ANY, **dict.fromkeys(("/version", "/health", "/livez", "/readyz"), OPEN)}
+
+MLFLOW = {route: READ if sample.rounds else OPEN for route, sample in READS.items()} | dict.fromkeys(WRITES, WRITE)
+
+CONSOLE = {
+    **{f"GET {route}": (READ, url or route) for route, (_, url) in PAGES.items()},
+    **{f"GET {route}": (READ, route) for route in ("/live", "/live.json")},
+    "GET /cluster": (ANY, "/cluster"),
+    **{f"GET {route}": (OPEN, route) for route in ("/", "/sign-in", "/plotly.js")},
+    "GET /static": (OPEN, "/static/console.css"),
+    "POST /change/{id:int}/{what}": (WRITE, "/change/{run}/tag"),
+    "POST /change/{id:int}/purge": (WRITE, "/change/{spare}/purge"),
+    "POST /change/runs/{what}": (WRITE, "/change/runs/rename"),
+    "POST /sign-in": (READ, "/sign-in"),
+    "POST /sign-out": (OPEN, "/sign-out"),
+}

@@ -1,0 +1,304 @@
+"""Every RPC and route against every kind of credential. The routers list them, so each new one needs a rule."""
+
+import asyncio
+import ssl
+from contextlib import aclosing, suppress
+from types import SimpleNamespace
+from typing import get_args
+
+import httpx
+import pytest
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.json_format import MessageToDict
+
+from deploy.certificates import CertificateAuthority
+from replica.client import LeaseExists, PermissionDenied, SynodError, Unauthenticated, Unavailable, connect_async
+from replica.console import Settings, create_app, live_updates
+from replica.console.artifacts.root import ArtifactRoot
+from replica.console.artifacts.tree import RunTrees
+from replica.console.mlflow.api import MlflowApi
+from replica.kv import operations as kv
+from replica.kv.auth.records import Token
+from replica.metadata import AsyncMetadata
+from replica.metadata.model import FILE_TYPE
+from replica.node.availability import Condition
+from replica.passwords import hash_token, password_token
+from replica.rpc import Channel, Status, TlsFiles
+from tests.integration.access import rules
+from tests.integration.access.support import add_user, authorization, console_client, post_form, sign_in_fields
+from tests.support.etcd import StreamClient
+from tests.support.etcd_auth import UsersClient, path_of, request_of
+from tests.support.mlflow_routes import SAMPLES, Scenario, served_routes
+from tests.support.nodes import nodes
+
+pytestmark = pytest.mark.timeout(600)
+
+ALLOWED, DENIED, UNAUTHENTICATED = "allowed", "denied", "unauthenticated"
+
+
+class Site:
+    """A replica with mutual TLS, a token file and users, and the mismatches that a test has seen."""
+
+    def __init__(self, node, ca):
+        self.node, self.address = node, f"127.0.0.1:{node.client_port}"
+        self.certificates = {name: ca.client(name) for name in ("root", "owner", "stranger")}
+        self.mismatches = []
+
+    def tls_options(self, name):
+        return {
+            f"tls_{part}": str(getattr(self.certificates[name], part)) for part in ("authority", "certificate", "key")
+        }
+
+    def connect(self, token, certificate="stranger"):
+        return connect_async(self.address, token=token, timeout_s=60, **self.tls_options(certificate))
+
+    async def create_credentials(self, admin):
+        self.admin, auth = admin, admin.auth
+        for user in ("root readwrite md/", "owner readwrite md/", "reader read md/", "other readwrite other/"):
+            await add_user(auth, *user.split())
+        await auth.enable()
+        await auth.revoke_token("revoked")
+        await auth.import_token(Token("expired", hash_token("expired"), "admin", expires_at=1.0))
+        self.tokens = {
+            "certificate without a user": "",
+            "unknown token": "unknown",
+            "expired token": "expired",
+            "revoked file token": "revoked",
+            "wrong password": password_token("root", "wrong"),
+            "user of other keys": await auth.create_token("other", user="other"),
+            "reading user": await auth.create_token("reader", user="reader"),
+            "reading file token": "reading",
+            "password": password_token("owner", "secret"),
+            "login token": await self.node.engine.access.login("owner", "secret"),
+            "certificate": "",
+            "prefix token": await auth.create_token("prefix", "write", prefixes=["md/"]),
+            "writing token": await auth.create_token("writing", "write"),
+            "admin prefix token": await auth.create_token("admin prefix", "admin", prefixes=["md/"]),
+            "admin token": await auth.create_token("admin", "admin"),
+            "root's password": password_token("root", "secret"),
+        }
+
+    async def callers(self):
+        """Yield each credential, with the sample lease in place."""
+        for name, rights in rules.CREDENTIALS.items():
+            with suppress(LeaseExists):
+                await self.admin.execute(kv.GrantLease(3_600_000, rules.LEASE))
+            await self.admin.execute(kv.Put(b"md/~held/7", b"", rules.LEASE))
+            certificate = "owner" if name == "certificate" else "stranger"
+            tls = TlsFiles(**{part.removeprefix("tls_"): path for part, path in self.tls_options(certificate).items()})
+            yield SimpleNamespace(name=name, rights=rights, token=self.tokens[name], certificate=certificate, tls=tls)
+
+    def expect(self, caller, route, needed, outcome):
+        expected = ALLOWED if needed in caller.rights else DENIED if caller.rights else UNAUTHENTICATED
+        if outcome != expected:
+            self.mismatches.append(f"{route} with {caller.name}: {outcome}, not {expected}")
+
+    def assert_no_mismatch(self):
+        assert not self.mismatches, "\n".join(self.mismatches)
+
+
+@pytest.fixture
+async def site(tmp_path):
+    (tmp_path / "tokens.toml").write_text(
+        "".join(
+            f'[[tokens]]\nname = "{name}"\nsha256 = "{hash_token(name)}"\nrole = "{role}"\n'
+            for name, role in (("setup", "admin"), ("revoked", "admin"), ("reading", "read"))
+        )
+    )
+    ca = CertificateAuthority(tmp_path / "certificates")
+    files = ca.replica(1, ("127.0.0.1",))
+    tls = {f"security__client__{part}": str(getattr(files, part)) for part in ("authority", "certificate", "key")}
+    async with nodes(tmp_path, 1, etcd__enabled=True, security__tokens=str(tmp_path / "tokens.toml"), **tls) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        site = Site(cluster.running[1], ca)
+        async with site.connect("setup") as admin:
+            await site.create_credentials(admin)
+            yield site
+
+
+def other_services(node):
+    """Return the paths of the gRPC methods that are neither etcd's nor the session, by ``Service/Method``."""
+    server = node._server
+    paths = {
+        *server._methods,
+        *server._registered,
+        *(path for table in server._generic for path in table._method_handlers),
+    }
+    paths -= {"/synod.v1.Session/Attach", *map(path_of, rules.ETCD)}
+    return {path.rpartition(".")[2]: path for path in paths}
+
+
+def outcome_of_text(text):
+    """Classify a response of etcd's API."""
+    assert "internal error" not in text
+    if "user name is empty" in text or "invalid auth token" in text:
+        return UNAUTHENTICATED
+    return DENIED if "permission denied" in text else ALLOWED
+
+
+def outcome_of_status(status):
+    return {401: UNAUTHENTICATED, 403: DENIED}.get(status, ALLOWED if status < 500 else status)
+
+
+async def test_every_rpc_and_route_has_a_rule(site):
+    assert {type(operation) for _, operation in rules.OPERATIONS} == set(get_args(kv.ClientOperation))
+    assert other_services(site.node).keys() <= rules.SERVICES.keys()  # older health libraries lack `List`
+    assert {method.name for method in site.node._gateway.methods} == rules.ETCD.keys()
+    assert site.node._gateway.routes.pages.keys() == rules.ETCD_PAGES.keys()
+    assert set(served_routes()) == rules.MLFLOW.keys()
+    mlflow = {route.path for route in MlflowApi(None, RunTrees(ArtifactRoot("unused"))).routes}
+    app = create_app(Settings(endpoints=site.address), connect=lambda *_, **__: site.admin)
+    assert rules.CONSOLE.keys() == {
+        f"{verb} {route.path}"
+        for route in app.routes
+        for verb in getattr(route, "methods", {"GET"}) - {"HEAD"}
+        if route.path not in mlflow
+    }
+
+
+async def test_native_operations(site):
+    async def outcome(request):
+        try:
+            await request
+        except (Unauthenticated, PermissionDenied) as error:
+            return DENIED if isinstance(error, PermissionDenied) else UNAUTHENTICATED
+        except SynodError as error:
+            return error if isinstance(error, Unavailable) or error.may_have_taken_effect else ALLOWED
+        return ALLOWED
+
+    async def watch(store):
+        async with store.watch(b"md/", revision=1) as batches:
+            await anext(batches)
+
+    async def send(store, operation):
+        await (store.read if isinstance(operation, kv.ReadOperation) else store.execute)(operation)
+
+    async for caller in site.callers():
+        async with site.connect(caller.token, caller.certificate) as store:
+            site.expect(caller, "watch", rules.READ, await outcome(watch(store)))
+            requests = [outcome(send(store, operation)) for _, operation in rules.OPERATIONS]
+            # A client that is turned away backs off before each new attempt, so it sends them all at once.
+            outcomes = [await request for request in requests] if caller.rights else await asyncio.gather(*requests)
+            for (needed, operation), actual in zip(rules.OPERATIONS, outcomes, strict=True):
+                site.expect(caller, operation, needed, actual)
+    site.assert_no_mismatch()
+
+
+async def test_admin_and_standard_services(site):
+    paths = other_services(site.node)
+    refusals = {Status.UNAUTHENTICATED: UNAUTHENTICATED, Status.PERMISSION_DENIED: DENIED}
+    async for caller in site.callers():
+        metadata = (("authorization", f"Bearer {caller.token}"),) if caller.token else ()
+        async with Channel(site.address, caller.tls) as channel:
+            for name, path in sorted(paths.items()):
+                needed = rules.SERVICES[name]
+                call = StreamClient(channel, path, Empty, metadata=metadata)
+                call.send(Empty())
+                response = await call.next()
+                call.cancel()
+                site.expect(
+                    caller, name, needed, ALLOWED if isinstance(response, Empty) else refusals.get(response, ALLOWED)
+                )
+                site.node.engine.availability.clear(Condition.DRAINED)
+    site.assert_no_mismatch()
+
+
+async def test_etcds_grpc_methods(site):
+    async for caller in site.callers():
+        async with Channel(site.address, caller.tls) as channel:
+            client = UsersClient(channel, {"caller": caller.token} if caller.token else {})
+            for name, (needed, fields) in rules.ETCD.items():
+                call = client.stream("caller", name, request_of(name, **fields))
+                text = getattr(await call.next(), "cancel_reason", call.details)
+                call.cancel()
+                site.expect(caller, name, needed, outcome_of_text(text))
+    site.assert_no_mismatch()
+
+
+@pytest.mark.heavy
+async def test_etcds_http_routes(site):
+    routes = {
+        path: method.name for path, method in site.node._gateway.routes._methods.items() if path.startswith("/v3/")
+    }
+    async for caller in site.callers():
+        context = ssl.create_default_context(cafile=caller.tls.authority)
+        context.load_cert_chain(caller.tls.certificate, caller.tls.key)
+        headers = {"authorization": caller.token}
+        async with httpx.AsyncClient(
+            base_url=f"https://{site.address}", verify=context, headers=headers, timeout=60, trust_env=False
+        ) as client:
+            for path, needed in rules.ETCD_PAGES.items():
+                site.expect(caller, path, needed, outcome_of_text((await client.get(path)).text[:100]))
+            for path, name in sorted(routes.items(), key=lambda route: list(rules.ETCD).index(route[1])):
+                needed, fields = rules.ETCD[name]
+                async with client.stream("POST", path, json=MessageToDict(request_of(name, **fields))) as response:
+                    if "content-length" in response.headers:
+                        await response.aread()  # which keeps the connection
+                    async with aclosing(response.aiter_lines()) as lines:
+                        site.expect(caller, path, needed, outcome_of_text(await anext(lines)))
+    site.assert_no_mismatch()
+
+
+@pytest.fixture
+async def console(site, tmp_path, monkeypatch):
+    """A console whose own certificate is root's, which must give its visitors nothing."""
+    monkeypatch.setenv("SYNOD_ARTIFACTS", str(tmp_path / "root"))
+    async with console_client(site.address, tmp_path / "root", **site.tls_options("root")) as client:
+        yield client
+
+
+@pytest.mark.heavy
+async def test_mlflows_routes(site, console):
+    async def new_scenario(name, after=""):
+        console.headers.update(authorization("setup"))
+        scenario = await Scenario(name).create(console)
+        if after:
+            await scenario.send(console, after)
+        return scenario
+
+    usual = await new_scenario("usual")
+    special = {route: await new_scenario(route[5:9], sample.after) for route, sample in SAMPLES.items() if sample.after}
+    async for caller in site.callers():
+        if caller.name == "certificate":
+            continue  # a console accepts no client certificates
+        console.headers.update(authorization(caller.token))
+        for route, needed in rules.MLFLOW.items():
+            response = await special.get(route, usual).send(console, route)
+            site.expect(caller, route, needed, outcome_of_status(response.status_code))
+        if rules.WRITE in caller.rights:
+            usual = await new_scenario(hash_token(caller.name))
+    site.assert_no_mismatch()
+
+
+@pytest.mark.heavy
+async def test_console_routes(site, console, tmp_path, monkeypatch):
+    async def no_events(_metadata, watches):
+        for watch in watches:
+            watch.close()
+        yield ""
+
+    monkeypatch.setattr(live_updates, "stream", no_events)  # the test's transport waits for the end of a response
+    md, path = AsyncMetadata(site.admin), tmp_path / "notes.txt"
+    path.write_text("notes")
+    async with md.execution("synod.run", context="e", params={"lr": 1}) as run:
+        await run.log(0, {"loss": 1.0})
+        await run.log_artifact(path)
+        model = await run.log_model(path, "m")
+    (experiment,) = await md.contexts_of(run.id)
+    await site.admin.auth.grant_role("other", "reader")  # only until it has signed in
+    async for caller in site.callers():
+        if caller.name == "certificate":
+            continue
+        spare = await md.put_artifact(FILE_TYPE, name="spare")
+        form = sign_in_fields(caller.token)
+        await post_form(console, "/sign-in", form)
+        if caller.name == "user of other keys":
+            await site.admin.auth.revoke_role("other", "reader")
+        form |= {"name": "tag", "value": caller.name, "runs": run.id, f"name-{run.id}": caller.name, "confirmed": "1"}
+        for route, (needed, template) in rules.CONSOLE.items():
+            url = template.format(run=run.id, model=model.id, experiment=experiment.id, spare=spare.id)
+            response = await (console.get(url) if route.startswith("GET") else post_form(console, url, form))
+            assert response.status_code not in {400, 404}, (route, caller.name)
+            site.expect(caller, route, needed, outcome_of_status(response.status_code))
+    site.assert_no_mismatch()
