@@ -9,6 +9,10 @@ import sys
 
 from replica.aliases import AliasFinder
 
-__version__ = "0.3.0.dev0"
+__version__ = "0.4.0.dev0"
 
+if sys.flags.optimize:
+    from replica import unoptimized
+
+    sys.meta_path.insert(0, unoptimized.UnoptimizedFinder("replica", "bench", "deploy"))
 sys.meta_path.insert(0, AliasFinder())

@@ -18,6 +18,7 @@ from replica import __version__
 
 if TYPE_CHECKING:
     from replica.client import (
+        AuthChangeFailed,
         Closed,
         Compacted,
         ConditionFailed,
@@ -61,6 +62,7 @@ if TYPE_CHECKING:
         MissingLibrary,
         NeedsTotalOrder,
         NotFound,
+        PartlyDeleted,
         Referenced,
         Run,
         RunLost,
@@ -85,6 +87,7 @@ __all__ = [
     "connect_async",
     "Metadata",
     "AsyncMetadata",
+    "AuthChangeFailed",
     "SyncRun",
     "Run",
     "MetadataError",
@@ -97,6 +100,7 @@ __all__ = [
     "NeedsTotalOrder",
     "NotFound",
     "Referenced",
+    "PartlyDeleted",
     "RunLost",
     "StaleRevision",
     "TypeConflict",

@@ -23,6 +23,7 @@ ENTRY_POINT_GROUP = "synod.commands"
 CORE_COMMANDS: Mapping[str, str] = MappingProxyType(
     {
         "add": "replica.cli.keyvalue:add",
+        "auth": "replica.cli.auth:auth",
         "backup": "replica.cli.backup:backup",
         "check": "replica.cli.check:check_history",
         "compact": "replica.cli.keyvalue:compact",
@@ -40,10 +41,12 @@ CORE_COMMANDS: Mapping[str, str] = MappingProxyType(
         "put": "replica.cli.keyvalue:put",
         "range": "replica.cli.keyvalue:range_",
         "recover": "replica.cli.recover:recover",
+        "role": "replica.cli.auth:role",
         "serve": "replica.cli.serve:serve",
         "simulate": "replica.cli.simulate:simulate",
         "status": "replica.cli.status:status",
         "txn": "replica.cli.txn:txn",
+        "user": "replica.cli.auth:user",
         "version": "replica.cli.version:version",
         "watch": "replica.cli.coordination:watch",
     }

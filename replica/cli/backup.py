@@ -2,76 +2,133 @@
 
 from __future__ import annotations
 
-import datetime as dt
-import itertools
+import shutil
 import sys
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica import __version__
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
+from replica.cli.local_store import require_local_store, with_local_default
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
-    from replica.client import KeyValue, RangeIterator
+    from replica.backup.summary import BackupSummary, Destination
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@click.argument("file", type=click.Path(allow_dash=True))
 @click.option(
     "--revision", type=click.IntRange(min=0), default=0, metavar="N", help="Back up revision N; 0 means the latest."
 )
 @click.option("--verify", is_flag=True, help="Verify and summarize FILE instead of writing it.")
+@click.option(
+    "--data", type=click.Path(path_type=Path, file_okay=False), help="Read this data directory of a stopped replica."
+)
+@click.option(
+    "--quorum/--no-quorum",
+    default=None,
+    help="Fail without a quorum, or do not wait for one.  [default: wait, then go on without; with --keep, fail]",
+)
+@click.option(
+    "--keep", type=click.IntRange(min=1), metavar="N", help="FILE is a directory: add a backup, and keep the last N."
+)
 @connection_options
-def backup(file: Path, revision: int, verify: bool, as_json: bool, **connection: Any) -> None:
-    """Write all keys at one revision to FILE, while the cluster keeps serving.
+def backup(
+    file: str,
+    revision: int,
+    verify: bool,
+    as_json: bool,
+    *,
+    data: Path | None = None,
+    quorum: bool | None = None,
+    keep: int | None = None,
+    **connection: Any,
+) -> None:
+    """Write all keys, leases, users and roles to FILE, or with - to standard output, while the store keeps serving.
 
-    The file is checksummed and independent of the protocol; `synod restore` creates a cluster from it. If that revision
-    is compacted meanwhile, the backup fails: run it again. FILE must not exist.
+    The file is checksummed and independent of the protocol; `synod restore` creates a store from it. FILE must not
+    exist. A backup that is taken without a quorum is marked as possibly behind. Without --endpoints and without a
+    cluster at the default ones, the local store is backed up.
+
+    The files of runs and models are not included: see `synod md backup`.
     """
-    from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader, write_pages
+    from replica.backup.retention import next_backup, prune
+    from replica.backup.summary import BackupSummary
+    from replica.storage.snapshots.backup import BackupError, BackupReader
 
+    piped, path = file == "-", Path(file)
+    if keep and (piped or verify):
+        raise click.UsageError("--keep adds a backup to a directory: it excludes - and --verify")
+    if not (keep or piped) and path.is_dir():
+        raise click.UsageError(f"{file!r} is a directory: name a file, or pass --keep")
+    if (data or quorum is False) and (revision or quorum or verify):
+        raise click.UsageError("--data and --no-quorum exclude --revision, --quorum and --verify")
+    if piped and not verify and sys.stdout.isatty():
+        raise click.UsageError("a backup is binary: redirect the standard output")
+    write = partial(_write, data, connection, revision, True if keep and quorum is None else quorum)
     try:
-        if verify:
-            with BackupReader(file) as reader:
-                _print_summary(file, reader.header, reader.verify(), as_json=as_json)
-            return
-        with exit_on_error(as_json=as_json), open_store(**connection) as store:
-            items = store.range(prefix=b"", revision=revision)
-            head = items.page()
-            replica = next((each for each in store.status() if each.reachable), None)
-            header = BackupHeader(
-                version=1,
-                cluster=replica.cluster if replica else "",
-                revision=items.revision or 0,
-                protocol=replica.protocol if replica else "",
-                release=__version__,
-                created=dt.datetime.now(dt.UTC).isoformat(timespec="seconds"),
-                leases=tuple((lease.lease, lease.ttl_ms) for lease in store.leases()),
-            )
-            footer = write_pages(file, header, itertools.chain([head], _pages(items)))
+        with exit_on_error(as_json=as_json):
+            if verify:
+                with backup_input(file) as source, BackupReader(source) as reader:
+                    summary = BackupSummary(reader.header, reader.verify())
+            elif keep:
+                with next_backup(Path(file)) as path:
+                    summary = write(path)
+                    for removed in prune(path, keep):
+                        click.echo(printable(f"removed {removed}"), err=True)
+            else:
+                summary = write(sys.stdout.buffer if piped else path)
     except BackupError as error:
         raise click.ClickException(str(error)) from None
-    _print_summary(file, header, footer, as_json=as_json)
+    _print_summary(None if piped else path, summary, as_json=as_json, err=piped and not verify)
 
 
-def _pages(items: RangeIterator) -> Iterator[Sequence[KeyValue]]:
-    """Yield the remaining pages, prefetching each while the previous one is written."""
-    with ThreadPoolExecutor(1) as ahead:
-        coming = ahead.submit(items.page)
-        while page := coming.result():
-            coming = ahead.submit(items.page)
-            yield page
+@contextmanager
+def backup_input(file: str, scratch: Path | None = None) -> Iterator[Path]:
+    """Yield a path that can be read repeatedly. Standard input (``-``) or a pipe is first copied into ``scratch``."""
+    if file != "-" and not Path(file).is_fifo():
+        yield Path(file)
+        return
+    with ExitStack() as resources:
+        try:
+            copy = resources.enter_context(NamedTemporaryFile(prefix=".synod-input-", dir=scratch))
+            shutil.copyfileobj(resources.enter_context(click.open_file(file, "rb")), copy)
+            copy.flush()
+        except OSError as error:
+            raise click.ClickException(f"the input cannot be stored ({error}): pass a file instead") from None
+        yield Path(copy.name)
 
 
-def _print_summary(file: Path, header: Any, footer: Any, *, as_json: bool) -> None:
+def _write(
+    data: Path | None, connection: dict[str, Any], revision: int, quorum: bool | None, destination: Destination
+) -> BackupSummary:
+    if data is not None:
+        from replica.backup.offline import back_up_directory
+
+        return back_up_directory(destination, data)
+    from replica.backup.online import take_backup
+
+    requested, connection = connection["endpoints"], with_local_default(connection)
+    if connection["endpoints"] != requested:
+        click.echo(f"Backing up the local store: no cluster runs at {requested}", err=True)
+    require_local_store(connection["endpoints"])
+    with open_store(**connection) as store:
+        return take_backup(destination, store, revision=revision, quorum=quorum)
+
+
+def _print_summary(file: Path | None, summary: BackupSummary, *, as_json: bool, err: bool) -> None:
+    from replica.backup.summary import warnings_of
+
+    header, footer = summary.header, summary.footer
     facts = {
-        "file": str(file),
+        "file": str(file or "-"),
         "cluster": header.cluster,
         "protocol": header.protocol,
         "revision": header.revision,
@@ -79,14 +136,18 @@ def _print_summary(file: Path, header: Any, footer: Any, *, as_json: bool) -> No
         "leases": len(header.leases),
         "created": header.created,
         "digest": footer.digest,
-        "bytes": file.stat().st_size,
+        "bytes": file.stat().st_size if file else None,
+        "possibly_behind": bool(header.behind),
+        "warnings": warnings_of(header),
     }
     if as_json:
-        click.echo(json_text(facts))
+        click.echo(json_text(facts), err=err)
         return
-    summary = f"{file}: {footer.keys} keys at revision {header.revision} of cluster {header.cluster}"
-    click.echo(printable(summary))
-    click.echo(f"digest {footer.digest}")
+    at = "" if header.per_key else f" at revision {header.revision}"
+    click.echo(printable(f"{file or '-'}: {footer.keys} keys{at} of cluster {header.cluster}"), err=err)
+    click.echo(f"digest {footer.digest}", err=err)
+    for warning in warnings_of(header):
+        click.echo(printable(f"Warning: {warning}"), err=True)
 
 
 @click.command()

@@ -18,6 +18,13 @@ DEFAULT_ENDPOINTS: Final = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+
+def _default_token() -> str:
+    from replica.passwords import environment_token
+
+    return environment_token()
+
+
 _OPTIONS: Final = (
     click.option(
         "--endpoints",
@@ -58,9 +65,9 @@ _OPTIONS: Final = (
     click.option(
         "--token",
         envvar="SYNOD_TOKEN",
-        default="",
+        default=_default_token,
         metavar="TOKEN",
-        help="Access token, if the cluster requires one. SYNOD_TOKEN keeps it out of the process list.",
+        help="Access token. Set SYNOD_TOKEN, or SYNOD_USER and SYNOD_PASSWORD, to keep it out of the process list.",
     ),
 )
 

@@ -33,6 +33,8 @@ PORT: Final = 8400
 @click.option("--prefix", default="md/", show_default=True, metavar="TEXT", help="Key prefix of the metadata.")
 @click.option("--artifacts", envvar="SYNOD_ARTIFACTS", default="", show_envvar=True, metavar="DIRECTORY|URL",
               help="Where the files of runs and models are; by default $SYNOD_HOME/artifacts.")  # fmt: skip
+@click.option("--shared-artifacts", is_flag=True,
+              help="Other teams use these artifacts too: confine each prefix to its own directories.")  # fmt: skip
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="Listen address.")
 @click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 picks a free one.")
 @click.option(
@@ -62,6 +64,7 @@ def console(
     endpoints: str,
     prefix: str,
     artifacts: str,
+    shared_artifacts: bool,
     host: str,
     port: int,
     allowed_hosts: tuple[str, ...],
@@ -80,17 +83,19 @@ def console(
 
     It shows runs and their curves, models and data sets with their versions, lineage, the audit log, and the replicas.
     MLflow's clients take its address as MLFLOW_TRACKING_URI.
-    If the cluster requires tokens, each visitor signs in with one. Without endpoints, and with no cluster at the
+    If the cluster requires authentication, each visitor signs in. Without endpoints, and with no cluster at the
     default ones, it shows the local store that synod.start_run uses.
     """
     require("console")
     from replica.console import Settings
     from replica.console.server import StartupError, serve
+    from replica.metadata.storage.addresses import process_root
 
     settings = Settings(
         endpoints=with_local_default({"endpoints": endpoints}, create=True)["endpoints"],
         prefix=prefix,
         artifacts=artifacts,
+        shared_artifacts=shared_artifacts,
         host=host,
         port=port,
         allowed_hosts=allowed_hosts,
@@ -109,7 +114,8 @@ def console(
     if until_input_ends:
         threading.Thread(target=_stop_after_input, daemon=True).start()
     try:
-        serve(settings, certificate=certificate, key=key, plain=plain, ready=ready)
+        with process_root(artifacts):
+            serve(settings, certificate=certificate, key=key, plain=plain, ready=ready)
     except StartupError as error:
         fail(error, USAGE)
 

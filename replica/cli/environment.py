@@ -26,11 +26,13 @@ CLI_VARIABLES: Final = frozenset(
         "SYNOD_LOCK_KEY",
         "SYNOD_LOCK_TOKEN",
         "SYNOD_OFFLINE",
+        "SYNOD_PASSWORD",
         "SYNOD_SPOOL",
         "SYNOD_TLS_AUTHORITY",
         "SYNOD_TLS_CERTIFICATE",
         "SYNOD_TLS_KEY",
         "SYNOD_TOKEN",
+        "SYNOD_USER",
     }
 )
 """Variables that commands read or set, besides those for a replica's configuration."""

@@ -11,13 +11,14 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from importlib import import_module
-from importlib.metadata import EntryPoint, entry_points
+from importlib.metadata import EntryPoint
 from typing import Any, Final, NoReturn, cast
 
 import click
 
 from replica import extras
 from replica.output import printable, printable_message
+from replica.plugins import entry_points
 
 DEBUG_VARIABLE = "SYNOD_DEBUG"
 """Set to 1, it lets an unexpected exception through with its traceback."""

@@ -1,4 +1,4 @@
-"""Fallback to the local store (``local:`` URLs) when `synod md` or the console is given no endpoints."""
+"""Fallback to the local store (``local:`` URLs) when a command is given no endpoints."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
+from replica.addresses import split_address
+from replica.cli.connection import DEFAULT_ENDPOINTS
 from replica.output import printable
 
 PROBE_TIMEOUT_S: Final = 0.5
@@ -31,11 +33,24 @@ def with_local_default(connection: dict[str, Any], *, create: bool = False) -> d
     return connection
 
 
+def default_cluster_runs() -> bool:
+    """Return True if a replica listens at the default endpoints."""
+    return _is_listening(DEFAULT_ENDPOINTS)
+
+
+def require_local_store(url: str) -> None:
+    """Fail if ``url`` names a local store that does not exist, which connecting would create."""
+    if url.startswith("local:"):
+        from replica.metadata.tracking.settings import local_store
+
+        if not (local_store(url) / "data").is_dir():
+            raise click.ClickException(f"there is no local store in {local_store(url)}")
+
+
 def _is_listening(endpoints: str) -> bool:
     for endpoint in endpoints.split(","):
-        host, _, port = endpoint.rpartition(":")
         try:
-            socket.create_connection((host, int(port)), PROBE_TIMEOUT_S).close()
+            socket.create_connection(split_address(endpoint), PROBE_TIMEOUT_S).close()
         except OSError:
             continue
         return True

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from replica.addresses import split_address
 from replica.cli.connection import connection_options
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error
 from replica.output import json_text, printable
@@ -40,6 +41,7 @@ def migrate() -> None:
     help="Revisions to skip after the source's, so that every old watch is told to list again. With 0, watches that "
     "were up to date continue; use it only if the source gets no further writes.  [default: 1000000000]",
 )
+@click.option("--skip-users", is_flag=True, help="Do not copy users and roles.")
 @click.option("--skip-hash-check", is_flag=True, help="Accept a file without a SHA-256, such as a copied database.")
 @click.option("--user", default="", envvar="ETCDCTL_USER", metavar="NAME:PASSWORD", help="Credentials for etcd.")
 @click.option("--cacert", default="", metavar="FILE", help="CA certificate of etcd; turns TLS on.")
@@ -47,7 +49,7 @@ def migrate() -> None:
 @click.option("--key", default="", metavar="FILE", help="Private key of that certificate.")
 @connection_options
 def etcd(source: str, *, as_json: bool, **options: Any) -> None:
-    """Copy all keys and leases of an etcd into this store, which must be empty.
+    """Copy all keys, leases, users and roles of an etcd into this store, which must be empty.
 
     SOURCE is a snapshot (`etcdctl snapshot save`) or the endpoints of a running etcd, HOST:PORT,... Keys keep their
     revisions, versions and leases. Everything is checked before the first write and compared after the last. The store
@@ -62,7 +64,12 @@ def etcd(source: str, *, as_json: bool, **options: Any) -> None:
     warnings = [*report.warnings, *_account_warnings(report)]
     if as_json:
         counts = {"keys": report.keys, "leases": report.leases, "counted": report.counted}
-        notes = {"users": report.accounts.users, "roles": report.accounts.roles, "warnings": warnings}
+        notes = {
+            "users": report.accounts.users,
+            "roles": report.accounts.roles,
+            "passwords_to_set": report.passwords_to_set,
+            "warnings": warnings,
+        }
         click.echo(json_text(counts | {name: list(note) for name, note in notes.items() if note}))
     else:
         click.echo(_summary(report, dry_run=options["dry_run"]))
@@ -101,7 +108,7 @@ def _run(work: Coroutine[Any, Any, T], *, as_json: bool) -> T:
 
 
 async def _migrate(
-    source: str, *, back: bool, dry_run: bool, gap: int | None, skip_hash_check: bool, **options: Any
+    source: str, *, back: bool, dry_run: bool, gap: int | None, skip_hash_check: bool, skip_users: bool, **options: Any
 ) -> Report:
     from replica.gateways.etcd import migration
     from replica.kv.history_origin import REVISION_GAP
@@ -126,9 +133,9 @@ async def _migrate(
 
         shown = progress if sys.stderr.isatty() else lambda _done, _total: None
         if back and isinstance(source_store, migration.Etcd):
-            return await migration.migrate(here, source_store, shown, dry_run=dry_run)
+            return await migration.migrate(here, source_store, shown, dry_run=dry_run, skip_users=skip_users)
         return await migration.migrate(
-            source_store, here, shown, gap=REVISION_GAP if gap is None else gap, dry_run=dry_run
+            source_store, here, shown, gap=REVISION_GAP if gap is None else gap, dry_run=dry_run, skip_users=skip_users
         )
 
 
@@ -156,9 +163,12 @@ def _etcd(source: str, *, back: bool, user: str, cacert: str, cert: str, key: st
     addresses = [
         each.strip().removeprefix("http://").removeprefix("https://").rstrip("/") for each in source.split(",")
     ]
-    if not all(each.rpartition(":")[2].isdigit() for each in addresses):
+    try:
+        for address in addresses:
+            split_address(address, port_min=1)
+    except ValueError:
         expected = "--back needs the endpoints of a running etcd" if back else "neither a file nor endpoints"
-        raise MigrationError(f"{source}: {expected} (HOST:PORT,...); nothing was changed")
+        raise MigrationError(f"{source}: {expected} (HOST:PORT,...); nothing was changed") from None
     if "https://" in source and not cacert:
         raise MigrationError(f"{source}: https needs --cacert with the CA certificate of etcd; nothing was changed")
     try:
@@ -169,6 +179,8 @@ def _etcd(source: str, *, back: bool, user: str, cacert: str, cert: str, key: st
 
 def _summary(report: Report, *, dry_run: bool) -> str:
     what = f"{report.keys} keys and {report.leases} leases of revision {report.source_revision}"
+    if report.accounts_copied:
+        what = f"{len(report.accounts.users)} users, {len(report.accounts.roles)} roles, {what}"
     if dry_run:
         return f"{what} can be copied; nothing was changed"
     resumed = f" ({report.resumed} keys by an earlier attempt)" if report.resumed else ""
@@ -177,12 +189,11 @@ def _summary(report: Report, *, dry_run: bool) -> str:
 
 
 def _account_warnings(report: Report) -> list[str]:
-    users, roles, problem = report.accounts
+    users, roles, problem = report.accounts[:3]
+    if report.accounts_copied:
+        names = ", ".join(report.passwords_to_set)
+        return [f"passwords are not copied; set them again with `synod user passwd NAME` for: {names}"] if names else []
     if problem:
         return [f"users and roles are not copied, and cannot be listed: {problem}"]
     named = [f"{kind} {', '.join(names)}" for kind, names in (("users", users), ("roles", roles)) if names]
-    if not named:
-        return []
-    return [
-        f"not copied: {'; '.join(named)}. Create a token for each user with `synod token FILE --name NAME --role ROLE`"
-    ]
+    return [f"not copied: {'; '.join(named)}"] if named else []

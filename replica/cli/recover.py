@@ -49,7 +49,7 @@ def recover(folder: Path, cluster: str, survivors: str, revision_gap: int | None
     from replica.consensus.registry import find_protocol
     from replica.storage.errors import NotFormatted, StorageError
     from replica.storage.inspection import inspect_directory
-    from replica.storage.quorum_loss import force_new_cluster
+    from replica.storage.quorum_loss import force_new_cluster, require_recoverable
 
     if not cluster:
         raise click.BadParameter("must not be empty", param_hint="--cluster")
@@ -58,6 +58,8 @@ def recover(folder: Path, cluster: str, survivors: str, revision_gap: int | None
         chosen = _ids(survivors) or [found.identity.replica]
         if found.identity.replica not in chosen:
             raise click.ClickException(f"{folder} belongs to replica {found.identity.replica}, not a survivor")
+        spec = find_protocol(found.log.protocol)
+        require_recoverable(spec)
         lost = [replica for replica in found.log.members if replica not in chosen]
         summary = (
             f"replica {found.identity.replica} of cluster {found.identity.cluster}: epoch {found.log.epoch}, applied "
@@ -66,7 +68,7 @@ def recover(folder: Path, cluster: str, survivors: str, revision_gap: int | None
         click.echo(WARNING.format(lost=", ".join(map(str, lost)) or "(none)"))
         if not accept_loss:
             raise click.ClickException("nothing was changed: pass --accept-loss to proceed")
-        left = force_new_cluster(folder, cluster, find_protocol(found.log.protocol), chosen, revision_gap=revision_gap)
+        left = force_new_cluster(folder, cluster, spec, chosen, revision_gap=revision_gap)
     except ConfigurationError as error:
         raise click.ClickException(f"{error}; nothing was changed") from None
     except NotFormatted:

@@ -64,7 +64,7 @@ def _options(command: Any) -> Any:
 
 @click.command()
 @_options
-@click.option("--check-config", is_flag=True, help="Validate the configuration and exit.")
+@click.option("--check-config", is_flag=True, help="Validate the configuration and the files it names, and exit.")
 def serve(check_config: bool, **flags: Any) -> None:
     """Run one replica until it receives SIGTERM or SIGINT.
 
@@ -78,6 +78,10 @@ def serve(check_config: bool, **flags: Any) -> None:
     """
     config = _load(flags)
     if check_config:
+        from replica.node.process.preflight import file_problems
+
+        if problems := list(file_problems(config)):
+            fail("; ".join(problems), USAGE)
         click.echo(f"the configuration of replica {config.replica} of cluster {config.cluster!r} is valid")
         return
     if config.log.format == "json":

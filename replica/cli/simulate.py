@@ -367,7 +367,10 @@ def _replay(
             if history_file is not None:
                 attributes = {"protocol": settings.protocol, "replicas": settings.replicas, "seed": seed}
                 sink = stack.enter_context(history_file.open("wb"))
-                model = "register" if settings.spec().capabilities.registers else "kv"
+                capabilities = settings.spec().capabilities
+                model = "kv" if capabilities.total_order else "kv-by-key"
+                if capabilities.registers and not (capabilities.compare_and_set and capabilities.linearizable):
+                    model = "register"
                 recorder = Recorder(Header(model=model, attributes=attributes), sink)
             report = settings.run(seed, plan=plan, readable=trace, recorder=recorder)
     except SimulationFailure as failure:

@@ -34,22 +34,33 @@ def status(as_json: bool, timeout_s: float, **connection: Any) -> None:
     """
     import msgspec
 
+    from replica.client.status import describe_retention
+
     with exit_on_error(as_json=as_json), open_store(timeout_s=timeout_s, **connection) as store:
         replicas = store.status(timeout_s=timeout_s)
     if as_json:
         click.echo(json_text([msgspec.to_builtins(replica) for replica in replicas]))
     else:
-        for heading in {
-            f"cluster {replica.cluster}, protocol {describe_protocol(replica)}, version {replica.version}, "
-            f"{features(replica)}": None
-            for replica in replicas
-            if replica.reachable
-        }:
+        for heading in _headings(replicas):
             click.echo(printable(heading))
         for line in table([HEADINGS, *(row(replica) for replica in replicas)]):
             click.echo(line)
+        if retention := describe_retention(replicas):
+            click.echo(retention)
     if not any(replica.ready for replica in replicas):
         sys.exit(NOT_DONE)
+
+
+def _headings(replicas: Sequence[ReplicaStatus]) -> list[str]:
+    """Describe the cluster in one line or, if its replicas differ, in one for each group of them."""
+    groups: dict[str, list[str]] = {}
+    for replica in replicas:
+        if replica.reachable:
+            heading = f"cluster {replica.cluster}, protocol {describe_protocol(replica)}, version {replica.version}"
+            groups.setdefault(f"{heading}, {features(replica)}", []).append(str(replica.replica))
+    if len(groups) == 1:
+        return list(groups)
+    return [f"replica{'s' if len(ids) > 1 else ''} {', '.join(ids)}: {heading}" for heading, ids in groups.items()]
 
 
 def describe_protocol(replica: ReplicaStatus) -> str:
@@ -60,9 +71,14 @@ def describe_protocol(replica: ReplicaStatus) -> str:
 
 
 def features(replica: ReplicaStatus) -> str:
-    """Describe the feature level in use, and the supported one during an upgrade."""
+    """Describe the feature level in use, and what keeps it from rising."""
     level, supported = replica.feature_level or 1, replica.supported_feature_level
-    return f"feature level {level}" + (f" ({supported} once all replicas are upgraded)" if supported > level else "")
+    notes = [f"held at {replica.held_feature_level}"] if replica.held_feature_level else []
+    if supported > level:
+        notes.append(f"{supported} " + ("after `synod upgrade release`" if notes else "once all replicas are upgraded"))
+    if replica.advertised_feature_level > level:
+        notes.append(f"replica {replica.replica} cannot be downgraded")
+    return f"feature level {level}" + (f" ({'; '.join(notes)})" if notes else "")
 
 
 def row(replica: ReplicaStatus) -> tuple[str, ...]:
@@ -80,8 +96,13 @@ def row(replica: ReplicaStatus) -> tuple[str, ...]:
         str(replica.revision),
         replica.sync_mode if replica.durability == "sync" else replica.durability,
         "yes" if replica.ready else "no",
-        replica.problem,
+        describe_health(replica.problem, replica.warnings),
     )
+
+
+def describe_health(problem: str, warnings: Sequence[str]) -> str:
+    """Return a table cell with the reason why a replica is not ready, followed by its warnings."""
+    return "; ".join(filter(None, (problem, *(f"warning: {warning}" for warning in warnings))))
 
 
 def table(rows: Sequence[Sequence[str]]) -> list[str]:

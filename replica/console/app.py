@@ -25,8 +25,9 @@ from replica.client.errors import (
     Unauthenticated,
     Unavailable,
 )
-from replica.console import actions, authentication, live_updates, run_actions
+from replica.console import actions, authentication, deletion, live_updates, run_actions
 from replica.console.artifacts.root import ArtifactRoot
+from replica.console.artifacts.tree import RunTrees
 from replica.console.curves import CurveCache
 from replica.console.forms import local_path, referring_path
 from replica.console.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
@@ -47,6 +48,7 @@ from replica.console.pages import (
 )
 from replica.console.plotly_bundle import plotly_script
 from replica.console.rendering import HERE, PLURALS, redirect, render_page, requested_path
+from replica.console.rights import Caller
 from replica.console.settings import Settings
 from replica.console.visitors import Connect, Visitors
 from replica.datasets.content import ContentError
@@ -82,6 +84,9 @@ ROUTES: Final[tuple[tuple[str, Handler], ...]] = (
 )
 """The read-only pages."""
 
+_UNCONFIRMED: Final = (authentication.sign_in, authentication.sign_out, cluster.replicas)
+"""These use no metadata, and must work with a revoked credential or without a quorum."""
+
 
 def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starlette:
     """Create the console as an ASGI application. ``connect`` opens each visitor's store; replace it to use an
@@ -91,16 +96,18 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
     """
     base = settings.base
     try:
-        artifacts = ArtifactRoot(settings.artifacts or artifact_location())
+        artifacts = ArtifactRoot(settings.artifacts or artifact_location(), shared=settings.shared_artifacts)
     except ContentError as error:
         raise InvalidArgument(str(error)) from None
     visitors = Visitors(settings, connect)
-    mlflow = MlflowApi(visitors.open_store, artifacts)
+    trees = RunTrees(artifacts)
+    mlflow = MlflowApi(visitors.admit, trees)
 
     @asynccontextmanager
     async def lifespan(app: Starlette) -> AsyncIterator[None]:
         app.state.visitors = visitors
         app.state.artifacts = artifacts
+        app.state.trees = trees
         app.state.curves = CurveCache()
         app.state.settings = settings
         app.state.subscriptions = live_updates.Subscriptions()
@@ -115,6 +122,7 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
         *(Route(path, _with_visitor(handler)) for path, handler in ROUTES),
         Route("/sign-in", _with_visitor(authentication.sign_in), methods=["GET", "POST"]),
         Route("/sign-out", _with_visitor(authentication.sign_out), methods=["POST"]),
+        Route("/change/{id:int}/purge", _with_visitor(deletion.delete_object), methods=["POST"]),
         Route("/change/{id:int}/{what}", _with_visitor(actions.apply_action), methods=["POST"]),
         Route("/change/runs/{what}", _with_visitor(run_actions.change_runs), methods=["POST"]),
         Route("/plotly.js", plotly_script),
@@ -142,7 +150,10 @@ async def _home(request: Request) -> Response:
 def _with_visitor(handler: Handler) -> Handler:
     async def handle(request: Request) -> Response:
         request.state.visitor = request.app.state.visitors.of(request)
-        return await handler(request)
+        if handler in _UNCONFIRMED:
+            return await handler(request)
+        caller: Caller = request.state.visitor.caller
+        return await caller.serve(lambda: handler(request))
 
     return handle
 

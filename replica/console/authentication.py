@@ -1,4 +1,4 @@
-"""The console's sign-in and sign-out pages, for clusters that require tokens."""
+"""The console's sign-in and sign-out pages, for clusters that require authentication."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from replica.console.forms import local_path, read_form, referring_path
 from replica.console.middleware import SAFE_METHODS
 from replica.console.rendering import redirect, render_page, requested_path
 from replica.console.visitors import Visitors
+from replica.passwords import password_token
 
 
 def form(request: Request, *, status: int = 200, problem: str = "") -> Response:
@@ -21,23 +22,26 @@ def form(request: Request, *, status: int = 200, problem: str = "") -> Response:
 
 
 async def sign_in(request: Request) -> Response:
-    """Show the form (GET), or check the token and start a session (POST)."""
+    """Show the form (GET), or check the token or password and start a session (POST)."""
     if request.method in SAFE_METHODS:
         return form(request)
     visitors: Visitors = request.app.state.visitors
     given = await read_form(request)
     next_path = local_path(given.get("next", ""))
+    user = given.get("user", "").strip()
+    token = password_token(user, given.get("password", "")) if user else given.get("token", "").strip()
     try:
-        session_id = await visitors.sign_in(given.get("token", "").strip())
+        session_id = await visitors.sign_in(token, request)
     except (Unauthenticated, PermissionDenied, InvalidArgument) as error:
-        return render_page(request, "sign_in.html", status=401, problem=error.reason, next=next_path)
+        status = 403 if isinstance(error, PermissionDenied) else 401
+        return render_page(request, "sign_in.html", status=status, problem=error.reason, next=next_path)
     response = redirect(request, next_path)
     visitors.set_cookie(request, response, session_id)
     return response
 
 
 async def sign_out(request: Request) -> Response:
-    """Forget the visitor's token."""
+    """Forget the visitor's credential."""
     await read_form(request)
     visitors: Visitors = request.app.state.visitors
     await visitors.sign_out(request.state.visitor.session_id)

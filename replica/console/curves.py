@@ -3,9 +3,9 @@
 A curve may have millions of points. `downsample` splits it into buckets of equal size and keeps the first, last,
 minimum and maximum of each (the M4 method), so no peak disappears. Smoothing uses all points, before downsampling.
 
-Points are stored in immutable chunks (`replica.metadata.metrics.points`), so the chunk names show what changed, and a
-cached curve is reread from the first affected step. The names are read with the visitor's permissions before anything
-is served from the cache.
+In layout 3 a long curve is read already in buckets (`replica.metadata.metrics.envelopes`), and smoothing uses their
+means. Earlier layouts have immutable chunks, whose names show what changed, so a cached curve is reread from the first
+affected step. The names are read with the visitor's permissions before anything is served from the cache.
 """
 
 from __future__ import annotations
@@ -15,14 +15,16 @@ import math
 from array import array
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final
 
 import msgspec
 
-from replica.metadata import AsyncMetadata
-from replica.metadata.metrics.points import STEP_MAX
+from replica.metadata import AsyncMetadata, Point
+from replica.metadata.metrics.envelopes import Bucket
+from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.storage.keys import WINDOW_STEPS, window_of
 
 DRAWN_MAX: Final = 2000
@@ -34,14 +36,20 @@ CACHED_CURVES_MAX: Final = 4000
 
 
 class Curve:
-    """All points of one metric, in the order of steps."""
+    """All points of one metric in step order, or, if it has ``buckets``, the mean of each."""
 
     def __init__(self) -> None:
         self.steps = array("q")
         self.values = array("d")
         self.times = array("q")
         self.chunks: frozenset[bytes] = frozenset()
+        self.buckets: Sequence[Bucket] = ()
         self.lock = asyncio.Lock()
+
+    def extend(self, points: Sequence[Point]) -> None:
+        self.steps.fromlist([point.step for point in points])
+        self.values.fromlist([point.value for point in points])
+        self.times.fromlist([point.time_ms for point in points])
 
     def truncate(self, step: int) -> None:
         """Drop the points from ``step`` on."""
@@ -73,16 +81,32 @@ class CurveCache:
     ) -> PlotSeries:
         """Return one metric of one object, as of a revision."""
         async with self.read(metadata, identity, name, revision) as curve:
+            if curve.buckets:
+                return await asyncio.to_thread(draw_buckets, curve.buckets, smoothing)
             return await asyncio.to_thread(draw, curve.steps, curve.times, curve.values, smoothing)
 
     @asynccontextmanager
     async def read(self, metadata: AsyncMetadata, identity: int, name: str, revision: int) -> AsyncIterator[Curve]:
-        """Yield all points of a metric as of a revision. They are valid until the block ends."""
+        """Yield a metric as of a revision. It is valid until the block ends."""
+        series = metadata.backend.series
+        chunks, outline = await asyncio.gather(
+            _chunk_names(metadata, identity, name, revision), series.outline(identity, name, revision)
+        )
+        if outline.points or outline.buckets:
+            curve = Curve()
+            if chunks:  # the store is being upgraded
+                async for batch in series.batches(identity, name, revision):
+                    curve.extend(batch)
+            else:
+                curve.buckets = outline.buckets
+                curve.extend(outline.points or sorted(map(_mean_point, outline.buckets), key=lambda mean: mean.step))
+            yield curve
+            return
         key = (metadata.keys.prefix, identity, name)
         curve = self._curves.setdefault(key, Curve())
         self._curves.move_to_end(key)
         async with curve.lock:
-            await _refresh(curve, metadata, identity, name, revision)
+            await _refresh(curve, chunks, partial(series.batches, identity, name, revision))
             yield curve
         self._evict()
 
@@ -92,26 +116,22 @@ class CurveCache:
             total -= len(self._curves.popitem(last=False)[1].steps)
 
 
-async def _refresh(curve: Curve, metadata: AsyncMetadata, identity: int, name: str, revision: int) -> None:
-    """Bring a cached curve up to ``revision``."""
+async def _chunk_names(metadata: AsyncMetadata, identity: int, name: str, revision: int) -> frozenset[bytes]:
     begin = metadata.keys.metric(identity, name)
-    chunks = frozenset(
-        [
-            item.key[len(begin) :]
-            async for page in metadata.scan(begin, begin[:-1] + b"\x01", revision, keys_only=True)
-            for item in page
-        ]
-    )
+    pages = metadata.scan_prefix(begin, revision, keys_only=True)
+    return frozenset([item.key[len(begin) :] async for page in pages for item in page])
+
+
+async def _refresh(curve: Curve, chunks: frozenset[bytes], read: Callable[[int], AsyncIterator[list[Point]]]) -> None:
+    """Bring a cached curve up to these chunks, given a function that reads from a step on."""
     changed = chunks ^ curve.chunks
     if not changed:
         return
     first = max(-STEP_MAX, window_of(min(changed)) * WINDOW_STEPS)
     curve.truncate(first)
     curve.chunks = frozenset()  # if the read below fails, the next refresh starts over
-    async for point in metadata.metric(identity, name, first=first, at=revision):
-        curve.steps.append(point.step)
-        curve.values.append(point.value)
-        curve.times.append(point.time_ms)
+    async for batch in read(first):
+        curve.extend(batch)
     curve.chunks = chunks
 
 
@@ -127,6 +147,31 @@ def draw(steps: Sequence[int], times: Sequence[int], values: Sequence[float], sm
         points=len(steps),
         non_finite=sum(not math.isfinite(each) for each in values),
     )
+
+
+def draw_buckets(buckets: Sequence[Bucket], smoothing: float) -> PlotSeries:
+    """Like `draw`. For smoothing, every point of a bucket counts as its mean."""
+    drawn: list[tuple[Point, float]] = []
+    mean, seen = 0.0, 0.0
+    for bucket in buckets:
+        weight = smoothing**bucket.finite
+        mean, seen = mean * weight + bucket.mean * (1 - weight), seen * weight + (1 - weight)
+        drawn += [(point, mean / seen if bucket.finite and seen else math.nan) for point in bucket.extremes]
+    drawn.sort(key=lambda pair: pair[0].step)
+    kept = [drawn[at] for at in downsample([point.value for point, _ in drawn], DRAWN_MAX)]
+    return PlotSeries(
+        steps=[point.step for point, _ in kept],
+        times=[point.time_ms for point, _ in kept],
+        values=[_finite(point.value) for point, _ in kept],
+        smooth=[_finite(smooth) for _, smooth in kept] if smoothing else [],
+        points=sum(bucket.size for bucket in buckets),
+        non_finite=sum(bucket.size - bucket.finite for bucket in buckets),
+    )
+
+
+def _mean_point(bucket: Bucket) -> Point:
+    first, last = bucket.extremes[0], bucket.extremes[-1]
+    return Point((first.step + last.step) // 2, bucket.mean if bucket.finite else math.nan, last.time_ms)
 
 
 def downsample(values: Sequence[float], most: int) -> list[int]:

@@ -20,7 +20,6 @@ from replica.client.errors import SynodError
 from replica.console.pages.query_params import integer_param
 from replica.kv.operations import prefix_end
 from replica.metadata import AsyncMetadata
-from replica.metadata.storage.keys import hexadecimal
 
 COALESCE_S: Final = 1.0
 """Changes within this interval produce one event."""
@@ -123,13 +122,14 @@ def watches_of(metadata: AsyncMetadata, identity: int, after: int) -> list[Async
     keys, store = metadata.keys, metadata.store
     begin = after + 1 if after else 0
     if not identity:
-        shown = (keys.objects, keys.summaries, keys.params, keys.tags, keys.aliases, keys.assets)
+        shown = (keys.objects, keys.summaries, keys.tails, keys.params, keys.tags, keys.aliases, keys.assets)
         return [store.watch(first=each, last=prefix_end(each), revision=begin) for each in shown]
-    own = hexadecimal(identity)
     return [
         store.watch(key=keys.object(identity), revision=begin),
         store.watch(keys.edges_of(identity), revision=begin),
-        store.watch(keys.metrics + own + b"/", revision=begin),
+        store.watch(keys.summaries_of(identity), revision=begin),
+        store.watch(keys.metrics_of(identity), revision=begin),
+        store.watch(key=keys.tail(identity), revision=begin),
         store.watch(keys.params_of(identity), revision=begin),
         store.watch(keys.tags_of(identity), revision=begin),
     ]

@@ -6,11 +6,12 @@ It is plain ASGI so that responses stream through it.
 from __future__ import annotations
 
 from typing import Final
-from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from replica.addresses import host_of
 
 CONTENT_SECURITY_POLICY: Final = (
     "default-src 'none'; script-src 'self'; connect-src 'self'; img-src 'self' data: blob:; "
@@ -100,11 +101,3 @@ def unverified_origin(headers: Headers) -> str | None:
         return None
     authority = origin.partition("://")[2].lower()
     return None if authority == headers.get("host", "").lower() else host_of(authority)
-
-
-def host_of(authority: str) -> str:
-    """Return the host of ``name:port`` or ``[address]:port``, with an optional port; empty if it is malformed."""
-    try:
-        return (urlsplit(f"//{authority}").hostname or "").lower()
-    except ValueError:
-        return ""

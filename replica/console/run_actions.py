@@ -12,6 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.client.errors import NotCommitted, PermissionDenied, SynodError, Unauthenticated, Unavailable
+from replica.console.deletion import delete_permanently
 from replica.console.forms import local_path, read_form, referring_path
 from replica.console.pages.query_params import parse_ids
 from replica.console.pages.table_query import ROWS, ROWS_MAX, TableQuery
@@ -22,7 +23,7 @@ from replica.metadata.mlflow.errors import MlflowError
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.model import EXPERIMENT
 
-ACTIONS: Final = ("rename", "move", "delete", "restore")
+ACTIONS: Final = ("rename", "move", "delete", "restore", "purge")
 
 CHANGED_MAX: Final = 10_000
 """Runs that one action changes."""
@@ -47,6 +48,8 @@ async def change_runs(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     runs = await _selection(request, form, RENAMED_MAX if action == "rename" else CHANGED_MAX)
     back = local_path(form["next"]) if "next" in form else referring_path(request)
+    if action == "purge":
+        return await delete_permanently(request, form, runs, back)
     if "confirmed" not in form:
         choices = await list_experiments(metadata, await metadata.revision()) if action == "move" else []
         return render_page(

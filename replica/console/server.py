@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import uvicorn
 
+from replica.addresses import join_address
 from replica.client.errors import InvalidArgument
 from replica.console.app import create_app
 from replica.console.coalescing import CoalescingProtocol
@@ -48,8 +49,7 @@ def serve(
         except OSError as error:
             raise StartupError(f"{certificate}, {key or 'no --key'}: {error.strerror or error}") from None
         port = listener.getsockname()[1]
-        host = f"[{settings.host}]" if ":" in settings.host else settings.host
-        ready(f"{'https' if certificate else 'http'}://{host}:{port}{settings.base}/")
+        ready(f"{'https' if certificate else 'http'}://{join_address(settings.host, port)}{settings.base}/")
         uvicorn.Server(config).run(sockets=[listener])
 
 

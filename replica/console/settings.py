@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
+from replica.addresses import host_of
 from replica.client.errors import InvalidArgument
-from replica.console.middleware import host_of
 
 LOOPBACK: Final = frozenset({"127.0.0.1", "::1", "localhost"})
 
@@ -35,6 +35,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The URL path under which browsers reach the console, such as ``/synod``."""
     artifacts: str = ""
     """The artifact root, a directory or an fsspec URL; by default that of `synod.start_run`."""
+    shared_artifacts: bool = False
+    """Other prefixes use the artifact root too, so a caller with a prefix gets only that prefix's directories."""
 
     @property
     def base(self) -> str:
@@ -48,7 +50,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     def hosts(self) -> frozenset[str]:
         """All host names that the console answers to."""
         # A full URL is accepted in place of a host name.
-        return LOOPBACK | {self.host.lower()} | {host_of(each.rpartition("//")[2]) for each in self.allowed_hosts}
+        allowed = {host_of(url.rpartition("//")[2].partition("/")[0]) for url in self.allowed_hosts}
+        return LOOPBACK | {self.host.lower()} | (allowed - {""})
 
 
 def is_loopback(host: str) -> bool:

@@ -15,6 +15,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.client import AsyncStore
+from replica.console.password_attempts import PasswordAttempts
+from replica.console.rights import Caller
 from replica.console.settings import Settings
 from replica.metadata import AsyncMetadata
 from replica.metadata.query.index_cache import IndexCache
@@ -24,6 +26,9 @@ Connect: TypeAlias = Callable[..., AsyncStore]
 
 COOKIE: Final = "synod-console"
 
+NO_TOKEN: Final = "anonymous visitor"  # noqa: S105 - it is valid nowhere
+"""Sent for a visitor without credentials, who would otherwise be the user that the console's certificate names."""
+
 VISITORS_MAX: Final = 1000
 """Signed-in sessions that are kept; beyond that, the least recently used must sign in again."""
 
@@ -31,9 +36,10 @@ VISITORS_MAX: Final = 1000
 class Visitor:
     """The sender of a request."""
 
-    def __init__(self, session_id: str, metadata: AsyncMetadata, form_key: str, *, signed_in: bool) -> None:
+    def __init__(self, session_id: str, caller: Caller, form_key: str, *, signed_in: bool) -> None:
         self.session_id = session_id
-        self.metadata = metadata
+        self.caller = caller
+        self.metadata = caller.metadata
         self.form_key = form_key
         """The session's CSRF token."""
         self.signed_in = signed_in
@@ -48,40 +54,43 @@ class Visitors:
         self._secret = secrets.token_bytes(32)
         self._index_cache = IndexCache()
         """Shared by all visitors, so that memory does not grow with their number."""
+        self._attempts = PasswordAttempts()
         self._anonymous = self.open_store("")
-        self._sessions: OrderedDict[str, AsyncMetadata] = OrderedDict()
+        self._sessions: OrderedDict[str, Caller] = OrderedDict()
 
     def of(self, request: Request) -> Visitor:
         """Identify the request's visitor, assigning a session id if there is none."""
         session_id = request.cookies.get(self._cookie_name(request), "") or secrets.token_urlsafe(32)
-        metadata = self._sessions.get(session_id)
-        if metadata is not None:
+        caller = self._sessions.get(session_id)
+        if caller is not None:
             self._sessions.move_to_end(session_id)
         form_key = hmac.new(self._secret, session_id.encode("utf-8", "surrogateescape"), hashlib.sha256).hexdigest()
-        return Visitor(session_id, metadata or self._anonymous, form_key, signed_in=metadata is not None)
+        return Visitor(session_id, caller or self._anonymous, form_key, signed_in=caller is not None)
 
-    async def sign_in(self, token: str) -> str:
+    async def admit(self, token: str, request: Request) -> Caller:
+        """Return a connection with a credential that the store has accepted, which its user must close."""
+        async with self._attempts.limit(token, request.client.host if request.client else ""):
+            caller = self.open_store(token)
+            await caller.admit()
+        return caller
+
+    async def sign_in(self, token: str, request: Request) -> str:
         """Check a token and return a fresh session id, which prevents session fixation.
 
         Raises `Unauthenticated` or `PermissionDenied` if the store rejects the token.
         """
-        metadata = self.open_store(token)
-        try:
-            await metadata.revision()
-        except BaseException:
-            await metadata.store.close()
-            raise
+        caller = await self.admit(token, request)
         session_id = secrets.token_urlsafe(32)
-        self._sessions[session_id] = metadata
+        self._sessions[session_id] = caller
         while len(self._sessions) > VISITORS_MAX:
-            await self._sessions.popitem(last=False)[1].store.close()
+            await self._sessions.popitem(last=False)[1].metadata.store.close()
         return session_id
 
     async def sign_out(self, session_id: str) -> None:
         """Forget the visitor's token."""
-        metadata = self._sessions.pop(session_id, None)
-        if metadata is not None:
-            await metadata.store.close()
+        caller = self._sessions.pop(session_id, None)
+        if caller is not None:
+            await caller.metadata.store.close()
 
     def set_cookie(self, request: Request, response: Response, session_id: str) -> None:
         """Store the session id in the browser, unless it is there: a slow page must not undo a later sign-in."""
@@ -98,8 +107,8 @@ class Visitors:
         _, port = request.scope.get("server") or ("", 0)
         return f"{COOKIE}-{zlib.crc32(f'{port}{self._settings.base}'.encode()):08x}"
 
-    def open_store(self, token: str) -> AsyncMetadata:
-        """Open a connection with a token. The caller closes it."""
+    def open_store(self, token: str) -> Caller:
+        """Open a connection with a token or a `password_token`, which its user must close."""
         settings = self._settings
         store = self._connect(
             settings.endpoints,
@@ -107,15 +116,15 @@ class Visitors:
             tls_authority=settings.tls_authority,
             tls_certificate=settings.tls_certificate,
             tls_key=settings.tls_key,
-            token=token,
+            token=token or (NO_TOKEN if settings.tls_certificate else ""),
             drain_s=0.0,
         )
         metadata = AsyncMetadata(store, prefix=settings.prefix)
         metadata.columns = self._index_cache
-        return metadata
+        return Caller(metadata, anonymous=not token)
 
     async def close(self) -> None:
         """Close all store connections."""
-        stores = [self._anonymous.store, *(metadata.store for metadata in self._sessions.values())]
+        stores = [caller.metadata.store for caller in (self._anonymous, *self._sessions.values())]
         self._sessions.clear()
         await asyncio.gather(*(store.close() for store in stores))

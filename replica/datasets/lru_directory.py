@@ -6,7 +6,6 @@ A killed process leaves at most a partial file, which is never read and is delet
 from __future__ import annotations
 
 import os
-import tempfile
 import threading
 import time
 from collections.abc import Callable
@@ -15,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-PARTIAL_SUFFIX: Final = ".part"
+from replica.atomic_files import TEMPORARY_SUFFIX, AtomicFile
 
 PARTIAL_AGE_MAX_S: Final = 3600
 """An older partial file is assumed to belong to a killed process."""
@@ -49,7 +48,7 @@ class LruDirectory:
         for path in self.path.glob("*/*"):
             with suppress(FileNotFoundError):  # evicted by another process
                 stat = path.stat()
-                if path.suffix != PARTIAL_SUFFIX:
+                if path.suffix != TEMPORARY_SUFFIX:
                     found.append((stat.st_mtime, stat.st_size, path))
                 elif now - stat.st_mtime > PARTIAL_AGE_MAX_S:
                     path.unlink()
@@ -92,14 +91,8 @@ class LruDirectory:
             self._evict(0, keep=path)
 
     def _replace(self, path: Path, write: Callable[[Any], Any]) -> None:
-        descriptor, temporary = tempfile.mkstemp(dir=path.parent, suffix=PARTIAL_SUFFIX)
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                write(file)
-            os.replace(temporary, path)
-        except BaseException:
-            os.unlink(temporary)
-            raise
+        with AtomicFile(path, mode=0o600, durable=False) as file:
+            write(file)
 
     def find(self, name: str) -> Path:
         """Return a file's path and mark it as recently used. Raises `FileNotFoundError`."""

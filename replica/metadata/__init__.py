@@ -24,6 +24,7 @@ from replica.metadata.errors import (
     MissingLibrary,
     NeedsTotalOrder,
     NotFound,
+    PartlyDeleted,
     Referenced,
     RunLost,
     StaleRevision,
@@ -50,6 +51,7 @@ from replica.metadata.model import (
 )
 from replica.metadata.objects.history import Changes
 from replica.metadata.results import Curve, Curves, History, Lineage, Page, Summaries
+from replica.metadata.space.reports import Deletion, Usage
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata, SyncChanges, SyncLoad
 from replica.metadata.tracking.outputs import Output
@@ -71,6 +73,8 @@ __all__ = [
     "Point",
     "MetricSummary",
     "Summaries",
+    "Deletion",
+    "Usage",
     "Curve",
     "Curves",
     "AuditRecord",
@@ -98,6 +102,7 @@ __all__ = [
     "AlreadyExists",
     "WrongState",
     "Referenced",
+    "PartlyDeleted",
     "CyclicParent",
     "AliasMoved",
     "StaleRevision",

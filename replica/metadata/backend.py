@@ -7,9 +7,14 @@ from typing import Protocol
 from replica.client import AsyncStore
 from replica.metadata.assets.renaming import AssetRenamer
 from replica.metadata.assets.versions import AssetStore
+from replica.metadata.metrics.conversion import ChunkConverter
+from replica.metadata.metrics.merger import Merger
 from replica.metadata.metrics.points import PointStore
+from replica.metadata.metrics.series import SeriesReader
+from replica.metadata.metrics.space import PointSpace
 from replica.metadata.metrics.summaries import SummaryStore
 from replica.metadata.metrics.truncation import PointTruncator
+from replica.metadata.objects.deletion import ObjectDeleter
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.tags import TagStore
 from replica.metadata.objects.types import TypeCatalog
@@ -26,12 +31,18 @@ class Backend:
         self.types = TypeCatalog(db)
         self.reader = ObjectReader(db, self.types)
         self.writer = ObjectWriter(db, self.types)
+        self.files = self.writer.files
         self.tags = TagStore(db)
         self.assets = AssetStore(db, self.types, self.reader, self.writer)
         self.renamer = AssetRenamer(db, self.types, self.writer, self.assets)
         self.summaries = SummaryStore(db)
-        self.points = PointStore(db, self.summaries)
-        self.truncator = PointTruncator(db, self.points, self.summaries)
+        self.series = SeriesReader(db, self.summaries.tails)
+        self.merger = Merger(db, self.summaries)
+        self.converter = ChunkConverter(db, self.summaries)
+        self.point_space = PointSpace(db, self.summaries)
+        self.points = PointStore(db, self.summaries, self.series, self.merger)
+        self.truncator = PointTruncator(db, self.points, self.summaries, self.merger, self.converter)
+        self.deleter = ObjectDeleter(db, self.types, self.writer, self.tags, self.summaries)
 
 
 class BackendOwner(Protocol):

@@ -17,7 +17,8 @@ from typing import Final
 import msgspec
 
 from replica.client import AsyncStore, KeyValue, SynodError, connect_async
-from replica.metadata.metrics.summaries import WriterSummary, combine_writers
+from replica.metadata.metrics.check import PointChecker
+from replica.metadata.metrics.summaries import WriterSummary
 from replica.metadata.model import (
     DRAFT,
     FIRST_VERSION,
@@ -28,15 +29,23 @@ from replica.metadata.model import (
     Artifact,
     Asset,
     Execution,
-    Point,
     TypeDef,
     Version,
 )
+from replica.metadata.objects.file_registry import reference_of
 from replica.metadata.objects.reader import decode_edge
 from replica.metadata.objects.staging import staged_keys
 from replica.metadata.storage.codec import decode_object, decode_type
 from replica.metadata.storage.database import PREFIX, Database
-from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, hexadecimal, trailing_id, type_number
+from replica.metadata.storage.keys import (
+    ALIAS,
+    KIND_AT_SOURCE,
+    KIND_AT_TARGET,
+    LAYOUT_3,
+    hexadecimal,
+    trailing_id,
+    type_number,
+)
 from replica.output import printable
 
 FAULTS_MAX: Final = 1000
@@ -105,11 +114,16 @@ class _Checker:
         self.objects: dict[int, str] = {}
         """The kind of each object."""
         self.published: dict[int, tuple[int, str]] = {}
+        self.indexed_since = math.inf
+        """The revision from which on every new artifact has its file reference."""
+        self.optional: set[bytes] = set()
         self.staged: set[bytes] = set()
         """Keys of unpublished outputs, which may or may not exist."""
 
     async def run_checks(self, present: Iterable[int]) -> Report:
         self.staged = await staged_keys(self.db, self.report.revision)
+        if (layout := await self.db.get_key(self.keys.layout, self.report.revision)) and int(layout.value) >= LAYOUT_3:
+            self.indexed_since = layout.mod_revision
         await self._visit_all(self.keys.types, self._type)
         await self._visit_all(self.keys.objects, self._object)
         await self._visit_all(self.keys.names, self._expected_key("name", "names"))
@@ -118,6 +132,8 @@ class _Checker:
         await self._visit_all(self.keys.drafts, self._expected_key("draft", ""))
         await self._visit_all(self.keys.running, self._expected_key("run marker", ""))
         await self._visit_all(self.keys.tombstones, self._expected_key("tombstone", ""))
+        await self._visit_all(self.keys.references, self._expected_key("file reference", ""))
+        self.expected -= self.optional
         await self._edges()
         await self._assets()
         for key in self.expected:
@@ -185,6 +201,10 @@ class _Checker:
                 self.expected.add(self.keys.index_entry(typedef.number, field, value, found.id))
 
     def _check_state(self, found: Artifact) -> None:
+        if needed := reference_of(found):
+            self.expected.add(reference := self.keys.references + needed.group + hexadecimal(found.id))
+            if found.created <= self.indexed_since:
+                self.optional.add(reference)
         if found.state == PURGED:
             self.expected.add(self.keys.tombstone(found.id))
             if found.uri or found.properties or found.custom:
@@ -359,47 +379,9 @@ class _Checker:
             self.report.add(f"asset {asset.name!r} says {asset.last!r} of {asset.count}, there are {len(versions)}")
 
     async def _metrics(self) -> None:
-        """Check that every summary matches its points."""
-        revision = self.report.revision
-        item = await self.db.get_key(self.keys.summarised, revision)
-        unfinished = await self._unfinished()
-        metric = b""
-        points: list[tuple[int, int, int, float]] = []
-
-        async def compare() -> None:
-            owner = int(metric[len(self.keys.metrics) :][:16], 16) if metric else 0
-            if not points or item is None or owner in unfinished:
-                return
-            prefix = self.keys.summaries + metric[len(self.keys.metrics) :] + b"\x00"
-            written = await self.db.read_prefix(prefix, revision)
-            self.report.summaries += 1
-            summaries = [*combine_writers(written).values()]
-            step, _, _, last = max(points)
-            values = [(value, step) for step, _, _, value in points if not math.isnan(value)]
-            low, high = min(values, default=None), max(values, key=lambda each: (each[0], -each[1]), default=None)
-            actual = (last, step, *(low or (None, 0)), *(high or (None, 0)))
-            if len(summaries) != 1 or str(msgspec.structs.astuple(summaries[0])) != str(actual):
-                self.report.add(f"the summary of {metric!r} says {summaries}, but its points give {actual}")
-
-        begin = len(self.keys.metrics)
-        async for page in self.db.scan_prefix(self.keys.metrics, revision):
-            for chunk in page:
-                self.report.chunks += 1
-                owner, here = int(chunk.key[begin : begin + 16], 16), chunk.key[: chunk.key.index(b"\x00", begin)]
-                if owner not in self.objects and owner not in unfinished:
-                    self.report.add(f"metrics {chunk.key!r} have no owner")
-                if here != metric:
-                    await compare()
-                    metric, points = here, []
-                try:
-                    found = msgspec.msgpack.decode(chunk.value, type=list[Point])
-                except msgspec.MsgspecError as error:
-                    self.report.add(f"{chunk.key!r} cannot be read: {error}")
-                    continue
-                points += [
-                    (each.step, chunk.create_revision, at, each.value) for at, each in enumerate(found, len(points))
-                ]
-        await compare()
+        checker = PointChecker(self.db, self.report.revision, self.objects, await self._unfinished(), self.report.add)
+        await checker.run()
+        self.report.chunks, self.report.summaries = checker.records, checker.metrics
 
     async def _unfinished(self) -> set[int]:
         """Return the objects whose points are being removed. `reap` or the next resume finishes an interrupted
@@ -417,6 +399,8 @@ class _Checker:
 
         def summary(item: KeyValue) -> None:
             owner, writer = int(item.key[len(self.keys.summaries) :][:16], 16), trailing_id(item.key)
+            if owner not in self.objects:  # a deletion removes the entries first
+                return
             found = msgspec.msgpack.decode(item.value, type=WriterSummary)
             for name, value in (("last", found.last), ("min", found.min), ("max", found.max)):
                 if value is not None and not math.isnan(value):

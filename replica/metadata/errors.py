@@ -1,13 +1,22 @@
 """Errors of the metadata store.
 
-Each is a `replica.client.NotCommitted`: a write is one transaction, so nothing was changed. The client's own errors
-pass through, such as `Unavailable`, or `MaybeCommitted` if the quorum was lost after a transaction was sent. Every
-error says what happened, whether it may have taken effect, and what to do.
+All but `PartlyDeleted` are a `replica.client.NotCommitted`: a write is one transaction, so nothing was changed. The
+client's own errors pass through, such as `Unavailable`, or `MaybeCommitted` if the quorum was lost after a transaction
+was sent. Every error says what happened, whether it may have taken effect, and what to do.
 """
 
 from __future__ import annotations
 
-from replica.client.errors import Compacted, Conflict, InvalidArgument, LeaseLost, NotCommitted, TooLarge, Unsupported
+from replica.client.errors import (
+    Compacted,
+    Conflict,
+    InvalidArgument,
+    LeaseLost,
+    NotCommitted,
+    SynodError,
+    TooLarge,
+    Unsupported,
+)
 
 
 class MetadataError(NotCommitted):
@@ -81,11 +90,18 @@ class WrongState(MetadataError):
 class Referenced(MetadataError):
     """The object cannot be purged or deleted, because the objects or aliases in ``by`` refer to it."""
 
-    advice = "purge what refers to it, or move the aliases, first"
+    advice = "first move the aliases, and delete or purge what refers to it"
 
     def __init__(self, text: str, by: tuple[str, ...] = ()) -> None:
         super().__init__(text)
         self.by = by
+
+
+class PartlyDeleted(SynodError):
+    """Another client stopped a deletion of several transactions after some had committed."""
+
+    may_have_taken_effect = True
+    advice = "the store is consistent; repeat the deletion for the rest"
 
 
 class CyclicParent(MetadataError):
@@ -150,7 +166,7 @@ def resumed_elsewhere(identity: int) -> RunLost:
     return RunLost(f"execution {identity} was resumed by another process, and continues there")
 
 
-def referenced(label: str, by: list[str], shown_max: int = 5) -> Referenced:
+def referenced(label: str, by: list[str], shown_max: int = 5, *, remedy: str = "") -> Referenced:
     """Return the error for an object that others refer to."""
     shown = ", ".join(by[:shown_max]) + (", …" if len(by) > shown_max else "")
-    return Referenced(f"{label} is referenced by {shown}", tuple(by))
+    return Referenced(f"{label} is referenced by {shown}{remedy and '; '}{remedy}", tuple(by))

@@ -52,6 +52,12 @@ REGISTERED_MODEL_TYPE: Final = RESERVED + "registered_model"
 REPEATED_NAMES: Final = frozenset({RUN_TYPE, FILE_TYPE, DATASET_REFERENCE_TYPE, LOGGED_MODEL_TYPE})
 """Types whose objects may share a name."""
 
+DELETED_PROPERTY: Final = "mlflow.deleted_time"
+"""The custom property that marks an object as deleted until it is restored or garbage-collected."""
+
+MODEL_STAGE_TAG: Final = RESERVED + "stage"
+"""The tag of a model version that is in staging or production."""
+
 Bump: TypeAlias = Literal["schema", "revision", "patch"]
 
 LIVE: Final = "LIVE"

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from array import array
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, SupportsIndex, overload
 
 import msgspec
 
@@ -112,6 +113,56 @@ class Summaries(dict[int, dict[str, MetricSummary]]):
         return tables.html_table(_metric_rows(self))
 
 
+class PackedPoints(Sequence[Point]):
+    """Points in three arrays, at 24 bytes each. It compares, slices and concatenates like a tuple of them."""
+
+    def __init__(self) -> None:
+        self.steps, self.values, self.times = array("q"), array("d"), array("q")
+
+    def extend(self, points: Sequence[Point]) -> None:
+        """Append points."""
+        if isinstance(points, PackedPoints):
+            self.steps += points.steps
+            self.values += points.values
+            self.times += points.times
+        else:
+            self.steps.fromlist([point.step for point in points])
+            self.values.fromlist([point.value for point in points])
+            self.times.fromlist([point.time_ms for point in points])
+
+    def __len__(self) -> int:
+        return len(self.steps)
+
+    def __iter__(self) -> Iterator[Point]:
+        return map(Point, self.steps, self.values, self.times)
+
+    @overload
+    def __getitem__(self, index: int) -> Point: ...
+
+    @overload
+    def __getitem__(self, index: slice) -> tuple[Point, ...]: ...
+
+    def __getitem__(self, index: int | slice) -> Point | tuple[Point, ...]:
+        if isinstance(index, slice):
+            return tuple(map(Point, self.steps[index], self.values[index], self.times[index]))
+        return Point(self.steps[index], self.values[index], self.times[index])
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, tuple | PackedPoints) and tuple(self) == tuple(other)
+
+    def __hash__(self) -> int:
+        return hash(tuple(self))
+
+    def __add__(self, other: Iterable[Point]) -> tuple[Point, ...]:
+        return (*self, *other)
+
+    def __radd__(self, other: Iterable[Point]) -> tuple[Point, ...]:
+        return (*other, *self)
+
+    def __repr__(self) -> str:
+        return f"<{len(self)} points>"
+
+
 class Curve(msgspec.Struct, frozen=True, kw_only=True):
     """All points of one metric of one object."""
 
@@ -121,11 +172,52 @@ class Curve(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Curves(list[Curve]):
-    """The metric curves of several objects."""
+    """The metric curves of several objects.
+
+    A large result holds `PackedPoints`, from which `to_pandas` builds its frame. Accessing a curve makes them a tuple.
+    """
+
+    @overload
+    def __getitem__(self, index: SupportsIndex) -> Curve: ...
+
+    @overload
+    def __getitem__(self, index: slice) -> list[Curve]: ...
+
+    def __getitem__(self, index: SupportsIndex | slice) -> Curve | list[Curve]:
+        if isinstance(index, slice):
+            return list(map(_unpack, super().__getitem__(index)))
+        return _unpack(super().__getitem__(index))
+
+    def __iter__(self) -> Iterator[Curve]:
+        return map(_unpack, super().__iter__())
+
+    def __reversed__(self) -> Iterator[Curve]:
+        return map(_unpack, super().__reversed__())
+
+    def pop(self, index: SupportsIndex = -1, /) -> Curve:
+        """Remove and return a curve."""
+        return _unpack(super().pop(index))
 
     def to_pandas(self) -> pd.DataFrame:
         """Return a DataFrame with a row for each point."""
-        return tables.to_frame(self._rows(), index=None)
+        curves = list(super().__iter__())
+        if all(isinstance(curve.points, tuple) for curve in curves):
+            return tables.to_frame(self._rows(), index=None)
+        try:
+            import numpy as np
+            import pandas as pd
+        except ImportError:
+            raise tables.missing_pandas() from None
+        points, sizes = PackedPoints(), [len(curve.points) for curve in curves]
+        for curve in curves:
+            points.extend(curve.points)
+        # As objects, the rows share their metric's name instead of each holding a copy.
+        names = np.array([curve.metric for curve in curves], object).repeat(sizes)
+        owners = np.array([curve.owner for curve in curves]).repeat(sizes)
+        columns = {"id": owners, "metric": pd.Series(names, dtype=object, copy=False)}
+        numbers: dict[str, array[Any]] = {"step": points.steps, "value": points.values, "time_ms": points.times}
+        arrays = {name: np.frombuffer(part, "f8" if name == "value" else "i8") for name, part in numbers.items()}
+        return pd.DataFrame({**columns, **arrays}, copy=False)
 
     def _repr_html_(self) -> str:
         return tables.html_table(self._rows())
@@ -142,6 +234,11 @@ class Curves(list[Curve]):
             for each in self
             for point in each.points
         ]
+
+
+def _unpack(curve: Curve) -> Curve:
+    msgspec.structs.force_setattr(curve, "points", tuple(curve.points))  # equal, and with the same hash
+    return curve
 
 
 def _object_rows(objects: Iterable[AnyObject]) -> list[tables.Row]:

@@ -12,6 +12,7 @@ from replica.metadata.assets.versions import AssetStore
 from replica.metadata.backend import Backend
 from replica.metadata.bulk_load import Load
 from replica.metadata.delegation import delegate, facade
+from replica.metadata.maintenance import FileMaintenance
 from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.summaries import SummaryStore
 from replica.metadata.model import Artifact, Context, Execution, Kind, Ref, TypeDef
@@ -28,11 +29,15 @@ from replica.metadata.query.index_cache import IndexCache
 from replica.metadata.query.indexes import IndexSelector
 from replica.metadata.query.lineage import LineageWalker
 from replica.metadata.query.pages import PageScanner
+from replica.metadata.space.deleter import Deleter
+from replica.metadata.space.gc import GarbageCollector
+from replica.metadata.space.usage import UsageReader
 from replica.metadata.storage.audit import AuditLog
 from replica.metadata.storage.database import PREFIX, Database
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.manager import RunManager
 from replica.metadata.tracking.resume import ResumedRun, require_fence, resume_run
+from replica.metadata.upgrade import Upgrader
 
 if TYPE_CHECKING:
     from replica.datasets.content import Cache, Data
@@ -56,9 +61,11 @@ class AsyncMetadata:
         db, types, reader, tags, summaries = backend.db, backend.types, backend.reader, backend.tags, backend.summaries
         self.store, self.keys = store, db.keys
         self._puts = _Puts(backend.writer.put_object, backend.writer.put_edge)
-        self._deleter = ObjectDeleter(db, types, backend.writer, tags, summaries)
-        self._contents = ContentStore(db, reader, backend.assets)
+        self._deleter = backend.deleter
+        self._contents = ContentStore(db, reader, backend.assets, backend.files.identity)
         self._changes = ChangeReader(db, types, reader)
+        self._maintenance = FileMaintenance(backend)
+        self._upgrader = Upgrader(backend)
         self._audit = AuditLog(db)
         self._runs = RunManager(backend, self._deleter)
         self._indexes = IndexSelector(db)
@@ -66,6 +73,9 @@ class AsyncMetadata:
         pages = PageScanner(db, self._indexes, candidates)
         self._finder = Finder(db, types, summaries, tags, candidates=candidates, pages=pages)
         self._lineage = LineageWalker(db, reader, self._finder, candidates)
+        self._deletions = Deleter(backend, self._finder.find_all)
+        self._collector = GarbageCollector(backend)
+        self._usage = UsageReader(backend, self._collector)
 
     @property
     def actor(self) -> str:
@@ -98,7 +108,6 @@ class AsyncMetadata:
     associate = delegate("_puts", _Puts.associate)
     update = delegate("backend.writer", ObjectWriter.update)
     add_parent = delegate("backend.writer", ObjectWriter.add_parent)
-    delete = delegate("_deleter", ObjectDeleter.delete)
     get = delegate("backend.reader", ObjectReader.get)
     by_name = delegate("backend.reader", ObjectReader.by_name)
     by_external_id = delegate("backend.reader", ObjectReader.by_external_id)
@@ -116,7 +125,6 @@ class AsyncMetadata:
     package = delegate("backend.assets", AssetStore.package)
     archive = delegate("backend.assets", AssetStore.archive)
     unarchive = delegate("backend.assets", AssetStore.unarchive)
-    purge = delegate("backend.assets", AssetStore.purge)
     alias = delegate("backend.assets", AssetStore.alias)
     aliases = delegate("backend.assets", AssetStore.aliases)
     resolve = delegate("backend.assets", AssetStore.resolve)
@@ -141,6 +149,19 @@ class AsyncMetadata:
     metric_names = delegate("backend.points", PointStore.metric_names)
     curves = delegate("backend.points", PointStore.curves)
     summaries = delegate("backend.summaries", SummaryStore.summaries)
+
+    # The whole store
+    relocate = delegate("_maintenance", FileMaintenance.relocate)
+    check_files = delegate("_maintenance", FileMaintenance.check_files)
+    upgrade = delegate("_upgrader", Upgrader.upgrade)
+
+    # Space
+    delete = delegate("_deletions", Deleter.delete)
+    delete_all = delegate("_deletions", Deleter.delete_all)
+    purge = delegate("_deletions", Deleter.purge)
+    prune = delegate("_deletions", Deleter.prune)
+    gc = delegate("_collector", GarbageCollector.gc)
+    usage = delegate("_usage", UsageReader.usage)
 
     # Queries and history
     revision = delegate("backend.db", Database.revision)

@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
 
 from replica.client import AsyncStore, Store
+from replica.metadata.backup import api as backups
 from replica.metadata.bulk_load import Load
 from replica.metadata.delegation import facade
 from replica.metadata.errors import WrongState
@@ -94,6 +95,12 @@ class Metadata:
 
     revision = _blocking(AsyncMetadata.revision)
 
+    relocate = _blocking(AsyncMetadata.relocate)
+    check_files = _blocking(AsyncMetadata.check_files)
+    backup = _blocking(backups.backup)
+    restore = _blocking(backups.restore)
+    upgrade = _blocking(AsyncMetadata.upgrade)
+
     define_type = _blocking(AsyncMetadata.define_type)
     types = _blocking(AsyncMetadata.types)
     type = _blocking(AsyncMetadata.type)
@@ -147,6 +154,10 @@ class Metadata:
     metric = _blocking_iterator(AsyncMetadata.metric)
     reap = _blocking(AsyncMetadata.reap)
     delete = _blocking(AsyncMetadata.delete)
+    delete_all = _blocking(AsyncMetadata.delete_all)
+    prune = _blocking(AsyncMetadata.prune)
+    gc = _blocking(AsyncMetadata.gc)
+    usage = _blocking(AsyncMetadata.usage)
     execution = _blocking_run(AsyncMetadata.execution)
     resume = _blocking_run(AsyncMetadata.resume)
     cancel = _blocking(AsyncMetadata.cancel)

@@ -20,6 +20,7 @@ from replica.cli.datasets.read_options import read_flags
 from replica.cli.datasets.versions import publish, read
 from replica.cli.exit_status import FAILED, USAGE
 from replica.output import json_text, printable
+from replica.spreadsheets import escape_formulas
 
 if TYPE_CHECKING:
     from replica.datasets.detection.findings import Finding, Findings
@@ -306,11 +307,9 @@ def _rows(cells: Sequence[Finding]) -> list[tuple[str, ...]]:
 
 def _write(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Write CSV that is safe for spreadsheets: with a byte-order mark, and with no cell that is a formula."""
-    from replica.datasets.detection.readers import as_text
-
     with io.StringIO(newline="") as text:
         writer = csv.writer(text)
-        writer.writerows([header, *(map(as_text, row) for row in rows)])
+        writer.writerows(map(escape_formulas, row) for row in (header, *rows))
         path.write_text(text.getvalue(), encoding="utf-8-sig", newline="")
 
 

@@ -1,20 +1,16 @@
-"""The `synod md` command group, and its query commands: types, ls, find, show, lineage, history, audit, check."""
+"""The `synod md` command group, and its query commands: types, ls, find, show, lineage, history, audit."""
 
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.connection import open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
-from replica.cli.local_store import with_local_default
+from replica.cli.exit_status import EXIT_STATUS_HELP
 from replica.cli.md.common import (
     at_option,
-    extra_exit_statuses,
     kind_option,
     limit_option,
     open_metadata,
@@ -27,17 +23,16 @@ from replica.cli.md.common import (
     to_builtins,
 )
 from replica.cli.md.import_export import export_command, import_command
+from replica.cli.md.maintenance import backup, check, relocate, restore, upgrade
 from replica.cli.md.runs import metrics, runs
+from replica.cli.md.space import delete, gc, prune, purge, usage
 from replica.cli.md.tracking import cancel, download, sync
-from replica.cli.md.updates import alias, archive, delete, publish, tag
+from replica.cli.md.updates import alias, archive, publish, tag
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.metadata import Artifact
     from replica.metadata.model import AnyObject
-
-FAULTS: Final = 1
-"""Exit status of `synod md check` when an invariant is violated."""
 
 
 @click.group()
@@ -260,30 +255,6 @@ def audit(*, ref: str | None, since: int, as_json: bool, **connection: Any) -> N
                 click.echo("\t".join(map(printable, fields)))
 
 
-@md.command(
-    epilog=EXIT_STATUS_HELP + f"  {FAULTS}  (this command) an invariant is violated; each violation is printed\n"
-)
-@at_option
-@store_options
-def check(*, at: int | None, prefix: str, as_json: bool, **connection: Any) -> None:
-    """Check the store's consistency: dangling edges, stale index entries, duplicate names, version gaps and more."""
-    from replica.metadata.check import check as walk
-
-    with (
-        exit_on_error(as_json=as_json, special=extra_exit_statuses()),
-        open_store(**with_local_default(connection)) as store,
-    ):
-        report = store.call(lambda inner: walk(inner, prefix=prefix, at=at))
-    if as_json:
-        click.echo(json_text(to_builtins(report)))
-    else:
-        for fault in report.faults:
-            click.echo(printable(fault))
-        click.echo(str(report))
-    if report.count:
-        sys.exit(FAULTS)
-
-
 # -------------------------------------------------------------------------------------------------------------- helpers
 
 
@@ -341,10 +312,19 @@ for command in (
     publish,
     archive,
     delete,
+    purge,
+    prune,
+    gc,
+    usage,
     cancel,
     download,
     sync,
     export_command,
     import_command,
+    check,
+    relocate,
+    backup,
+    restore,
+    upgrade,
 ):
     md.add_command(command)

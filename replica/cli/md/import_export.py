@@ -147,10 +147,10 @@ def import_command(
         finally:
             if interactive:
                 click.echo(err=True)
-    _print_report(report, as_json=as_json)
+    print_import_report(report, as_json=as_json)
 
 
-def _print_report(report: ImportReport, *, as_json: bool) -> None:
+def print_import_report(report: ImportReport, *, as_json: bool) -> None:
     if as_json:
         counts = {"added": report.added, "there": report.there, "left_out": report.left_out}
         tables = {name: {"imported": each.imported, "left": each.left} for name, each in report.tables.items()}

@@ -1,4 +1,4 @@
-"""The `synod md` commands that modify objects: tag, alias, publish, archive and delete."""
+"""The `synod md` commands that modify objects: tag, alias, publish and archive."""
 
 from __future__ import annotations
 
@@ -102,14 +102,3 @@ def archive(*, ref: str, undo: bool, as_json: bool, **connection: Any) -> None:
         target = resolve(metadata, ref, metadata.revision())
         found = metadata.unarchive(target) if undo else metadata.archive(target)
     _print_state(found, as_json=as_json)
-
-
-@click.command(epilog=EXIT_STATUS_HELP)
-@ref_argument
-@store_options
-def delete(*, ref: str, as_json: bool, **connection: Any) -> None:
-    """Permanently delete a run, artifact or context, with its metrics and tags. Fails while it is referenced."""
-    with open_metadata(as_json=as_json, **connection) as metadata:
-        found = resolve(metadata, ref, metadata.revision())
-        metadata.delete(found)
-    click.echo(json_text({"deleted": found.id}) if as_json else printable(f"{found.label} is deleted"))

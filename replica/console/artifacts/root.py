@@ -17,7 +17,9 @@ from contextlib import suppress
 from typing import IO, Any, Final, NamedTuple
 from urllib.parse import unquote
 
+from replica.atomic_files import AtomicFile, flush_path
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
+from replica.datasets.content.file_store import create_file
 from replica.datasets.content.listing import RESERVED_PREFIX
 from replica.datasets.content.sources import STREAM_BYTES, Source, absolute_uri, is_web, local_path
 
@@ -78,7 +80,9 @@ def join(*paths: str) -> str:
 class ArtifactRoot:
     """A local directory or an fsspec URL. Methods raise `UnsafeName`, `NoData`, other `ContentError` and `OSError`."""
 
-    def __init__(self, location: str) -> None:
+    def __init__(self, location: str, *, shared: bool = False) -> None:
+        self.shared = shared
+        """Whether stores under other key prefixes use the root too."""
         self.uri = absolute_uri(location, directory=True)
         local = local_path(self.uri)
         self._backend = _RemoteFiles(self.uri) if local is None else _LocalFiles(str(local))
@@ -149,27 +153,22 @@ class PendingFile:
 
     def __init__(self, backend: _LocalFiles | _RemoteFiles, path: str) -> None:
         self._backend, self._path = backend, path
-        self._temporary = os.path.join(backend.staging_directory(path), RESERVED_PREFIX + secrets.token_hex(8))
-        self._file = open(self._temporary, "xb")  # noqa: SIM115 - closed by `commit` or `discard`
+        self._staged = backend.stage(path)
         self._hash = hashlib.sha256()
 
     def write(self, chunk: bytes | bytearray) -> None:
         """Append to the file."""
-        self._file.write(chunk)
+        self._staged.file.write(chunk)
         self._hash.update(chunk)
 
     def commit(self) -> str:
         """Make the file durable and visible, and return its digest."""
-        self._file.flush()
-        self._backend.publish(self._file, self._temporary, self._path)
+        self._backend.publish(self._staged, self._path)
         return f"sha256:{self._hash.hexdigest()}"
 
     def discard(self) -> None:
         """Remove the temporary file. Call it after `commit` too."""
-        with suppress(OSError):
-            self._file.close()
-        with suppress(FileNotFoundError):
-            os.unlink(self._temporary)
+        self._staged.close()
 
 
 def read_chunks(file: IO[bytes], start: int, end: int) -> Iterator[bytes]:
@@ -216,21 +215,15 @@ class _LocalFiles:
         file = open(self._resolve(path), "rb")  # noqa: SIM115 - the caller closes it
         return file, os.fstat(file.fileno()).st_size
 
-    def staging_directory(self, path: str) -> str:
-        directory = os.path.dirname(self._resolve(path))
-        os.makedirs(directory, exist_ok=True)
-        return directory
+    def stage(self, path: str) -> AtomicFile:
+        return create_file(self._resolve(path))
 
-    def publish(self, file: IO[bytes], temporary: str, path: str) -> None:
-        os.fsync(file.fileno())
-        os.replace(temporary, target := self._resolve(path))
-        while target != self._root:  # any of the directories may be new
-            target = os.path.dirname(target)
-            descriptor = os.open(target, os.O_RDONLY)
-            try:
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
+    def publish(self, staged: AtomicFile, path: str) -> None:
+        directory = os.path.dirname(self._resolve(path))
+        staged.commit()
+        while len(directory) > len(self._root):  # any of the directories may be new
+            directory = os.path.dirname(directory)
+            flush_path(directory)
 
     def delete(self, path: str) -> None:
         parent, _, name = path.rpartition("/")
@@ -274,10 +267,13 @@ class _RemoteFiles:
         file = self._source.retry(lambda: system.open(target, "rb", block_size=BLOCK_BYTES))
         return file, file.seek(0, os.SEEK_END)
 
-    def staging_directory(self, _path: str) -> str:
-        return tempfile.gettempdir()
+    def stage(self, _path: str) -> AtomicFile:
+        # Never committed: only its temporary file is uploaded.
+        return AtomicFile(os.path.join(tempfile.gettempdir(), secrets.token_hex(8)), mode=0o600)
 
-    def publish(self, _file: IO[bytes], temporary: str, path: str) -> None:
+    def publish(self, staged: AtomicFile, path: str) -> None:
+        staged.file.flush()
+        temporary = staged.temporary
         system, target = self._resolve(path)
         options = {}
         if "s3" in system.protocol:

@@ -13,13 +13,12 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route, compile_path
 
 from replica.client import errors as client_errors
-from replica.console.artifacts.root import ArtifactRoot
+from replica.console.artifacts.tree import RunTrees
 from replica.console.mlflow import codec, logged_models, registry, tracking
-from replica.console.mlflow.clients import ClientPool, token_of
+from replica.console.mlflow.clients import Admit, ClientPool, tokens_of
 from replica.console.mlflow.endpoint import Endpoint
 from replica.console.mlflow.proxy import ArtifactProxy, to_file_infos
 from replica.datasets.content import errors as content_errors
-from replica.metadata import AsyncMetadata
 from replica.metadata import errors as metadata_errors
 from replica.metadata.mlflow.errors import MlflowError, invalid
 from replica.metadata.mlflow.store import MlflowStore
@@ -73,15 +72,15 @@ class MlflowApi:
     """The API of one console.
 
     Args:
-        open_metadata: opens a connection to the store with a token.
+        admit: opens a connection to the store with the token of a request, and checks it.
     """
 
-    def __init__(self, open_metadata: Callable[[str], AsyncMetadata], root: ArtifactRoot) -> None:
-        self._clients = ClientPool(open_metadata, root.uri)
-        self._proxy = ArtifactProxy(root)
+    def __init__(self, admit: Admit, trees: RunTrees) -> None:
+        self._clients = ClientPool(admit, trees.root)
+        self._proxy = ArtifactProxy(trees)
         self._exact: dict[tuple[str, str], Handler] = {}
         self._patterns: list[tuple[str, re.Pattern[str], Handler]] = []
-        for method, path, handler in self._handlers():
+        for method, path, handler in self.handlers():
             if "{" in path:
                 self._patterns.append((method, re.compile(compile_path(path)[0].pattern, re.DOTALL), handler))
             else:
@@ -101,7 +100,8 @@ class MlflowApi:
         """Close the connections to the store."""
         await self._clients.close()
 
-    def _handlers(self) -> Iterator[tuple[str, str, Handler]]:
+    def handlers(self) -> Iterator[tuple[str, str, Handler]]:
+        """Yield the method, path and handler of every route that uses the store."""
         files = (
             Endpoint("GET", "artifacts/list", _RunFiles, self._list_run_files),
             Endpoint("GET", "logged-models/{model_id}/artifacts/directories", _ModelFiles, self._list_model_files),
@@ -136,7 +136,8 @@ class MlflowApi:
         if (method, path) == ("GET", "/api/3.0/mlflow/server-info"):
             return {"store_type": "Synod", "workspaces_enabled": False}
         handler, params = self._route(method, path)
-        return await handler(await self._clients.store_for(token_of(headers.get("authorization", ""))), request, params)
+        tokens = tokens_of(headers.get("authorization", ""))
+        return await self._clients.serve(tokens, request, lambda store: handler(store, request, params))
 
     def _route(self, method: str, path: str) -> tuple[Handler, dict[str, str]]:
         if (handler := self._exact.get((method, path))) is not None:
@@ -164,22 +165,25 @@ class MlflowApi:
         await self._proxy.delete(store, params["path"])
 
     async def _list_run_files(self, store: MlflowStore, request: _RunFiles) -> object:
-        return await self._proxy.listing(store, await _artifact_uri(store, request), request.path)
+        revision = await store.metadata.revision()
+        return await self._proxy.listing(store, await _artifact_uri(store, request, revision), request.path, revision)
 
     async def _list_model_files(self, store: MlflowStore, request: _ModelFiles) -> object:
-        model = await store.logged_models.get(request.model_id)
-        return await self._proxy.listing(store, model.info.artifact_uri, request.artifact_directory_path)
+        revision = await store.metadata.revision()
+        model = await store.logged_models.info(request.model_id, revision)
+        return await self._proxy.listing(store, model.artifact_uri, request.artifact_directory_path, revision)
 
     async def _download_run_file(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> Response:
         wanted = codec.decode(_RunFiles, b"", request.query_params.multi_items(), {})
-        path = self._proxy.path_below(await _artifact_uri(store, wanted), wanted.path)
-        return await self._proxy.download(store, path, request.headers.get("range", ""))
+        revision = await store.metadata.revision()
+        path = self._proxy.path_below(await _artifact_uri(store, wanted, revision), wanted.path)
+        return await self._proxy.download(store, path, request.headers.get("range", ""), revision)
 
 
-async def _artifact_uri(store: MlflowStore, request: _RunFiles) -> str:
+async def _artifact_uri(store: MlflowStore, request: _RunFiles, revision: int) -> str:
     if not (run_id := request.run_id or request.run_uuid):
         raise invalid("Missing value for required parameter 'run_id'.")
-    return (await store.runs.info(run_id)).artifact_uri or ""
+    return (await store.runs.info(run_id, revision)).artifact_uri or ""
 
 
 def _json_handler(endpoint: Endpoint) -> Handler:

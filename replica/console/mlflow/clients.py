@@ -1,23 +1,37 @@
-"""The API's store connections, one per token, so that the replicas enforce each client's role."""
+"""The API's store connections, one per credential, so that the replicas enforce each client's rights."""
 
 from __future__ import annotations
 
 import asyncio
 import base64
 from collections import OrderedDict
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple, TypeAlias
 
-from replica.metadata import AsyncMetadata
+from starlette.requests import Request
+
+from replica.client.errors import Unauthenticated, Unavailable
+from replica.console.artifacts.root import ArtifactRoot
+from replica.console.artifacts.scope import confined_directory
+from replica.console.rights import Caller
+from replica.kv.auth.records import ALL_KEYS, FULL_RIGHTS
 from replica.metadata.mlflow.errors import MlflowError
 from replica.metadata.mlflow.store import MlflowStore
+from replica.passwords import password_token
+
+Admit: TypeAlias = Callable[[str, Request], Awaitable[Caller]]
+"""As `replica.console.visitors.Visitors.admit`."""
 
 CONNECTIONS_MAX: Final = 1000
 """Beyond that, the least recently used connection is closed, and reopened on demand."""
 
 
-def token_of(authorization: str) -> str:
-    """Return the token of an ``Authorization`` header: the bearer token, or the password of basic authentication.
+def tokens_of(authorization: str) -> tuple[str, ...]:
+    """Return the tokens that an ``Authorization`` header may mean, in the order in which to try them.
+
+    The password of basic authentication is either a token, with any user name, or that user's password.
 
     Cookies are never used, so a browser's session gives no access to the API.
     """
@@ -31,45 +45,73 @@ def token_of(authorization: str) -> str:
             except ValueError:
                 raise MlflowError("UNAUTHENTICATED", "The basic credentials are not valid Base64 of UTF-8.") from None
             token = password or user
+            if user and password:
+                login = password_token(user, password)
+                return (token.strip(), login) if token.isascii() and token.isprintable() else (login,)
         case _:
-            raise MlflowError("UNAUTHENTICATED", "Send a token as a bearer token, or as a basic password.")
+            raise MlflowError("UNAUTHENTICATED", "Send a bearer token, or use basic authentication.")
     if not (token.isascii() and token.isprintable()):
         raise MlflowError("UNAUTHENTICATED", "The token has characters that no token has.")
-    return token.strip()
+    return (token.strip(),)
+
+
+class Client(NamedTuple):
+    """A connection, and MLflow's view of the store through it."""
+
+    caller: Caller
+    store: MlflowStore
 
 
 class ClientPool:
-    """An LRU cache of connections. Only tokens that the store has accepted enter it."""
+    """An LRU cache of connections. Only credentials that the store has accepted enter it."""
 
-    def __init__(self, open_metadata: Callable[[str], AsyncMetadata], artifacts: str) -> None:
-        self._open_metadata = open_metadata
-        self._artifacts = artifacts
-        self._stores: OrderedDict[str, MlflowStore] = OrderedDict()
-        self._opening: dict[str, asyncio.Task[MlflowStore]] = {}
+    def __init__(self, admit: Admit, root: ArtifactRoot) -> None:
+        self._admit = admit
+        self._root = root
+        self._clients: OrderedDict[tuple[str, ...], Client] = OrderedDict()
+        self._opening: dict[tuple[str, ...], asyncio.Task[Client]] = {}
 
-    async def store_for(self, token: str) -> MlflowStore:
-        """Return the connection of a token. Raises `Unauthenticated`, `PermissionDenied` and `Unavailable`."""
-        if (store := self._stores.get(token)) is not None:
-            self._stores.move_to_end(token)
-            return store
-        if token not in self._opening:
-            self._opening[token] = asyncio.create_task(self._open(token))
-        return await asyncio.shield(self._opening[token])
-
-    async def _open(self, token: str) -> MlflowStore:
+    async def serve(
+        self, tokens: tuple[str, ...], request: Request, handle: Callable[[MlflowStore], Awaitable[object]]
+    ) -> object:
+        """Run a request's handler as the holder of the first valid token. Raises `SynodError`."""
+        caller, store = client = await self._client_for(tokens, request)
+        was_open = caller.rights == FULL_RIGHTS
+        is_confined = self._root.shared or caller.rights is None or caller.rights.writable != ALL_KEYS
+        store.experiments.directory = confined_directory(store.metadata.keys.prefix.decode()) if is_confined else ""
         try:
-            metadata = self._open_metadata(token)
-            try:
-                await metadata.revision()
-            except BaseException:
-                await metadata.store.close()
-                raise
-            store = self._stores[token] = MlflowStore(metadata, self._artifacts)
+            return await caller.serve(partial(handle, store))
+        except Unauthenticated:
+            if self._clients.get(tokens) is client:  # another of the tokens may be valid now
+                del self._clients[tokens]
+                await store.metadata.store.close()
+            if len(tokens) > 1 and was_open:
+                raise Unavailable("the cluster has begun to require authentication") from None  # clients retry this
+            raise
+
+    async def _client_for(self, tokens: tuple[str, ...], request: Request) -> Client:
+        if (client := self._clients.get(tokens)) is not None:
+            self._clients.move_to_end(tokens)
+            return client
+        if tokens not in self._opening:
+            self._opening[tokens] = asyncio.create_task(self._open(tokens, request))
+        return await asyncio.shield(self._opening[tokens])
+
+    async def _open(self, tokens: tuple[str, ...], request: Request) -> Client:
+        try:
+            caller = await self._admit_first(tokens, request)
+            client = self._clients[tokens] = Client(caller, MlflowStore(caller.metadata, self._root.uri))
         finally:
-            del self._opening[token]
-        if len(self._stores) > CONNECTIONS_MAX:
-            await self._stores.popitem(last=False)[1].metadata.store.close()
-        return store
+            del self._opening[tokens]
+        if len(self._clients) > CONNECTIONS_MAX:
+            await self._clients.popitem(last=False)[1].caller.metadata.store.close()
+        return client
+
+    async def _admit_first(self, tokens: tuple[str, ...], request: Request) -> Caller:
+        for token in tokens[:-1]:
+            with suppress(Unauthenticated):
+                return await self._admit(token, request)
+        return await self._admit(tokens[-1], request)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -77,5 +119,5 @@ class ClientPool:
         for task in opening:
             task.cancel()
         await asyncio.gather(*opening, return_exceptions=True)
-        await asyncio.gather(*(store.metadata.store.close() for store in self._stores.values()))
-        self._stores.clear()
+        await asyncio.gather(*(store.metadata.store.close() for _, store in self._clients.values()))
+        self._clients.clear()

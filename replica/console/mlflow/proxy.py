@@ -4,41 +4,47 @@ from __future__ import annotations
 
 import asyncio
 import re
-import time
 from collections.abc import AsyncIterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from starlette.responses import Response
 
 from replica.console.artifacts.responses import file_response
-from replica.console.artifacts.root import ArtifactRoot, Entry, check_path, join
-from replica.console.artifacts.tree import FileTree, run_tree
+from replica.console.artifacts.root import Entry, check_path, join
+from replica.console.artifacts.scope import ArtifactScope
+from replica.console.artifacts.tree import FileTree, RunTrees
 from replica.datasets.content.sources import STREAM_BYTES
-from replica.metadata import Execution
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
-from replica.metadata.mlflow.files import forget_files, record_upload, require_write_access
+from replica.metadata.mlflow.files import begin_upload, forget_files, read_deleted, record_upload, require_write_access
 from replica.metadata.mlflow.store import MlflowStore
-
-TREE_REUSE_S: Final = 2.0
-"""Downloads reuse a run's list of logged files for this long; otherwise n files would cost n lists of n."""
 
 _RUN_DIRECTORY: Final = re.compile(
     r"(?P<directory>(?:.*?/)?(?P<run>[0-9a-f]{32})/artifacts)(?:/(?P<name>.*))?", re.DOTALL
 )
 
 
-class ArtifactProxy:
-    """File operations on behalf of a client. The store authorizes each one with the client's token."""
+class _Owner(NamedTuple):
+    """The run whose artifact directory holds a path."""
 
-    def __init__(self, root: ArtifactRoot) -> None:
-        self._root = root
-        self._recent: tuple[int, float, FileTree] | None = None
+    run: int
+    artifact_uri: str
+    name: str
+    """The path within that directory."""
+
+
+class ArtifactProxy:
+    """File operations on behalf of a client. Each stays within the client's `ArtifactScope`."""
+
+    def __init__(self, trees: RunTrees) -> None:
+        self._root, self._trees = trees.root, trees
 
     async def upload(self, store: MlflowStore, path: str, body: AsyncIterator[bytes]) -> None:
         """Write a file atomically, with at most `STREAM_BYTES` of it in memory."""
         path = check_path(path)
-        await require_write_access(store.metadata)
-        owner = await self._owner(store, path)
+        uri = self._root.uri_of(path)
+        registered, revision = await begin_upload(store.metadata, uri)
+        await ArtifactScope(self._root, store, revision).require(path, write=True)
+        owner = await self._owner(store, path, revision)
         file = await asyncio.to_thread(self._root.create, path)
         try:
             buffer = bytearray()
@@ -51,33 +57,44 @@ class ArtifactProxy:
             digest = await asyncio.to_thread(file.commit)
         finally:
             file.discard()
-        if owner is not None and owner[1]:
-            await record_upload(store.metadata, owner[0].id, owner[1], self._root.uri_of(path), digest)
+        if owner is not None and owner.name:
+            await record_upload(store.metadata, owner.run, owner.name, uri, digest, registered=registered)
 
-    async def download(self, store: MlflowStore, path: str, byte_range: str) -> Response:
+    async def download(self, store: MlflowStore, path: str, byte_range: str, at: int | None = None) -> Response:
         """Stream a file."""
         path = check_path(path)
-        await store.metadata.revision()
+        revision = at or await store.metadata.revision()
         located: str | None = path
-        if await asyncio.to_thread(self._root.stat, path) is None and (owner := await self._owner(store, path)):
-            located = await self._locate(store, *owner)
+        if await asyncio.to_thread(self._root.stat, path) is None and (
+            owner := await self._owner(store, path, revision)
+        ):
+            located = await asyncio.to_thread((await self._tree(store, owner, revision)).locate, owner.name)
+        await ArtifactScope(self._root, store, revision).require(located or path)
+        if located == path and (await read_deleted(store.metadata, self._root.uri_of(path), revision))(""):
+            raise not_found(f"The artifact {path!r} was deleted.")
         return await file_response(self._root, located or path, name=path, byte_range=byte_range)
 
-    async def entries(self, store: MlflowStore, path: str) -> list[Entry]:
+    async def entries(self, store: MlflowStore, path: str, at: int | None = None) -> list[Entry]:
         """List a directory."""
         path = check_path(path)
-        await store.metadata.revision()
-        if (owner := await self._owner(store, path)) is None:
-            return await asyncio.to_thread(self._root.entries, path)
-        return await asyncio.to_thread((await self._tree(store, owner[0])).entries, owner[1])
+        revision = at or await store.metadata.revision()
+        scope = ArtifactScope(self._root, store, revision)
+        if (owner := await self._owner(store, path, revision)) is None:
+            await scope.require(path)
+            entries = await asyncio.to_thread(self._root.entries, path)
+        else:
+            tree = await scope.confine(await self._tree(store, owner, revision))
+            entries = await asyncio.to_thread(tree.entries, owner.name)
+        is_deleted = await read_deleted(store.metadata, self._root.uri_of(path), revision)
+        return [entry for entry in entries if not is_deleted(entry.name)]
 
     async def delete(self, store: MlflowStore, path: str) -> None:
         """Delete a file or a directory."""
         path = check_path(path)
-        await require_write_access(store.metadata)
-        if (owner := await self._owner(store, path)) is not None:
-            await forget_files(store.metadata, owner[0].id, owner[1])
-            self._recent = None
+        revision = await require_write_access(store.metadata)
+        await ArtifactScope(self._root, store, revision).require(path, write=True)
+        if (owner := await self._owner(store, path, revision)) is not None:
+            await forget_files(store.metadata, owner.run, owner.name, revision)
         await asyncio.to_thread(self._root.delete, path)
 
     def path_below(self, uri: str, path: str) -> str:
@@ -88,32 +105,23 @@ class ArtifactProxy:
             raise invalid(f"{uri} is outside this server's artifact root. Read it directly from its storage.")
         return join(directory, check_path(path))
 
-    async def listing(self, store: MlflowStore, uri: str, path: str) -> dict[str, Any]:
+    async def listing(self, store: MlflowStore, uri: str, path: str, revision: int) -> dict[str, Any]:
         """Return the response that lists ``path`` below the artifact URI of a run or a logged model."""
-        entries = await self.entries(store, self.path_below(uri, path))
+        entries = await self.entries(store, self.path_below(uri, path), revision)
         return {"root_uri": uri, **to_file_infos(entries, check_path(path))}
 
-    async def _owner(self, store: MlflowStore, path: str) -> tuple[Execution, str] | None:
-        """Return the run whose artifact directory holds a path, and the path within that directory."""
+    async def _owner(self, store: MlflowStore, path: str, revision: int) -> _Owner | None:
         if (match := _RUN_DIRECTORY.fullmatch(path)) is None:
             return None
         try:
-            run, info = await asyncio.gather(store.runs.resolve(match["run"]), store.runs.info(match["run"]))
+            run = await store.runs.resolve(match["run"], revision)
         except MlflowError:
             return None
-        return (run, match["name"] or "") if self._root.path_of(info.artifact_uri or "") == match["directory"] else None
+        uri = (await store.runs.describe(run, revision)).artifact_uri
+        return _Owner(run.id, uri, match["name"] or "") if self._root.path_of(uri) == match["directory"] else None
 
-    async def _tree(self, store: MlflowStore, run: Execution) -> FileTree:
-        tree = await run_tree(self._root, store, run)
-        self._recent = run.id, time.monotonic(), tree
-        return tree
-
-    async def _locate(self, store: MlflowStore, run: Execution, name: str) -> str | None:
-        recent = self._recent
-        fresh = recent is not None and recent[0] == run.id and time.monotonic() - recent[1] < TREE_REUSE_S
-        if recent and fresh and (path := await asyncio.to_thread(recent[2].locate, name)):
-            return path
-        return await asyncio.to_thread((await self._tree(store, run)).locate, name)
+    async def _tree(self, store: MlflowStore, owner: _Owner, revision: int) -> FileTree:
+        return await self._trees.read(store.metadata.backend, owner.run, owner.artifact_uri, revision)
 
 
 def to_file_infos(entries: list[Entry], directory: str = "") -> dict[str, Any]:

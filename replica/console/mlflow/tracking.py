@@ -226,11 +226,11 @@ async def _update_run(store: MlflowStore, request: _UpdateRun) -> object:
 
 
 async def _delete_run(store: MlflowStore, request: _RunRef) -> None:
-    await store.runs.delete((await store.runs.resolve(request.run_id)).id)
+    await store.runs.set_deleted(request.run_id, deleted=True)
 
 
 async def _restore_run(store: MlflowStore, request: _RunRef) -> None:
-    await store.runs.restore((await store.runs.resolve(request.run_id)).id)
+    await store.runs.set_deleted(request.run_id, deleted=False)
 
 
 async def _search_runs(store: MlflowStore, request: _SearchRuns) -> object:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.client import ReplicaStatus
+from replica.client import Indefinite, InvalidArgument, ReplicaStatus, Unavailable, Unsupported
+from replica.client.status import describe_retention
 from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata
 
@@ -14,6 +17,9 @@ async def replicas(request: Request) -> Response:
     """Render the current status of all replicas."""
     metadata: AsyncMetadata = request.state.visitor.metadata
     found = await metadata.store.status()
+    if not any(status.reachable for status in found):
+        with suppress(Unavailable, Indefinite, Unsupported, InvalidArgument):
+            await metadata.store.auth.whoami()  # if the replicas turn the visitor away, ask for a sign-in
     newest = max((each.applied for each in found), default=0)
     return render_page(
         request,
@@ -21,6 +27,7 @@ async def replicas(request: Request) -> Response:
         title="Cluster",
         replicas=found,
         newest=newest,
+        retention=describe_retention(found),
         problems=problems(found),
         revision=max((each.revision for each in found), default=0),
     )
@@ -35,6 +42,7 @@ def problems(found: list[ReplicaStatus]) -> list[str]:
         for each in found
         if each.reachable and not each.ready
     ]
+    texts += [f"replica {status.replica}: {warning}" for status in found for warning in status.warnings]
     leaders = {each.leader for each in found if each.reachable and each.leader}
     if len(leaders) > 1:
         texts.append(f"the replicas disagree about the leader: {', '.join(map(str, sorted(leaders)))}")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import csv
 import io
 import math
-import re
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any, Final
 
@@ -25,6 +24,7 @@ from replica.metadata.model import AnyObject, Kind
 from replica.metadata.query.finder import LIMIT_MAX
 from replica.metadata.query.plan import parse_order
 from replica.output import json_text
+from replica.spreadsheets import escape_formulas
 
 BATCH_ROWS: Final = 100
 """Rows whose metrics, parameters and tags are in memory at once."""
@@ -37,11 +37,6 @@ HEADINGS: Final = {
     "artifact": ("id", "name", "type", "created", "state"),
     "context": ("id", "name", "type", "created"),
 }
-
-_FORMULA: Final = re.compile(r'[\s\0"]*[-=+@\uff0d\uff1d\uff0b\uff20]')
-
-_OTHER_SEPARATOR: Final = re.compile(r"(?<=[;\t\r\n])")
-"""A spreadsheet that expects semicolons or tabs, as in many locales, ignores the quotes and starts a new cell here."""
 
 
 async def export(request: Request) -> Response:
@@ -128,6 +123,4 @@ def _cell(value: Any) -> str | float:
         return ""
     if isinstance(value, int) or (isinstance(value, float) and math.isfinite(value)):
         return value
-    text = str(value) if isinstance(value, str | float) else json_text(value)
-    text = "".join(f"'{part}" if _FORMULA.match(part) else part for part in _OTHER_SEPARATOR.split(text))
-    return f"'{text}" if text.startswith(("\t", "\r", "\n")) else text
+    return escape_formulas(str(value) if isinstance(value, str | float) else json_text(value))

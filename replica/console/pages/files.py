@@ -15,7 +15,8 @@ from starlette.responses import Response
 
 from replica.console.artifacts.responses import file_response, image_type
 from replica.console.artifacts.root import ArtifactRoot, check_path
-from replica.console.artifacts.tree import FileTree, run_tree
+from replica.console.artifacts.scope import ArtifactScope
+from replica.console.artifacts.tree import FileTree, RunTrees
 from replica.console.pages.query_params import integer_param
 from replica.console.related import read_experiments
 from replica.console.rendering import render_page
@@ -48,7 +49,7 @@ async def browse(request: Request) -> Response:
     owner = await metadata.get(request.path_params["id"], at=revision)
     with _as_http_error():
         path = check_path(request.query_params.get("path", ""))
-        tree = await _tree(request, owner)
+        tree = await _tree(request, owner, revision)
         located = await asyncio.to_thread(tree.locate, path) if path else None
         directory = path if located is None else path.rpartition("/")[0]
         entries = await asyncio.to_thread(tree.entries, directory)
@@ -79,19 +80,29 @@ async def browse(request: Request) -> Response:
 
 async def download(request: Request) -> Response:
     """Stream one file."""
-    owner = await request.state.visitor.metadata.get(request.path_params["id"])
+    revision = await request.state.visitor.metadata.revision()
+    owner = await request.state.visitor.metadata.get(request.path_params["id"], at=revision)
     path = request.query_params.get("path", "")
     with _as_http_error():
-        tree = await _tree(request, owner)
+        tree = await _tree(request, owner, revision)
         if (located := await asyncio.to_thread(tree.locate, path)) is None:
             raise HTTPException(404, f"There is no file {path!r}")
         return await file_response(tree.root, located, name=path, byte_range=request.headers.get("range", ""))
 
 
-async def _tree(request: Request, owner: AnyObject) -> FileTree:
+async def _tree(request: Request, owner: AnyObject, revision: int) -> FileTree:
+    """Return those files of a run or an artifact that the visitor may read."""
+    root: ArtifactRoot = request.app.state.artifacts
+    store = MlflowStore(request.state.visitor.metadata, root.uri)
+    return await ArtifactScope(root, store, revision).confine(await _whole_tree(request, store, owner, revision))
+
+
+async def _whole_tree(request: Request, store: MlflowStore, owner: AnyObject, revision: int) -> FileTree:
     root: ArtifactRoot = request.app.state.artifacts
     if isinstance(owner, Execution):
-        return await run_tree(root, MlflowStore(request.state.visitor.metadata, root.uri), owner)
+        trees: RunTrees = request.app.state.trees
+        info = await store.runs.describe(owner, revision)
+        return await trees.read(store.metadata.backend, owner.id, info.artifact_uri, revision)
     if isinstance(owner, Artifact) and owner.state != PURGED:
         return await asyncio.to_thread(FileTree.of_artifact, root, owner)
     return FileTree(root, "", {})

@@ -119,13 +119,11 @@ async def _groups(metadata: AsyncMetadata, of: AnyObject, edges: Sequence[Edge],
     for edge in edges:
         here = edge.source == of.id
         sorted_edges[EDGE_HEADINGS[edge.kind, here]].append((edge.role, edge.target if here else edge.source))
-    groups = []
-    for title, some in sorted_edges.items():
-        if not some:
-            continue
-        some.sort(key=lambda each: -each[1])
-        listed = some[:NEIGHBOURS_MAX]
+
+    async def group(title: str, neighbours: list[tuple[str, int]]) -> Group:
+        listed = sorted(neighbours, key=lambda neighbour: -neighbour[1])[:NEIGHBOURS_MAX]
         others = await metadata.objects_at([identity for _, identity in listed], revision)
         items = [(role, other) for (role, _), other in zip(listed, others, strict=True) if other is not None]
-        groups.append(Group(title=title, items=items, more=len(some) - len(listed)))
-    return groups
+        return Group(title=title, items=items, more=len(neighbours) - len(listed))
+
+    return await asyncio.gather(*(group(title, neighbours) for title, neighbours in sorted_edges.items() if neighbours))

@@ -24,6 +24,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from replica.atomic_files import write_atomically
 from replica.datasets.content.errors import ContentError
 from replica.datasets.lru_directory import LruDirectory
 
@@ -116,10 +117,7 @@ class Cache:
 
     def keep_note(self, about: str, content: bytes) -> None:
         """Store a small record under the key ``about``. It does not count towards the size limit."""
-        path = self._notes / _hash_key(about)
-        temporary = path.with_suffix(f".{os.getpid()}")
-        temporary.write_bytes(content)
-        temporary.replace(path)
+        write_atomically(self._notes / _hash_key(about), content, durable=False)
 
     def alone(self, what: str) -> AbstractContextManager[None]:
         """Lock the key ``what`` against other threads and processes. Do not nest: keys share lock files."""

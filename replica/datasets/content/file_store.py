@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import hashlib
 import os
-import secrets
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from replica.atomic_files import AtomicFile
 from replica.datasets.content.digests import ProgressMeter, digest_file, for_each, matches, metered
 from replica.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
 from replica.datasets.content.listing import RESERVED_PREFIX
 from replica.datasets.content.manifest import File, Manifest
 from replica.datasets.content.sources import Source, is_web
+
+MKDIR_ATTEMPTS: Final = 8
 
 FSYNC_FILES_MAX: Final = 1000
 """More local files than this are flushed by one sync of the file system instead of one fsync each."""
@@ -64,7 +66,7 @@ def store_file(
         if present:
             meter.add(file.size)
         elif target.path is not None:
-            write_atomically(target.path, metered(_stream_verified(origin, file), meter), fsync=fsync)
+            write_chunks(target.path, metered(_stream_verified(origin, file), meter), fsync=fsync)
         else:
             _put(origin, target, file, meter)
 
@@ -122,29 +124,20 @@ def write_errors(where: str) -> Iterator[None]:
         raise WriteFailed(f"cannot write {where} ({error.strerror or error}): choose another location") from error
 
 
-def write_atomically(path: str, chunks: Iterable[bytes], *, fsync: bool) -> None:
-    """Write a local file through a temporary file and a rename."""
-    parent = os.path.dirname(path) or "."
-    if not os.path.isdir(parent):
-        os.makedirs(parent, exist_ok=True)
-    temporary = os.path.join(parent, RESERVED_PREFIX + secrets.token_hex(8))
-    try:
-        with open(temporary, "xb") as file:
-            file.writelines(chunks)
-            if fsync:
-                file.flush()
-                os.fsync(file.fileno())
-        os.replace(temporary, path)
-    except BaseException:
-        with suppress(OSError):
-            os.unlink(temporary)
-        raise
-    if fsync:
-        descriptor = os.open(parent, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+def create_file(path: str, *, durable: bool = True) -> AtomicFile:
+    """Start a local file, and create its directories. A garbage collector may remove those while they are empty."""
+    for _ in range(MKDIR_ATTEMPTS):
+        with suppress(FileNotFoundError):
+            return AtomicFile(path, durable=durable)
+        with suppress(FileNotFoundError, FileExistsError):
+            os.makedirs(os.path.dirname(path))
+    return AtomicFile(path, durable=durable)
+
+
+def write_chunks(path: str, chunks: Iterable[bytes], *, fsync: bool) -> None:
+    """Write a local file atomically, and create its directory if need be."""
+    with create_file(path, durable=fsync) as file:
+        file.writelines(chunks)
 
 
 def store_manifest(manifest: Manifest, directory: Source) -> Manifest:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -15,6 +16,13 @@ from replica.datasets.content.file_reader import FileReader
 from replica.datasets.content.listing import check_name
 from replica.datasets.content.manifest import MANIFEST, File, Manifest
 from replica.datasets.content.sources import Source, file_name, names_directory
+
+
+def manifest_directory(uri: str, stub: Manifest) -> str:
+    """Return the directory of an external manifest. One in the directory of an upload has moved with its file."""
+    parent = uri.rpartition("/")[0] + "/"
+    upload = re.search(r"/[^/]+[0-9a-f]{16}/\Z", stub.external_uri)
+    return parent if upload and parent.endswith(upload[0]) else stub.external_uri or uri
 
 
 class FileSet:
@@ -50,7 +58,7 @@ class FileSet:
             return self._from_digest()
         manifest = Manifest.of_property(self._stored, self.label)
         if (external := manifest.external) is not None:
-            directory = Source(manifest.external_uri, self._options) if manifest.external_uri else self._root
+            directory = Source(manifest_directory(self.uri, manifest), self._options)
             source = directory.child(check_name(external.name))
             with FileReader(BlockFetcher(external, source, self.cache, self.label)) as reader:
                 manifest = Manifest.of_compressed(reader.read(), self.label)

@@ -8,12 +8,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from replica.atomic_files import TEMPORARY_PREFIX
 from replica.datasets.content.errors import AccessDenied, ContentError, NoData, TooManyParts, UnsafeName
 from replica.datasets.content.sources import Source
 
 FILES_MAX: Final = 1_000_000
 
-RESERVED_PREFIX: Final = ".synod-"
+RESERVED_PREFIX: Final = TEMPORARY_PREFIX
 """Manifests and temporary files have such names; they are never part of the data."""
 
 

@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -33,19 +33,19 @@ from replica.datasets.content.file_store import store_file, store_files, store_m
 from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import MANIFEST, File, Manifest, combined_digest
 from replica.datasets.content.options import ReadOptions, read_options
-from replica.datasets.content.sources import Source, absolute_uri, file_name, is_web, local_path, names_directory
+from replica.datasets.content.sources import (
+    LOCATION_VARIABLE,
+    Source,
+    absolute_uri,
+    default_location,
+    file_name,
+    is_web,
+    local_path,
+    names_directory,
+)
 
 if TYPE_CHECKING:
     from replica.datasets.interfaces import Artifact
-
-LOCATION_VARIABLE: Final = "SYNOD_DATA_FOLDER"
-"""The environment variable for the default location of frames: a directory or a URI."""
-
-
-def default_location() -> str:
-    """Return the default location of frames, as a URI that ends with a slash."""
-    home = os.environ.get("XDG_DATA_HOME") or Path.home() / ".local" / "share"
-    return absolute_uri(os.environ.get(LOCATION_VARIABLE) or str(Path(home) / "synod" / "data"), directory=True)
 
 
 def write(

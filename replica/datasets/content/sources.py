@@ -25,6 +25,9 @@ BACKOFF_INITIAL_S: Final = 0.2
 RETRY_AFTER_MAX_S: Final = 30
 SOCKET_TIMEOUT_S: Final = 60
 
+LOCATION_VARIABLE: Final = "SYNOD_DATA_FOLDER"
+"""The environment variable for the default location of frames: a directory or a URI."""
+
 _URL_SAFE: Final = "%/:=&?~#+!$,;'@()*[]"
 
 
@@ -197,6 +200,12 @@ def absolute_uri(location: str, *, directory: bool = False) -> str:
         return uri
     base, mark, query = uri.partition("?") if is_web(uri) else (uri, "", "")
     return f"{base}/{mark}{query}"
+
+
+def default_location() -> str:
+    """Return the default location of frames, as a URI that ends with a slash."""
+    home = os.environ.get("XDG_DATA_HOME") or Path.home() / ".local" / "share"
+    return absolute_uri(os.environ.get(LOCATION_VARIABLE) or str(Path(home) / "synod" / "data"), directory=True)
 
 
 def local_path(uri: str) -> Path | None:

@@ -25,7 +25,7 @@ from replica.datasets.content.file_store import (
     store_files,
     store_manifest,
     unique_name,
-    write_atomically,
+    write_chunks,
     write_errors,
 )
 from replica.datasets.content.fileset import FileSet
@@ -183,7 +183,7 @@ def download(
             if os.path.isfile(path) and os.path.getsize(path) == file.size and matches(Source(path, path=path), file):
                 meter.add(file.size)
             else:
-                write_atomically(path, metered(blocks(file), meter), fsync=False)
+                write_chunks(path, metered(blocks(file), meter), fsync=False)
 
     for_each(fetch, files, remote=Source(uri).path is None)
     return Path(root) if stored.is_directory else Path(root, files[0].name)

@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 from replica.datasets.detection.dependencies import Dependency, groups_of, present_codes
 from replica.datasets.detection.table import Floats, Ints, Table, position
 from replica.datasets.detection.values import form
+from replica.extras import extra
 
 CANDIDATES: Final = 30
 """Uncertain cells considered for each question."""
@@ -137,7 +138,8 @@ class Findings:
 
     def to_pandas(self) -> Any:
         """Return the probabilities as a data frame with the table's columns."""
-        import pandas as pd
+        with extra("data"):
+            import pandas as pd
 
         return pd.DataFrame(self.probabilities, columns=list(self.table.names))
 

@@ -11,6 +11,7 @@ import numpy as np
 
 from replica.datasets.detection.spreadsheets import may_be_same
 from replica.datasets.detection.table import Floats, Ints, Table, TableError, position, text
+from replica.spreadsheets import escape_formulas
 
 YES: Final = frozenset({"yes", "y", "true", "1", "x", "wrong"})
 NO: Final = frozenset({"no", "n", "false", "0", "right"})
@@ -68,16 +69,15 @@ class Labels:
             names, kinds = _move_to_front(at, names), _move_to_front(at, kinds)
             rows = [_move_to_front(at, row) for row in rows]
         if not {"column", "wrong"} <= set(kinds):
-            columns = [position(name, table.names) for name in names[1:]]
+            columns = [_column_index(name, table) for name in names[1:]]
             if not columns:
                 raise TableError("besides 'row', labels need the table's columns, or 'column' and 'wrong'")
             cells = []
             for row in rows:
                 number = _parse_row_number(row[0], table, first=1)
                 for column, value in zip(columns, row[1:], strict=True):
-                    # `as_text` adds an apostrophe to keep spreadsheets from evaluating the value.
                     held = table.value(number, column)
-                    cells.append((number, column, held if value == f"'{held}" else value))
+                    cells.append((number, column, held if value in _spellings(held) else value))
             return cls._from_corrections(table, cells)
         found: dict[tuple[int, int], tuple[bool, str | None]] = {}
         for row in rows:
@@ -87,9 +87,9 @@ class Labels:
                 continue
             if answer not in YES | NO:
                 raise TableError(f"row {cell['row']}: 'wrong' must be yes or no, not {cell['wrong']!r}")
-            place = _parse_row_number(cell["row"], table, first=1), position(cell["column"], table.names)
+            place = _parse_row_number(cell["row"], table, first=1), _column_index(cell["column"], table)
             value = table.value(*place)
-            if "value" in cell and cell["value"].strip().removeprefix("'") != value.strip().removeprefix("'"):
+            if "value" in cell and _trim(cell["value"]) not in map(_trim, _spellings(value)):
                 raise TableError(
                     f"row {cell['row']}, column {cell['column']!r} holds {value!r} and the label is about "
                     f"{cell['value']!r}: it belongs to another version of the table"
@@ -130,6 +130,23 @@ class Labels:
             np.array([each[2] for each in known], dtype=np.float64),
             tuple(each[3] for each in known),
         )
+
+
+def _spellings(value: str) -> set[str]:
+    """Return the forms of an unchanged cell in a label file. A spreadsheet may drop a leading apostrophe."""
+    escaped = escape_formulas(value)
+    return {value, f"'{value}", escaped, escaped if value.startswith("'") else escaped.removeprefix("'")}
+
+
+def _trim(cell: str) -> str:
+    return cell.strip().removeprefix("'")
+
+
+def _column_index(label: str, table: Table) -> int:
+    """Return the index of a column whose name may have been escaped. Raises `TableError`."""
+    if label not in table.names:
+        label = next((name for name in table.names if label in _spellings(name)), label)
+    return position(label, table.names)
 
 
 def _move_to_front(place: int, cells: Sequence[str]) -> list[str]:

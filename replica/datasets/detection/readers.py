@@ -6,7 +6,6 @@ header; blank lines and a title above the header are not counted.
 
 from __future__ import annotations
 
-import re
 import unicodedata
 from collections.abc import Mapping
 from functools import partial
@@ -23,9 +22,6 @@ from replica.textfiles import read_text
 
 CELLS_MAX: Final = 20_000_000
 """Larger tables are rejected."""
-
-_FORMULA: Final = re.compile(r"[=+\-@\t\r]")
-_PLAIN: Final = re.compile(r"[+-]?[\d.,]*|-+")
 
 
 def read_table(path: str | Path, options: ReadOptions | Mapping[str, Any] | None = None) -> Table:
@@ -76,8 +72,3 @@ def read_rows(path: str | Path) -> tuple[list[str], list[list[str]]]:
         return parse_csv(unicodedata.normalize("NFC", read_text(path)))
     except CsvError as error:
         raise TableError(f"{path}: {error}") from None
-
-
-def as_text(value: str) -> str:
-    """Prefix a formula-like value with an apostrophe, so that spreadsheets do not evaluate it."""
-    return f"'{value}" if _FORMULA.match(value) and not _PLAIN.fullmatch(value) else value

@@ -11,11 +11,13 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
+from replica.atomic_files import AtomicFile
 from replica.datasets.inspection.errors import InspectionError
 from replica.datasets.inspection.records import Array
 from replica.datasets.inspection.report import LINES, render_report
 from replica.datasets.inspection.score_matrix import Finding, Sheet
 from replica.datasets.inspection.top_examples import Example
+from replica.extras import extra
 
 FORMAT: Final = 1
 """File format version. It changes when an older reader would misread a file."""
@@ -122,7 +124,8 @@ class Findings:
 
     def to_pandas(self) -> Any:
         """Return the findings as a data frame."""
-        import pandas as pd
+        with extra("data"):
+            import pandas as pd
 
         return pd.DataFrame([msgspec.structs.asdict(each) for each in self], columns=Finding.__struct_fields__)
 
@@ -136,12 +139,10 @@ class Findings:
             "confidence": self.confidence,
             "hypotheses": self.hypotheses,
         }
-        temporary = Path(f"{os.fspath(path)}.part")
-        with temporary.open("wb") as file:
+        with AtomicFile(path) as file:
             file.write(encoder.encode(header) + b"\n")
             for each in self:
                 file.write(encoder.encode(each) + b"\n")
-        temporary.replace(path)
 
     def page(self, title: str = "Inspection") -> str:
         """Return an HTML report: the strongest findings, their top examples, probes, and a heat map per layer."""

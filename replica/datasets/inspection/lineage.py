@@ -68,4 +68,4 @@ def run_as_execution(
                 ]
             },
         )
-    return dataclasses.replace(findings, execution=metadata.get(execution.id))
+    return dataclasses.replace(findings, execution=execution.execution)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import uuid
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +15,8 @@ from replica.metadata.errors import InvalidValue
 from replica.metadata.model import AnyObject, Artifact, AssetKind, Ref
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.storage.database import Database
+from replica.metadata.storage.file_paths import upload_directory
+from replica.metadata.storage.identity import StoreIdentity
 
 if TYPE_CHECKING:
     from replica.datasets.content import Cache, Data, ReadOptions
@@ -21,10 +25,11 @@ if TYPE_CHECKING:
 class ContentStore:
     """Connects versions with their files."""
 
-    def __init__(self, db: Database, reader: ObjectReader, assets: AssetStore) -> None:
+    def __init__(self, db: Database, reader: ObjectReader, assets: AssetStore, identity: StoreIdentity) -> None:
         self._db = db
         self._reader = reader
         self._assets = assets
+        self._identity = identity
 
     async def open(
         self, ref: str | Ref, *, at: int | None, cache: Cache | None, storage_options: Mapping[str, Any] | None
@@ -87,13 +92,18 @@ class ContentStore:
         with extra("data", "numpy", "pyarrow"):
             from replica.datasets.content.manifest import MANIFEST
             from replica.datasets.content.publisher import key_of, write
+            from replica.datasets.content.sources import default_location
 
         parts = [id_of(each) for each in of]
-        revision = await self._db.at(None)
+        revision, store = await asyncio.gather(self._db.at(None), self._identity.ensure())
+        if managed := not as_text("uri", uri) and not isinstance(data, str | os.PathLike):
+            uri = f"{default_location()}{upload_directory(store, 'data', f'd-{uuid.uuid4().hex}')}/"
         known = [each for each in await self._reader.objects_at(parts, revision) if isinstance(each, Artifact)]
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
         location, found, manifest = await asyncio.to_thread(
-            write, data, name, uri=as_text("uri", uri), key=columns, options=options, storage_options=storage_options
+            write, data, name, uri=uri, key=columns, options=options, storage_options=storage_options
         )
         with_manifest = {**(properties or {}), MANIFEST: manifest.as_property()}
-        return await self._assets.create_draft(kind, name, parts, uri=location, digest=found, properties=with_manifest)
+        return await self._assets.create_draft(
+            kind, name, parts, register=managed, uri=location, digest=found, properties=with_manifest
+        )

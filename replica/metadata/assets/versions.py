@@ -11,6 +11,7 @@ reference to a version writes an edge at that version, and a purge commits only 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Mapping
 from types import EllipsisType
 from typing import Any, Final, get_args
@@ -47,7 +48,7 @@ from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.objects.writer import ObjectWriter, new_object
 from replica.metadata.storage.codec import decode_object, encode
-from replica.metadata.storage.database import Database
+from replica.metadata.storage.database import Database, reclaiming
 from replica.metadata.storage.keys import ALIAS, PLAIN_BYTES_MAX, trailing_id, validate_text
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -67,8 +68,10 @@ class AssetStore:
         self._reader = reader
         self._writer = writer
 
-    async def create_draft(self, kind: AssetKind, name: str, of: Iterable[Ref], **fields: Any) -> Artifact:
-        """Create a draft without writing any files. See `ContentStore.draft`."""
+    async def create_draft(
+        self, kind: AssetKind, name: str, of: Iterable[Ref], *, register: bool = False, **fields: Any
+    ) -> Artifact:
+        """Create a draft without writing files; ``register`` those written for it. See `ContentStore.draft`."""
         dependencies = [id_of(each) for each in as_tuple(of, "the dependencies in of=")]
         validate_asset_name(kind, name)
         type_name = await self.version_type(kind)
@@ -76,9 +79,11 @@ class AssetStore:
 
         async def build(txn: TransactionBuilder) -> Artifact:
             asset = await self.ensure_asset(txn, kind, name, serials[0])
+            if register:
+                await self._writer.files.register(txn, fields["uri"], fields["properties"])
             return await self.write_draft(txn, type_name, asset, serials[1], dependencies, **fields)
 
-        return await self._db.transact("draft", build, reading=True)
+        return await self._db.transact("draft", build, prefetch=[self._keys.asset_name(name)])
 
     async def publish(self, draft: Ref, *, bump: Bump = "revision") -> Artifact:
         """Give a draft the next version number and make it immutable. An asset's first version is 1.0.0.
@@ -95,13 +100,17 @@ class AssetStore:
                 raise WrongState(f"{before.label} is not a version of an asset; create one with draft()")
             if before.state != DRAFT:
                 raise WrongState(f"{before.label} is already {before.state}")
-            item = await txn.get(self._keys.asset(before.asset))
+            item, edges = await asyncio.gather(
+                txn.get(self._keys.asset(before.asset)), txn.get_prefix(self._keys.edges_of(identity, b"ud"))
+            )
             assert item is not None
-            for edge in await txn.get_prefix(self._keys.edges_of(identity, b"ud")):
-                await self._require_publishable(txn, trailing_id(edge.key))
+            dependencies = [trailing_id(edge.key) for edge in edges]
+            await txn.prefetch(map(self._keys.object, dependencies))
+            for dependency in dependencies:
+                await self._require_publishable(txn, dependency)
             return await self.write_version(txn, before, _assets.decode(item.value), bump)
 
-        return await self._db.transact("publish", build, reading=True)
+        return await self._db.transact("publish", build, prefetch=[self._keys.object(identity)])
 
     async def package(
         self, name: str, of: Iterable[Ref], *, bump: Bump = "revision", properties: Mapping[str, Any] | None = None
@@ -120,7 +129,8 @@ class AssetStore:
             created = await self.write_draft(txn, type_name, asset, serials[1], dependencies, properties=properties)
             return await self.write_version(txn, created, asset, bump)
 
-        return await self._db.transact("publish package", build, reading=True)
+        inputs = [self._keys.asset_name(name), *map(self._keys.object, dependencies)]
+        return await self._db.transact("publish package", build, prefetch=inputs)
 
     async def archive(self, ref: Ref) -> Artifact:
         """Archive a live artifact or a published version. Existing references to it remain valid."""
@@ -134,7 +144,8 @@ class AssetStore:
                 )
             return await self._set_state(txn, before, ARCHIVED)
 
-        return await self._db.transact("archive", build, reading=True)
+        with reclaiming():  # a version must be archived before it is purged
+            return await self._db.transact("archive", build, prefetch=[self._keys.object(identity)])
 
     async def unarchive(self, ref: Ref) -> Artifact:
         """Return an archived artifact to its previous state."""
@@ -146,31 +157,30 @@ class AssetStore:
                 raise WrongState(f"{before.label} is {before.state}, not {ARCHIVED}")
             return await self._set_state(txn, before, PUBLISHED if before.asset else LIVE)
 
-        return await self._db.transact("unarchive", build, reading=True)
+        return await self._db.transact("unarchive", build, prefetch=[self._keys.object(identity)])
 
-    async def purge(self, ref: Ref) -> Artifact:
-        """Clear the URI and properties of an archived artifact or a draft. Its id, name, digest and edges remain.
-
-        Raises:
-            WrongState: it is neither archived nor a draft.
-            Referenced: an unpurged version depends on it, an alias points at it, or a running execution uses it.
-        """
+    async def purge_record(self, ref: Ref) -> tuple[Artifact, Artifact]:
+        """`AsyncMetadata.purge` without the removal of files. Returns the artifact before and after."""
         identity = id_of(ref)
 
-        async def build(txn: TransactionBuilder) -> Artifact:
+        async def build(txn: TransactionBuilder) -> tuple[Artifact, Artifact]:
             before = await self._read_artifact(txn, identity)
             if before.state not in {ARCHIVED, DRAFT}:
                 raise WrongState(f"{before.label} is {before.state}; archive it first")
-            by = await self.references(txn, identity)
-            if by:
+            if by := await self.references(txn, identity):
                 raise referenced(before.label, by)
-            txn.put(self._keys.tombstone(identity))
-            if before.state == DRAFT:
-                txn.delete(self._keys.draft(before.asset, identity))
-            emptied = msgspec.structs.replace(before, uri="", properties={}, custom={})
-            return await self._set_state(txn, before, PURGED, emptied)
+            return before, await self.write_purge(txn, before)
 
-        return await self._db.transact("purge", build, reading=True)
+        (before, after), revision = await self._db.commit("purge", build, prefetch=[self._keys.object(identity)])
+        return before, msgspec.structs.replace(after, revision=revision)
+
+    async def write_purge(self, txn: TransactionBuilder, before: Artifact) -> Artifact:
+        """Add the purge of an artifact to a transaction that has read it and its references."""
+        txn.put(self._keys.tombstone(before.id))
+        if before.state == DRAFT:
+            txn.delete(self._keys.draft(before.asset, before.id))
+        emptied = msgspec.structs.replace(before, uri="", properties={}, custom={})
+        return await self._set_state(txn, before, PURGED, emptied)
 
     async def alias(self, alias: str, ref: Ref | None, *, if_current: Ref | EllipsisType | None = ...) -> None:
         """Atomically point an alias at an artifact, or remove it if ``ref`` is None.
@@ -183,7 +193,7 @@ class AssetStore:
             WrongState: the artifact is purged or a draft.
         """
         validate_alias(alias)
-        key = self._keys.alias(alias)
+        key, target = self._keys.alias(alias), None if ref is None else id_of(ref)
 
         async def build(txn: TransactionBuilder) -> None:
             item = await txn.get(key)
@@ -192,15 +202,22 @@ class AssetStore:
                 expected = None if if_current is None else id_of(if_current)
                 if current != expected:
                     raise AliasMoved(f"the alias {alias!r} points at {current}, not at {expected}", current)
-            if ref is not None:
-                target = await self._read_artifact(txn, id_of(ref))
-                if target.type == RESERVED + "model" and alias.rpartition("@")[2].isdecimal() and "@" in alias:
-                    raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
-                if target.state in {PURGED, DRAFT}:
-                    raise WrongState(f"{target.label} is {target.state}")
-            await self.write_alias(txn, alias, None if ref is None else id_of(ref))
+            await self.move_alias(txn, alias, target)
 
-        await self._db.transact("alias", build, reading=True)
+        with reclaiming(when=target is None):
+            await self._db.transact(
+                "alias", build, prefetch=[key] if target is None else [key, self._keys.object(target)]
+            )
+
+    async def move_alias(self, txn: TransactionBuilder, alias: str, identity: int | None) -> None:
+        """Like `write_alias`, but check that the artifact may have the alias."""
+        if identity is not None:
+            target = await self._read_artifact(txn, identity)
+            if target.type == RESERVED + "model" and alias.rpartition("@")[2].isdecimal() and "@" in alias:
+                raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
+            if target.state in {PURGED, DRAFT}:
+                raise WrongState(f"{target.label} is {target.state}")
+        await self.write_alias(txn, alias, identity)
 
     async def write_alias(self, txn: TransactionBuilder, alias: str, target: int | None) -> None:
         """Move or remove an alias, together with the back reference at its target."""
@@ -232,8 +249,8 @@ class AssetStore:
         Raises `NotFound` if nothing matches.
         """
         validate_text("a name", text, 2 * NAME_BYTES_MAX)
-        revision = await self._db.at(at)
-        identity = await self._id_at(self._keys.alias(text), revision)
+        (alias,), revision = await self._db.snapshot([self._keys.alias(text)], at)
+        identity = None if alias is None else int(alias.value)
         if identity is None:
             name, _, suffix = text.rpartition("@")
             name, suffix = (name, suffix) if name else (text, LATEST)
@@ -263,14 +280,11 @@ class AssetStore:
         """Return all aliases, or those of one artifact, with the ids of their targets."""
         revision = await self._db.at(at)
         if ref is not None:
-            identity = id_of(ref)
-            prefix = self._keys.edges_of(identity, ALIAS)
-            return {item.value.decode(): identity for item in await self._db.read_prefix(prefix, revision)}
-        targets = {int(item.value) for item in await self._db.read_prefix(self._keys.aliases, revision)}
-        found: dict[str, int] = {}
-        for target in sorted(targets):
-            found |= await self.aliases(target, at=revision)
-        return found
+            targets = [id_of(ref)]
+        else:
+            targets = sorted({int(item.value) for item in await self._db.read_prefix(self._keys.aliases, revision)})
+        pointing = await self._db.fetch_prefixes([self._keys.edges_of(target, ALIAS) for target in targets], revision)
+        return {item.value.decode(): target for target, items in zip(targets, pointing, strict=True) for item in items}
 
     async def aliases_of(self, asset: int, name: str, revision: int) -> dict[str, int]:
         """Return the aliases ``name@WORD`` that point at versions of an asset, by their word."""
@@ -298,25 +312,29 @@ class AssetStore:
 
     async def asset(self, name: str, *, at: int | None = None) -> Asset:
         """Return an asset by name. Raises `NotFound`."""
-        revision = await self._db.at(at)
-        identity = await self._id_at(self._keys.asset_name(name), revision)
-        item = None if identity is None else await self._db.get_key(self._keys.asset(identity), revision)
+        identity, revision = await self._asset_id(name, at)
+        item = await self._db.get_key(self._keys.asset(identity), revision)
+        assert item is not None
+        return _decode_asset(item)
+
+    async def _asset_id(self, name: str, at: int | None) -> tuple[int, int]:
+        """Return the id of an asset and the revision of the read. Raises `NotFound`."""
+        (item,), revision = await self._db.snapshot([self._keys.asset_name(name)], at)
         if item is None:
             raise NotFound(f"no asset is called {name!r} at revision {revision}")
-        return _decode_asset(item)
+        return int(item.value), revision
 
     async def versions(self, name: str, *, at: int | None = None) -> list[Artifact]:
         """Return the numbered versions of an asset, oldest first, including archived and purged ones."""
-        revision = await self._db.at(at)
-        prefix = self._keys.version_list((await self.asset(name, at=revision)).id)
+        asset, revision = await self._asset_id(name, at)
+        prefix = self._keys.version_list(asset)
         ids = [int(item.value) for item in await self._db.read_prefix(prefix, revision)]
         return [each for each in await self._reader.objects_at(ids, revision) if isinstance(each, Artifact)]
 
     async def drafts(self, name: str, *, at: int | None = None) -> list[Artifact]:
         """Return the drafts of an asset."""
-        revision = await self._db.at(at)
-        asset = await self.asset(name, at=revision)
-        ids = await self._db.read_ids(self._keys.drafts_of(asset.id), revision)
+        asset, revision = await self._asset_id(name, at)
+        ids = await self._db.read_ids(self._keys.drafts_of(asset), revision)
         return [each for each in await self._reader.objects_at(ids, revision) if isinstance(each, Artifact)]
 
     async def _id_at(self, key: bytes, revision: int) -> int | None:
@@ -345,8 +363,7 @@ class AssetStore:
         """Return the name of the type of an asset's versions, and define it on first use."""
         one_of(kind, "the kind of an asset", ASSET_KINDS)
         name = RESERVED + kind
-        if self._types.known_type("artifact", name) is None:
-            await self._types.define(name, {}, (), "artifact", f"versions of a {kind}")
+        await self._types.ensure_defined(name, {}, "artifact", f"versions of a {kind}")
         return name
 
     async def ensure_asset(self, txn: TransactionBuilder, kind: AssetKind, name: str, serial: int) -> Asset:
@@ -432,16 +449,20 @@ class AssetStore:
 
     async def references(self, txn: TransactionBuilder, identity: int) -> list[str]:
         """Describe the references to an artifact. One that is added concurrently makes the transaction conflict."""
-        aliases = await txn.get_prefix(self._keys.edges_of(identity, ALIAS))
+        aliases, dependants, consumers = await asyncio.gather(
+            *(txn.get_prefix(self._keys.edges_of(identity, code)) for code in (ALIAS, b"dd", b"di"))
+        )
+        objects = [self._keys.object(trailing_id(item.key)) for item in (*dependants, *consumers)]
+        await txn.prefetch([*objects, *(self._keys.run_markers(trailing_id(item.key))[1] for item in consumers)])
         by = [f"alias {item.value.decode()!r}" for item in aliases]
-        for item in await txn.get_prefix(self._keys.edges_of(identity, b"dd")):
+        for item in dependants:
             # Purging is irreversible, so a purged dependant needs no condition.
             stored = await txn.peek(self._keys.object(trailing_id(item.key)))
             assert stored is not None
             other = decode_object(stored)
             if isinstance(other, Artifact) and other.state != PURGED:
                 by.append(other.label)
-        for item in await txn.get_prefix(self._keys.edges_of(identity, b"di")):
+        for item in consumers:
             found = await txn.peek(self._keys.object(trailing_id(item.key)))
             assert found is not None
             consumer = decode_object(found)

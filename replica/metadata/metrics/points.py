@@ -1,30 +1,35 @@
 """Metric points: appended in batches, and read by step range.
 
-Points are stored under their execution or artifact, in chunks of up to `CHUNK_POINTS`. A chunk lies within one window
-of `WINDOW_STEPS` steps, which is part of its key, so a step range is a key range. The key ends in a unique serial
-number, so appends never conflict and resends are idempotent. The chunks that fit one transaction commit together, on
-condition that their owner exists.
+Points are stored under their execution or artifact, on condition that it exists. In layout 3 an append writes a row
+(`rows`). In earlier layouts it writes chunks of up to `CHUNK_POINTS`, with summaries. A chunk lies within one window of
+`WINDOW_STEPS` steps, which is part of its key. The key ends in a unique serial number, so resends are idempotent.
 """
 
 from __future__ import annotations
 
-import math
+import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from operator import attrgetter, itemgetter
-from typing import Any, Final, TypeAlias
+from contextlib import suppress
+from itertools import starmap
+from operator import attrgetter
+from typing import Annotated, Any, Final, TypeAlias, cast
 
 import msgspec
 
 from replica.client import Compare, Delete, Get, Put
+from replica.client.errors import MaybeCommitted
 from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, Got, Simple, Transacted, Transaction
 from replica.metadata.arguments import as_dict, as_int, as_tuple, id_of
 from replica.metadata.errors import InvalidValue, NotFound, resumed_elsewhere
-from replica.metadata.metrics.summaries import SummaryStore, WriterSummary, combine_writers, merge_summaries, summarize
+from replica.metadata.metrics.merger import Merger
+from replica.metadata.metrics.rows import Chunk, RowWriter, pack_rows
+from replica.metadata.metrics.series import STEP_MAX, SeriesReader
+from replica.metadata.metrics.summaries import SummaryStore, WriterSummary, merge_summaries, summarize
 from replica.metadata.model import NAME_BYTES_MAX, Point, Ref
-from replica.metadata.results import Curve, Curves
-from replica.metadata.storage.codec import decode_points, encode
+from replica.metadata.results import Curve, Curves, PackedPoints
+from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import WINDOW_STEPS, hexadecimal, validate_text
+from replica.metadata.storage.keys import LAYOUT_3, WINDOW_STEPS, hexadecimal, validate_text
 
 CHUNK_POINTS: Final = 1000
 CHUNKS_MAX: Final = 100
@@ -38,22 +43,34 @@ SUMMARIES_MAX: Final = 10_000
 
 NAMES_PAGE_KEYS: Final = 64
 
-STEP_MAX: Final = (1 << 48) - 1
+CURVES_AT_ONCE: Final = 16
+"""Objects or metrics that `curves` reads concurrently."""
+
+UNPACKED_POINTS_MAX: Final = 100_000
+"""Up to this many points, `curves` returns tuples, which take six times the memory of arrays."""
+
+ROWS_MAX: Final = 3
+"""Rows in one transaction. They hold at least `CHUNKS_MAX` chunks."""
+
+_PlainPoint: TypeAlias = tuple[
+    Annotated[int, msgspec.Meta(ge=-STEP_MAX, le=STEP_MAX)], float, Annotated[int, msgspec.Meta(ge=0, le=STEP_MAX)]
+]
+"""The points that msgspec can validate in bulk."""
 
 
-_Chunk: TypeAlias = tuple[str, bytes, list[Point]]
-"""A metric's name, the key prefix of the chunk, and its points."""
-
-_CommittedPoint: TypeAlias = tuple[int, int, Point]
-"""A point's step, its commit revision, and the point."""
+class LayoutUpgraded(Exception):
+    """A write of chunks did not happen, because the store now has layout 3."""
 
 
 class PointStore:
     """Appends and reads metric points."""
 
-    def __init__(self, db: Database, summaries: SummaryStore) -> None:
+    def __init__(self, db: Database, summaries: SummaryStore, series: SeriesReader, merger: Merger) -> None:
         self._db, self._keys = db, db.keys
-        self._summaries = summaries
+        self.rows = RowWriter(db)
+        self._summaries, self._series, self._merger = summaries, series, merger
+        self._cursors: dict[int, list[tuple[int, int]]] = {}
+        """By owner, this client's writer numbers that no call is using, each with the revision of its cursor."""
         self._written: dict[tuple[int, str], tuple[int, WriterSummary]] = {}
         """The writer number and summary of this client's points, by owner and metric."""
         self._fences: dict[int, int] = {}
@@ -74,28 +91,66 @@ class PointStore:
 
     async def append_points(self, identity: int, metrics: Mapping[str, Any], fence: int | None) -> int:
         """Like `log_metrics`, but raise `RunLost` if the fencing token is given and stale."""
-        chunks: list[_Chunk] = []
+        chunks: list[Chunk] = []
         count = 0
         for name, given in as_dict(metrics, "metrics").items():
             validate_metric_name(name)
             windows: dict[int, list[Point]] = {}
-            for each in as_tuple(given, "points"):
-                point = _to_point(name, each)
+            for point in _to_points(name, as_tuple(given, "points")):
                 windows.setdefault(point.step // WINDOW_STEPS, []).append(point)
                 count += 1
-            for window, points in sorted(windows.items()):
+            for _, points in sorted(windows.items()):
                 points.sort(
                     key=attrgetter("step", "time_ms") if all(each.time_ms for each in points) else attrgetter("step")
                 )
-                begin = self._keys.metric(identity, name, window)
-                chunks += [(name, begin, points[at : at + CHUNK_POINTS]) for at in range(0, len(points), CHUNK_POINTS)]
-        await self._db.open()
-        for at in range(0, len(chunks), CHUNKS_MAX):
-            while not await self._append(identity, chunks[at : at + CHUNKS_MAX], fence):
-                pass
+                chunks += [(name, points[at : at + CHUNK_POINTS]) for at in range(0, len(points), CHUNK_POINTS)]
+        await (self._db.open_nearby() if chunks else self._db.open())
+        done = 0
+        with suppress(LayoutUpgraded):
+            while done < len(chunks) and self._db.layout < LAYOUT_3:
+                if await self._append(identity, chunks[done : done + CHUNKS_MAX], fence):
+                    done += CHUNKS_MAX
+        rows = list(pack_rows(chunks[done:]))
+        for at in range(0, len(rows), ROWS_MAX):
+            await self._append_rows(identity, rows[at : at + ROWS_MAX], fence)
         return count
 
-    async def _append(self, identity: int, chunks: Sequence[_Chunk], fence: int | None) -> bool:
+    async def _append_rows(self, identity: int, rows: Sequence[Sequence[Chunk]], fence: int | None) -> None:
+        db, keys = self._db, self._keys
+        unused = self._cursors.get(identity)
+        writer, sequence = unused.pop() if unused else (await db.serial(), 0)
+        cursor_key = keys.cursor(identity, writer)
+        add, puts = await self.rows.writes(identity, writer, sequence, rows)
+        census = [] if sequence else [self._merger.count_tails]
+        writes: tuple[Simple, ...] = (*census, add, *puts, Put(cursor_key, b""))
+        reads = tuple(map(Get, (cursor_key, keys.object(identity), keys.fence(identity), keys.layout)))
+        while True:
+            conditions = (
+                Compare(cursor_key, "mod", "=", sequence),
+                Compare(keys.object(identity), "exists", "=", 1),
+                Compare(keys.layout, "mod", "=", db.layout_revision),
+                *([] if fence is None else [Compare(keys.fence(identity), "mod", "=", fence)]),
+            )
+            response = await db.execute(Transaction(conditions, writes, reads))
+            assert isinstance(response, Transacted)
+            db.observe(response.revision)
+            if response.succeeded:
+                break
+            cursor, owner, resumed, layout = (got.item for got in response.results if isinstance(got, Got))
+            if owner is None:
+                raise NotFound(f"there is no object {identity} to log metrics to")
+            if cursor is not None and cursor.mod_revision > sequence:
+                return  # a copy whose response was lost has committed
+            if fence not in {None, 0 if resumed is None else resumed.mod_revision}:
+                raise resumed_elsewhere(identity)
+            db.check_layout(layout)
+            sequence = 0 if cursor is None else cursor.mod_revision  # it is older after a restore
+        self._cursors.setdefault(identity, []).append((writer, response.revision))
+        if len(self._cursors) > SUMMARIES_MAX:
+            del self._cursors[next(iter(self._cursors))]
+        await self._merger.after_upload(identity, response)
+
+    async def _append(self, identity: int, chunks: Sequence[Chunk], fence: int | None) -> bool:
         """Write chunks atomically with their summaries, and with the summaries' index entries if those fit.
 
         Otherwise new index entries are written before and stale ones deleted after, so that even after a crash the
@@ -103,11 +158,12 @@ class PointStore:
         removed, so the caller retries with new summaries.
         """
         # Take the summaries out of the cache, so that concurrent calls start summaries of their own.
-        before = {name: self._written.pop((identity, name), None) for name, _, _ in chunks}
+        before = {name: self._written.pop((identity, name), None) for name, _ in chunks}
         after: dict[str, tuple[int, WriterSummary]] = {}
         # Each chunk gets a unique key, so a resend is idempotent.
         puts: list[Simple] = []
-        for name, begin, points in chunks:
+        for name, points in chunks:
+            begin = self._keys.metric(identity, name, points[0].step // WINDOW_STEPS)
             puts.append(Put(begin + hexadecimal(await self._db.serial()), encode(points)))
             writer, known = after.get(name) or before[name] or (await self._db.serial(), None)
             new = summarize(name, points)
@@ -128,7 +184,7 @@ class PointStore:
             groups += [puts, *(stale[at : at + WRITES_MAX] for at in range(0, len(stale), WRITES_MAX))]
         at = 0
         for group in groups:
-            revision = await self.write_owned(identity, group, fence)
+            revision = await self.write_owned(identity, group, fence, chunks=puts[0] in group)
             if revision is None:
                 return False
             at = revision if puts[0] in group else at
@@ -140,18 +196,24 @@ class PointStore:
                 del self._written[next(iter(self._written))]
         return True
 
-    async def write_owned(self, identity: int, writes: Sequence[Simple], fence: int | None) -> int | None:
+    async def write_owned(
+        self, identity: int, writes: Sequence[Simple], fence: int | None, *, chunks: bool = False
+    ) -> int | None:
         """Write on condition that the owner exists and was not resumed, and return the commit revision.
 
         Returns None if it was resumed, after dropping its cached summaries. Returns 0 if the request was resent: an
         earlier copy may still commit late, so no later write may build on this one. Raises `RunLost` if ``fence`` is
-        stale.
+        stale, and `LayoutUpgraded` if the writes are of ``chunks`` and the store no longer takes any.
         """
         owner, fence_key = self._keys.object(identity), self._keys.fence(identity)
-        sent = 0
+        sent, unanswered = 0, self._db.unanswered
 
         async def send() -> Any:
             nonlocal sent
+            if chunks and self._db.layout >= LAYOUT_3:
+                if sent and self._db.unanswered != unanswered:
+                    raise MaybeCommitted("a response was lost while the store was upgraded; the points may be stored")
+                raise LayoutUpgraded
             sent += 1
             conditions = (
                 Compare(owner, "exists", "=", 1),
@@ -188,6 +250,13 @@ class PointStore:
         """Return the names of an object's metrics that have points."""
         identity = id_of(ref)
         revision = await self._db.at(at)
+        chunked, (summaries,) = await asyncio.gather(
+            self._chunk_names(identity, revision), self._summaries.read([identity], None, revision)
+        )
+        return sorted({*chunked, *(summary.name for summary in summaries)})
+
+    async def _chunk_names(self, identity: int, revision: int) -> list[str]:
+        """Return the names in the keys of chunks, since layout 1 has no summaries. It has no hashed names either."""
         begin = self._keys.metrics_of(identity)
         found: list[str] = []
         first, last = begin, begin[:-1] + b"0"
@@ -197,16 +266,9 @@ class PointStore:
                 names = list(dict.fromkeys(item.key[len(begin) :].partition(b"\x00")[0] for item in page))
                 break
             else:
-                return sorted(found)
-            found += [await self._name_of(identity, name, revision) for name in names]
+                return found
+            found += [name[1:].decode() for name in names if name.startswith(b"=")]
             first = begin + names[-1] + b"\x01"
-
-    async def _name_of(self, identity: int, part: bytes, revision: int) -> str:
-        """Decode a metric name from a key. A long name is hashed there, so it is read from the summaries."""
-        if part[:1] == b"=":
-            return part[1:].decode()
-        prefix = self._keys.summaries_of(identity) + part + b"\x00"
-        return next(iter(combine_writers(await self._db.read_prefix(prefix, revision))))
 
     async def metric(
         self, ref: Ref, name: str, *, first: int | None = None, last: int | None = None, at: int | None = None
@@ -214,41 +276,39 @@ class PointStore:
         """Yield the points of a metric in step order, from ``first`` (inclusive) to ``last`` (exclusive).
 
         Both bounds are optional. Points with the same step are in commit order, so the last one corrects the others.
-        One window is in memory at a time.
         """
         identity = id_of(ref)
         validate_metric_name(name)
         first = -STEP_MAX if first is None else validate_step(first)
-        revision = await self._db.at(at)
-        begin = self._keys.metric(identity, name)
-        low = self._keys.metric(identity, name, first // WINDOW_STEPS)
-        high = begin[:-1] + b"\x01"
-        if last is not None:
-            last = validate_step(last)
-            high = min(high, self._keys.metric(identity, name, last // WINDOW_STEPS + 1))
-        window, buffered = b"", list[_CommittedPoint]()
-        async for page in self._db.scan(low, high, revision, page=64):
-            for item in page:
-                here = item.key[:-16]
-                if here != window:
-                    for point in _sorted_between(buffered, first, last):
-                        yield point
-                    window, buffered = here, []
-                buffered += [(each.step, item.create_revision, each) for each in decode_points(item.value)]
-        for point in _sorted_between(buffered, first, last):
-            yield point
+        last = STEP_MAX + 1 if last is None else validate_step(last)
+        async for batch in self._series.batches(identity, name, await self._db.at(at), first, last):
+            for point in batch:
+                yield point
 
     async def curves(self, refs: Iterable[Ref], *, names: Iterable[str] | None = None, at: int | None = None) -> Curves:
         """Load all points of several objects' metrics: ``md.curves(runs, names=["loss"]).to_pandas()``."""
         revision = await self._db.at(at)
         only = None if names is None else as_tuple(names, "metrics")
-        found = Curves()
-        for owner in [id_of(each) for each in as_tuple(refs, "objects")]:
-            known = await self.metric_names(owner, at=revision)
-            for name in known if only is None else [each for each in only if each in known]:
-                points = tuple([point async for point in self.metric(owner, name, at=revision)])
-                found.append(Curve(owner=owner, metric=name, points=points))
-        return found
+        owners = [id_of(ref) for ref in as_tuple(refs, "objects")]
+
+        async def read(owner: int, name: str) -> Curve:
+            points = PackedPoints()
+            async for batch in self._series.batches(owner, name, revision):
+                points.extend(batch)
+            return Curve(owner=owner, metric=name, points=cast("tuple[Point, ...]", points))  # `Curves` unpacks them
+
+        wanted: list[tuple[int, str]] = []
+        for begin in range(0, len(owners), CURVES_AT_ONCE):
+            batch = owners[begin : begin + CURVES_AT_ONCE]
+            logged = await asyncio.gather(*(self.metric_names(owner, at=revision) for owner in batch))
+            for owner, known in zip(batch, logged, strict=True):
+                wanted += [(owner, name) for name in (known if only is None else only) if only is None or name in known]
+        curves: list[Curve] = []
+        for begin in range(0, len(wanted), CURVES_AT_ONCE):
+            curves.extend(await asyncio.gather(*(read(*pair) for pair in wanted[begin : begin + CURVES_AT_ONCE])))
+        if sum(len(curve.points) for curve in curves) > UNPACKED_POINTS_MAX:
+            return Curves(curves)
+        return Curves(msgspec.structs.replace(curve, points=tuple(curve.points)) for curve in curves)
 
 
 def validate_step(step: object) -> int:
@@ -267,6 +327,13 @@ def validate_metric_value(name: str, value: object) -> float:
         raise InvalidValue(f"a value of the metric {name!r} must be a number, not a {type(value).__name__}") from None
 
 
+def _to_points(name: str, given: Sequence[Any]) -> list[Point]:
+    try:
+        return list(starmap(Point, msgspec.convert(given, list[_PlainPoint])))
+    except msgspec.ValidationError:
+        return [_to_point(name, point) for point in given]
+
+
 def _to_point(name: str, given: Any) -> Point:
     parts = (given.step, given.value, given.time_ms) if isinstance(given, Point) else _parts(given)
     if len(parts) not in {2, 3}:
@@ -280,9 +347,3 @@ def _parts(given: Any) -> tuple[Any, ...]:
         return tuple(given)
     except TypeError:
         return ()
-
-
-def _sorted_between(points: list[_CommittedPoint], first: int, last: int | None) -> list[Point]:
-    """Sort points by step, then by commit revision; timestamps may be missing or come from different clocks."""
-    bound = math.inf if last is None else last
-    return [each for _, _, each in sorted((each for each in points if first <= each[0] < bound), key=itemgetter(0, 1))]

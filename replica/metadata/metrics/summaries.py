@@ -1,30 +1,35 @@
 """Metric summaries: the last, smallest and greatest value of each metric, with their steps.
 
-Each writing client updates a summary of its own points in the transaction that appends them, under its own key. Writers
-therefore never conflict, and a read merges their summaries. Each writer also indexes its statistics by value. That
-index may have extra entries (one writer's maximum need not be the overall maximum) but misses none, so queries
-recheck the summaries.
+In layout 3 the merger keeps one summary of each metric, and a read adds the object's tail. In earlier layouts each
+writer keeps a summary of its own points, and a read merges them. Every stored summary is indexed by its statistics. The
+index may have extra entries (one writer's maximum need not be the overall maximum) and misses only objects with a
+tail, so queries add those and recheck the summaries.
 
 The minimum and maximum ignore NaN. Of points with the same step, the last to commit is the last value.
 """
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Iterable, Sequence
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
 import msgspec
 
-from replica.client import KeyValue, Put
-from replica.kv.operations import Transaction, prefix_end
+from replica.client import Compare, Delete, KeyValue, Put
+from replica.kv.operations import Simple, Transaction, prefix_end
 from replica.metadata.arguments import as_tuple, id_of
 from replica.metadata.errors import StaleRevision
+from replica.metadata.metrics.rows import Row, TailReader
+from replica.metadata.metrics.tail_summaries import TailSummaryCache
 from replica.metadata.model import MetricSummary, Point, Ref
 from replica.metadata.results import Summaries
 from replica.metadata.storage.codec import decode_points, encode
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.keys import MERGED_WRITER, trailing_id
 
 INDEXED_STATISTICS: Final = ("last", "min", "max")
 
@@ -33,6 +38,8 @@ BACKFILL_WRITER: Final = (1 << 64) - 1
 
 BACKFILL_BATCH: Final = 30
 """Summaries written by one backfill transaction."""
+
+TAILS_AT_ONCE: Final = 32
 
 
 class WriterSummary(msgspec.Struct, frozen=True, array_like=True):
@@ -82,6 +89,52 @@ def merge_summaries(first: WriterSummary, second: WriterSummary) -> WriterSummar
     )
 
 
+def point_order(point: Point) -> tuple[int, int, float, bool]:
+    """Return a point's identity and sort key in MLflow's API. The greatest point is the latest; NaN counts as 0."""
+    nan = math.isnan(point.value)
+    return point.step, point.time_ms, 0.0 if nan else point.value, nan
+
+
+def latest_point(summary: WriterSummary) -> Point:
+    """Return the point that MLflow's API shows as the latest."""
+    return summary.latest or Point(summary.step, summary.last, summary.time_ms)
+
+
+def add_points(
+    before: WriterSummary | None, name: str, points: Sequence[Point], revision: int, *, from_mlflow: bool
+) -> WriterSummary:
+    """Extend a summary by later points, which are in commit order and were committed by ``revision``."""
+    new = msgspec.structs.replace(
+        summarize(name, sorted(points, key=attrgetter("step"))),
+        revision=revision,
+        latest=max(points, key=point_order) if from_mlflow else None,
+        time_max_ms=max(point.time_ms for point in points) if from_mlflow else 0,
+    )
+    return new if before is None else _join(before, new)
+
+
+def _join(before: WriterSummary, new: WriterSummary) -> WriterSummary:
+    """Like `merge_summaries`, with the fields of MLflow's API."""
+    return msgspec.structs.replace(
+        merge_summaries(before, new),
+        latest=max(latest_point(before), latest_point(new), key=point_order) if before.latest or new.latest else None,
+        time_max_ms=max(before.time_max_ms, new.time_max_ms),
+    )
+
+
+def add_rows(summary: WriterSummary | None, name: str, rows: Sequence[Row]) -> WriterSummary | None:
+    """Extend a summary by a metric's points in later rows."""
+    for from_mlflow, group in groupby(rows, key=attrgetter("from_mlflow")):
+        points = [point for row in group for point in row.metrics[name]]
+        summary = add_points(summary, name, points, rows[-1].revision, from_mlflow=from_mlflow)
+    return summary
+
+
+def watermark_of(merged: KeyValue | None) -> int:
+    """Return the revision of a metric's last merged row, which follows the fields of the merger's summary."""
+    return 0 if merged is None else int(msgspec.msgpack.decode(merged.value)[-1])
+
+
 def statistic_index(statistic: str, name: str) -> str:
     return f"{statistic}:{name}"
 
@@ -91,6 +144,8 @@ class SummaryStore:
 
     def __init__(self, db: Database) -> None:
         self._db, self._keys = db, db.keys
+        self.tails = TailReader(db)
+        self._tail_summaries = TailSummaryCache(self.tails, add_rows)
         self._complete_since = 0
         """The revision since which every point is summarized; 0 while unknown."""
 
@@ -111,6 +166,21 @@ class SummaryStore:
         """Return the index keys of a stored summary."""
         return self.index_entries(owner, trailing_id(item.key), _summaries.decode(item.value))
 
+    def replacement_writes(
+        self, owner: int, stored: KeyValue | None, summary: WriterSummary | None, watermark: int
+    ) -> list[Simple]:
+        """Return the writes that replace the merger's summary and its index entries, or with None delete any."""
+        old = {} if stored is None else self.stored_entries(owner, stored)
+        new = self.index_entries(owner, MERGED_WRITER, summary)
+        writes: list[Simple] = [Delete(key) for key in old if key not in new]
+        writes += [Put(key, b"") for key in new if key not in old]
+        if summary is not None:
+            content = encode((*msgspec.structs.astuple(summary), watermark))
+            writes.append(Put(self._keys.summary(owner, summary.name, MERGED_WRITER), content))
+        elif stored is not None:
+            writes.append(Delete(stored.key))
+        return writes
+
     async def summaries(
         self, refs: Iterable[Ref], *, names: Iterable[str] | None = None, at: int | None = None
     ) -> Summaries:
@@ -123,15 +193,38 @@ class SummaryStore:
 
     async def summaries_at(self, ids: Sequence[int], names: Iterable[str] | None, revision: int) -> Summaries:
         """Like `summaries`, for ids and a revision at which summaries exist."""
-        chosen: list[str | None] = [None] if names is None else [*names]
-        prefixes = [self._keys.summaries_of(each, name) for each in ids for name in chosen]
-        read = iter(await self._db.fetch_prefixes(prefixes, revision))
-        found = Summaries()
-        for each in ids:
-            found[each] = {}
-            for _ in chosen:
-                found[each] |= combine_writers(next(read))
-        return found
+        return Summaries(zip(ids, map(combine, await self.read(ids, names, revision)), strict=True))
+
+    async def read(self, ids: Sequence[int], names: Iterable[str] | None, revision: int) -> list[list[WriterSummary]]:
+        """Return the summaries of all writers for each object, including its tail."""
+        only = None if names is None else list(dict.fromkeys(names))
+        chosen: Sequence[str | None] = [None] if only is None else only
+        prefixes = [self._keys.summaries_of(owner, name) for owner in ids for name in chosen]
+        stored, counters = await asyncio.gather(
+            self._db.fetch_prefixes(prefixes, revision), self.tails.counters(ids if chosen else (), revision)
+        )
+        groups = iter(stored)
+        items = {owner: [item for _ in chosen for item in next(groups)] for owner in ids}
+        live, unmerged = list(counters), dict[int, list[WriterSummary]]()
+        for at in range(0, len(live), TAILS_AT_ONCE):
+            batch = live[at : at + TAILS_AT_ONCE]
+            reads = (self._unmerged(counters[owner], items[owner], only, revision) for owner in batch)
+            unmerged.update(zip(batch, await asyncio.gather(*reads), strict=True))
+        return [with_tail(items[owner], unmerged.get(owner, ())) for owner in ids]
+
+    async def _unmerged(
+        self, counter: KeyValue, stored: Sequence[KeyValue], only: Sequence[str] | None, revision: int
+    ) -> list[WriterSummary]:
+        """Summarize the points of a tail that the stored summaries lack: of these metrics, or of all."""
+        whole = await self._tail_summaries.read(counter, revision)
+        summaries = {name: whole.metrics.get(name) for name in (whole.metrics if only is None else only)}
+        merged = [item for item in stored if trailing_id(item.key) == MERGED_WRITER]
+        if overlapping := [item for item in merged if watermark_of(item) >= whole.oldest_revision]:  # in mid-merge
+            tail = await self.tails.load(counter, revision)
+            for item in overlapping:
+                name = decode_summary(item.value).name
+                summaries[name] = add_rows(None, name, tail.rows_of(name, watermark_of(item)))
+        return [summary for summary in summaries.values() if summary is not None]
 
     async def with_summaries(self, revision: int, at: int | None) -> int:
         """Return a revision at which all points are summarized: ``revision``, or a newer one if ``at`` is None.
@@ -142,7 +235,7 @@ class SummaryStore:
         """
         if not self._complete_since:
             key = self._keys.summarised
-            item = await self._db.get_key(key)
+            item = await self._db.get_key(key, revision) or await self._db.get_key(key)
             if item is None and at is None:
                 await self._db.upgrade_layout()
                 await self._backfill(await self._db.revision())
@@ -188,15 +281,33 @@ class SummaryStore:
             puts.append(Put(self._keys.summary(owner, each.name, BACKFILL_WRITER), encode(each)))
             puts += [Put(entry, b"") for entry in self.index_entries(owner, BACKFILL_WRITER, each)]
         if puts:
-            # Concurrent backfills write the same values.
-            await self._db.execute(Transaction((), tuple(puts), ()))
+            # Concurrent backfills write the same values, until one is complete and chunks may be converted.
+            await self._db.execute(Transaction((Compare(self._keys.summarised, "exists", "=", 0),), tuple(puts), ()))
+
+
+def with_tail(items: Sequence[KeyValue], unmerged: Sequence[WriterSummary]) -> list[WriterSummary]:
+    """Decode an object's stored summaries, and extend the merger's by those of unmerged points."""
+    summaries = [_with_revision(_summaries.decode(item.value), item.mod_revision) for item in items]
+    if not unmerged:
+        return summaries
+    merged = {summaries[at].name: at for at, item in enumerate(items) if trailing_id(item.key) == MERGED_WRITER}
+    for summary in unmerged:
+        if (at := merged.get(summary.name)) is None:
+            summaries.append(summary)
+        else:
+            summaries[at] = _join(summaries[at], summary)
+    return sorted(summaries, key=attrgetter("name"))
 
 
 def combine_writers(items: Iterable[KeyValue]) -> dict[str, MetricSummary]:
     """Merge the stored summaries of all writers, by metric name."""
+    return combine(with_tail(list(items), ()))
+
+
+def combine(summaries: Iterable[WriterSummary]) -> dict[str, MetricSummary]:
+    """Merge the summaries of all writers, by metric name."""
     found: dict[str, WriterSummary] = {}
-    for item in items:
-        new = _with_revision(_summaries.decode(item.value), item.mod_revision)
+    for new in summaries:
         found[new.name] = merge_summaries(found[new.name], new) if new.name in found else new
     return {
         name: MetricSummary(

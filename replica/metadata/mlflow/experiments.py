@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final, TypeVar
 from urllib.parse import unquote, urlparse
 
 import msgspec
 
+from replica.client import KeyValue
 from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, UnknownType
+from replica.metadata.errors import AlreadyExists
 from replica.metadata.mlflow import mapping
+from replica.metadata.mlflow.built_in import find_type
 from replica.metadata.mlflow.entities import ACTIVE, Experiment, Pair, ViewType, in_view
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
 from replica.metadata.mlflow.filters import (
@@ -39,12 +41,15 @@ from replica.metadata.mlflow.validation import (
     validate_length,
     validate_pairs,
 )
-from replica.metadata.model import EXPERIMENT, SERIAL_BITS, Context, TypeDef, now_ms
+from replica.metadata.model import EXPERIMENT, SERIAL_BITS, Context, now_ms
+from replica.metadata.objects.writer import new_object
 from replica.metadata.properties import merge_properties, validate_name
 from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.keys import type_number
+from replica.metadata.storage.keys import trailing_id, type_number
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.lifecycle import define_built_in
+
+R = TypeVar("R")
 
 GRAMMAR: Final = Grammar(
     operators={
@@ -66,6 +71,7 @@ _ATTRIBUTES: Final[Mapping[str, Callable[[Context], Any]]] = {
 
 _ID: Final = Field(ATTRIBUTE, "experiment_id")
 _DEFAULT_ORDER: Final = (Order(Field(ATTRIBUTE, "creation_time"), descending=True), Order(_ID))
+_DEFAULT_SUFFIX: Final = " (MLflow)"
 _DEFAULT_EXTERNAL_ID: Final = mapping.EXPERIMENT_PREFIX + DEFAULT_EXPERIMENT_ID
 
 
@@ -90,14 +96,16 @@ class ExperimentStore:
     """Reads and writes experiments. The default experiment is virtual, with the native id 0, until the first write."""
 
     def __init__(self, backend: Backend) -> None:
+        self.directory = ""
+        """Where in the artifact root new runs and models go by default: empty, or a path with a final slash."""
         self._backend, self._db, self._keys = backend, backend.db, backend.keys
 
-    async def resolve(self, experiment_id: str) -> Context:
+    async def resolve(self, experiment_id: str, at: int | None = None) -> Context:
         """Return the context of an experiment, in any lifecycle stage. Raises `MlflowError`."""
-        found = await self.find(experiment_id, await self._db.revision())
-        if found is None:
-            raise not_found(f"No Experiment with id={experiment_id} exists.")
-        return found
+        experiment = await self.find(experiment_id, await self._db.at(at))
+        if experiment is None:
+            raise _missing_experiment(experiment_id)
+        return experiment
 
     async def find(self, experiment_id: str, revision: int) -> Context | None:
         """Like `resolve`, at a revision; returns None if there is no such experiment."""
@@ -112,41 +120,56 @@ class ExperimentStore:
 
     async def ensure(self, experiment_id: str) -> Context:
         """Like `resolve`, but store the default experiment if it is still virtual."""
-        found = await self.resolve(experiment_id)
-        while not found.id:
-            time_ms = now_ms()
-            fields = {"name": found.name, "external_id": found.external_id}
-            try:
-                found = await self._create({**fields, "create_time_ms": time_ms, "update_time_ms": time_ms}, {})
-            except AlreadyExists:
-                found = await self.resolve(experiment_id)
-        return found
+        if (experiment := await self.resolve(experiment_id)).id:
+            return experiment
+        await define_built_in(self._backend, EXPERIMENT)
+        return await self._db.transact("create experiment", lambda txn: self._ensure_in(txn, experiment_id))
 
-    async def of_run(self, identity: int) -> Context:
-        """Return the experiment of an execution."""
-        revision = await self._db.revision()
-        contexts = await self.among(await self._db.read_ids(self._keys.edges_of(identity, b"mc"), revision), revision)
-        return contexts[min(contexts)] if contexts else await self.resolve(DEFAULT_EXPERIMENT_ID)
+    async def transact(
+        self, action: str, experiment_id: str, write: Callable[[TransactionBuilder, Context], Awaitable[R]]
+    ) -> R:
+        """Commit a transaction that depends on an experiment, and stores it if it is virtual. Raises `MlflowError`."""
+        await define_built_in(self._backend, EXPERIMENT)
+
+        async def build(txn: TransactionBuilder) -> R:
+            return await write(txn, await self._ensure_in(txn, experiment_id))
+
+        return await self._db.transact(action, build)
+
+    async def _ensure_in(self, txn: TransactionBuilder, experiment_id: str, time_ms: int = 0) -> Context:
+        wanted = normalize_id(experiment_id or DEFAULT_EXPERIMENT_ID)
+        external = await txn.get(self._keys.external(mapping.EXPERIMENT_PREFIX + wanted))
+        if external is None and wanted == DEFAULT_EXPERIMENT_ID:
+            typedef, name = await self._backend.types.type_in(txn, "context", EXPERIMENT), DEFAULT_EXPERIMENT_NAME
+            while await txn.get(self._keys.name(typedef.number, name)) is not None:
+                name += _DEFAULT_SUFFIX
+            created = new_object(Context, typedef, await self._db.serial(), name=name, external_id=_DEFAULT_EXTERNAL_ID)
+            if time_ms:
+                created = msgspec.structs.replace(created, create_time_ms=time_ms, update_time_ms=time_ms)
+            await self._backend.writer.create(txn, typedef, created)
+            return created
+        experiment = await self.read_for_update(txn, abs(int(external.value if external else wanted)))
+        if mapping.experiment_id_of(experiment) != wanted:
+            raise _missing_experiment(experiment_id)
+        return experiment
+
+    async def id_among(self, edges: Sequence[KeyValue], revision: int) -> str:
+        """Return MLflow's id of an object's experiment, given its ``member`` edges. An experiment keeps its id."""
+        experiments = await self.among([trailing_id(item.key) for item in edges], revision)
+        return mapping.experiment_id_of(experiments[min(experiments)]) if experiments else DEFAULT_EXPERIMENT_ID
 
     async def among(self, ids: Sequence[int], revision: int) -> dict[int, Context]:
         """Return those of the objects that are experiments, by native id."""
-        typedef = await self.type() if ids else None
+        typedef = await find_type(self._backend, "context", EXPERIMENT, revision) if ids else None
         wanted = {each for each in ids if typedef is not None and type_number(each) == typedef.number}
         found = await self._backend.reader.read_stored(wanted, revision)
         return {each.id: each for each in found if isinstance(each, Context)}
 
-    async def type(self) -> TypeDef | None:
-        """Return the type of experiments, or None if the store has none yet."""
-        types = self._backend.types
-        try:
-            return types.known_type("context", EXPERIMENT) or await types.learn_type("context", EXPERIMENT)
-        except UnknownType:
-            return None
-
     async def get(self, experiment_id: str) -> Experiment:
         """Return an experiment by id. Raises `MlflowError`."""
-        found = await self.resolve(require("experiment_id", experiment_id))
-        return (await self._with_tags([found], await self._db.revision()))[0]
+        require("experiment_id", experiment_id)
+        revision = await self._db.revision()
+        return (await self._with_tags([await self.resolve(experiment_id, revision)], revision))[0]
 
     async def get_by_name(self, name: str) -> Experiment:
         """Return an experiment by name. Raises `MlflowError`."""
@@ -162,7 +185,6 @@ class ExperimentStore:
         _validate_name(name)
         _validate_location(artifact_location)
         validate_pairs("tag", tags, EXPERIMENT_TAG_CHARACTERS_MAX)
-        await self.ensure(DEFAULT_EXPERIMENT_ID)  # so that it claims its name first
         time_ms = now_ms()
         experiment = Experiment(
             experiment_id="",
@@ -173,34 +195,32 @@ class ExperimentStore:
             last_update_time=time_ms,
             tags=list(tags),
         )
-        return mapping.experiment_id_of(await self.insert(experiment))
+        return mapping.experiment_id_of(await self.insert(experiment, with_default=True))
 
-    async def insert(self, experiment: Experiment) -> Context:
+    async def insert(self, experiment: Experiment, *, with_default: bool = False) -> Context:
         """Store an experiment with the given id, times and stage. Raises `MlflowError` if its name or id is taken."""
         tags = {each.key: each.value or "" for each in experiment.tags}
         try:
-            return await self._create(mapping.experiment_fields(experiment), tags)
+            return await self._create(mapping.experiment_fields(experiment), tags, with_default=with_default)
         except AlreadyExists:
             raise already_exists(f"Experiment(name={experiment.name}) already exists, possibly deleted.") from None
 
     async def rename(self, experiment_id: str, name: str) -> None:
         """Rename an active experiment. Raises `MlflowError`."""
         _validate_name(name)
-        identity = (await self.ensure(require("experiment_id", experiment_id))).id
 
-        async def build(txn: TransactionBuilder) -> None:
-            before = await self.read_for_update(txn, identity)
+        async def write(txn: TransactionBuilder, before: Context) -> None:
             if mapping.is_deleted(before):
                 raise MlflowError("INVALID_STATE", "Cannot rename a non-active experiment: restore it first.")
             typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
             if before.name != name:
-                txn.delete(self._keys.name_entry(typedef, before.name or "", identity))
-                await self._backend.writer.claim_name(txn, typedef, name, identity)
+                txn.delete(self._keys.name_entry(typedef, before.name or "", before.id))
+                await self._backend.writer.claim_name(txn, typedef, name, before.id)
             after = msgspec.structs.replace(before, name=name, update_time_ms=now_ms())
             self._backend.writer.write(txn, typedef, before, after)
 
         try:
-            await self._db.transact("rename experiment", build, reading=True)
+            await self.transact("rename experiment", require("experiment_id", experiment_id), write)
         except AlreadyExists:
             raise already_exists(f"Experiment(name={name}) already exists, possibly deleted.") from None
 
@@ -248,7 +268,7 @@ class ExperimentStore:
     async def all(self, revision: int) -> list[Context]:
         """Return all experiments."""
         found: list[Context] = []
-        if (typedef := await self.type()) is not None:
+        if (typedef := await find_type(self._backend, "context", EXPERIMENT, revision)) is not None:
             async for page in self._db.scan(*self._keys.objects_of(typedef.number), revision):
                 found += [each for each in map(decode_object, page) if isinstance(each, Context)]
         if not any(each.external_id == _DEFAULT_EXTERNAL_ID for each in found):
@@ -260,17 +280,17 @@ class ExperimentStore:
         item = await txn.get(self._keys.object(identity))
         found = None if item is None else decode_object(item)
         if not isinstance(found, Context) or found.type != EXPERIMENT:
-            raise not_found(f"No Experiment with id={identity} exists.")
+            raise _missing_experiment(str(identity))
         return found
 
     async def _virtual_default(self, revision: int) -> Context:
         name = DEFAULT_EXPERIMENT_NAME
         while await self._by_name(name, revision) is not None:  # a native experiment has the name
-            name += " (MLflow)"
+            name += _DEFAULT_SUFFIX
         return Context(id=0, type=EXPERIMENT, name=name, external_id=_DEFAULT_EXTERNAL_ID)
 
     async def _by_name(self, name: str, revision: int) -> Context | None:
-        typedef = await self.type()
+        typedef = await find_type(self._backend, "context", EXPERIMENT, revision)
         ids = await self._backend.reader.ids_by_name([typedef] if typedef else [], [name], revision)
         return next(iter((await self.among(list(ids), revision)).values()), None)
 
@@ -278,12 +298,14 @@ class ExperimentStore:
         tags = await self._backend.tags.tags_at([each.id for each in found], revision)
         return [mapping.to_experiment(each, tags[each.id]) for each in found]
 
-    async def _create(self, fields: dict[str, Any], tags: Mapping[str, str]) -> Context:
+    async def _create(self, fields: dict[str, Any], tags: Mapping[str, str], *, with_default: bool) -> Context:
         await define_built_in(self._backend, EXPERIMENT)
         serial = await self._db.serial()
         first, *rest = split_tags(tags)
 
         async def build(txn: TransactionBuilder) -> Context:
+            if with_default:  # so that it claims its name first, and is the older one
+                await self._ensure_in(txn, DEFAULT_EXPERIMENT_ID, fields["create_time_ms"] - 1)
             typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
             created = Context(id=typedef.number << SERIAL_BITS | serial, type=EXPERIMENT, **fields)
             await self._backend.writer.create(txn, typedef, created)
@@ -296,13 +318,14 @@ class ExperimentStore:
         return created
 
     async def _write_tags(self, experiment_id: str, tags: Mapping[str, str | None]) -> None:
-        identity = (await self.ensure(require("experiment_id", experiment_id))).id
+        async def write(txn: TransactionBuilder, experiment: Context) -> None:
+            await write_tags(self._backend, txn, require_active(experiment).id, tags)
 
-        async def build(txn: TransactionBuilder) -> None:
-            require_active(await self.read_for_update(txn, identity))
-            await write_tags(self._backend, txn, identity, tags)
+        await self.transact("tag", require("experiment_id", experiment_id), write)
 
-        await self._db.transact("tag", build)
+
+def _missing_experiment(experiment_id: str) -> MlflowError:
+    return not_found(f"No Experiment with id={experiment_id} exists.")
 
 
 def _validate_name(name: str) -> str:

@@ -2,42 +2,122 @@
 
 from __future__ import annotations
 
-import hashlib
+from collections.abc import Callable
 from contextlib import suppress
 
+import msgspec
+
 from replica.client import Compare, Delete
-from replica.metadata.errors import AlreadyExists, NotFound
-from replica.metadata.model import FILE_TYPE
+from replica.client.errors import Overloaded
+from replica.metadata.errors import NotFound, WrongState
+from replica.metadata.mlflow.mapping import MODEL_PREFIX, padded_native_id
+from replica.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
+from replica.metadata.objects.file_registry import Registration
+from replica.metadata.objects.writer import updated_object
+from replica.metadata.space.garbage import FileGroup
+from replica.metadata.storage.codec import encode
+from replica.metadata.storage.file_paths import PARENTS, STORES, enclosing_paths, hash_path, parse_path
+from replica.metadata.storage.keys import LAYOUT_3
+from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.tracking.lifecycle import define_built_in
 from replica.metadata.tracking.records import LoggedFile
 from replica.metadata.tracking.registry import register_file
 
 
-async def require_write_access(metadata: AsyncMetadata) -> None:
-    """Raise `PermissionDenied` unless the connection's token may write to the metadata store. Changes nothing."""
+async def require_write_access(metadata: AsyncMetadata) -> int:
+    """Return the newest revision, or raise `PermissionDenied` unless the connection's token may write metadata."""
     # Replicas authorize both branches of a transaction. This key is never written.
     key = metadata.keys.layout + b"?"
-    await metadata.store.transaction([Compare(key, "exists", "=", 1)], [Delete(key)])
+    return (await metadata.store.transaction([Compare(key, "exists", "=", 1)], [Delete(key)])).revision
 
 
-async def record_upload(metadata: AsyncMetadata, run: int, name: str, uri: str, digest: str) -> None:
+async def begin_upload(metadata: AsyncMetadata, uri: str) -> tuple[bool, int]:
+    """Like `require_write_access`, and register a file that is about to be written for a run or a logged model.
+
+    Returns whether it was registered, and the revision. Raises `Overloaded` while its directory is condemned.
+    """
+    backend, keys, path = metadata.backend, metadata.keys, parse_path(uri)
+    if path is None or path.kind != "mlflow" or not path.inner:
+        return False, await require_write_access(metadata)
+    native_id, key = padded_native_id(path.name), backend.files.registration_key(path)
+    external_id = MODEL_PREFIX + path.name if path.name.startswith("m-") else path.name
+    owner_key = keys.external(external_id) if native_id is None else keys.object(native_id)
+
+    async def build(txn: TransactionBuilder) -> bool:
+        await backend.files.require_available(txn, uri)
+        txn.delete(backend.files.release_key(path))
+        if (owner := await txn.peek(owner_key)) is None:
+            return False
+        if (earlier := await txn.get(key)) is not None:
+            store = msgspec.msgpack.decode(earlier.value, type=Registration).store
+        else:  # every store has the same native ids
+            store = await backend.files.identity.ensure() if native_id is None else ""
+        indexed = backend.db.layout >= LAYOUT_3 and owner.create_revision > backend.db.layout_revision
+        txn.put(key, encode(Registration(uri, store, now_ms(), indexed)))
+        return True
+
+    return await backend.db.commit(None, build, prefetch=[owner_key, key])
+
+
+async def read_deleted(metadata: AsyncMetadata, uri: str, revision: int) -> Callable[[str], bool]:
+    """Return a test of whether a name below a URI was deleted, although its file may not have been removed yet."""
+    db, keys, path = metadata.backend.db, metadata.keys, parse_path(uri)
+    if path is None or not (releases := await db.read_prefix(keys.releases + path.group, revision)):
+        return lambda _: False
+    registrations, references, parents = await db.fetch_prefixes(
+        [keys.registrations + path.group, keys.references + path.group, keys.references + PARENTS], revision
+    )
+    group = FileGroup(path.group, registrations, releases)
+    group.references.update(item.value.decode() for item in references)
+    directories = {item.value.decode() for item in parents}
+    garbage = (entry for entry in group.garbage() if not entry.lies_below(directories))
+    deleted = {entry.path.inner for entry in garbage if entry.indexed and not entry.unregistered}
+    return lambda name: not deleted.isdisjoint(enclosing_paths(f"{path.inner}/{name}".strip("/")))
+
+
+def upload_id(run: int, name: str, uri: str) -> str:
+    """Return the external id of a run's file. In a store's own directory, a restore can derive it without the run."""
+    path = parse_path(uri)
+    owner = path.directory if path is not None and path.directory.startswith(f"{STORES}/") else run
+    return "f-" + hash_path(f"{owner}/{name}").decode()
+
+
+async def record_upload(
+    metadata: AsyncMetadata, run: int, name: str, uri: str, digest: str, *, registered: bool = False
+) -> None:
     """Record a file as an output of a run. Uploading the same name again updates the same artifact."""
     backend = metadata.backend
-    external_id = f"f-{hashlib.sha256(f'{run}/{name}'.encode()).hexdigest()[:32]}"
+    external_id = upload_id(run, name, uri)
     record = LoggedFile(name, external_id, uri=uri, digest=digest)
+
+    async def build(txn: TransactionBuilder) -> None:
+        await backend.files.require_available(txn, uri)
+        if registered and (path := parse_path(uri)):
+            removed = Overloaded(f"{name} was deleted while it was uploaded")  # clients repeat the upload on this
+            await txn.require_present(backend.files.registration_key(path), lambda: removed)
+            txn.delete(backend.files.release_key(path))
+        if (external := await txn.get(backend.keys.external(external_id))) is None:
+            await register_file(backend, txn, run, record)
+            return
+        before = await backend.writer.read_for_update(txn, int(external.value))
+        if not isinstance(before, Artifact) or before.state != LIVE:
+            raise WrongState(f"{before.label} is archived or purged, and cannot be changed")
+        typedef = await backend.types.type_in(txn, "artifact", before.type)
+        backend.writer.write(txn, typedef, before, updated_object(typedef, before, {}, uri=uri, digest=digest))
+
     await define_built_in(backend, FILE_TYPE)
-    try:
-        await backend.db.transact("log artifact", lambda txn: register_file(backend, txn, run, record))
-    except AlreadyExists as error:
-        await metadata.update(error.id, uri=uri, digest=digest)
+    await backend.db.transact("log artifact", build)
 
 
-async def forget_files(metadata: AsyncMetadata, run: int, path: str) -> None:
+async def forget_files(metadata: AsyncMetadata, run: int, path: str, revision: int) -> None:
     """Delete the artifacts of a run's files at or below a path. Raises `Referenced` if a run has used one."""
     prefix = f"{path}/" if path else ""
     # Repeated, because a file hides earlier ones of the same name.
-    while files := [file for name, file in (await metadata.files(run)).items() if f"{name}/".startswith(prefix)]:
+    while files := [
+        file for name, file in (await metadata.files(run, at=revision)).items() if f"{name}/".startswith(prefix)
+    ]:
         for file in files:
             with suppress(NotFound):
-                await metadata.delete(file)
+                await metadata.delete(file, remove_files=False)
+        revision = metadata.backend.db.newest_revision

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from replica.metadata.mlflow.errors import MlflowError, invalid
+from replica.metadata.query.like import compile_like
 
 FILTER_CHARACTERS_MAX: Final = 1 << 20
 CONDITIONS_MAX: Final = 100
@@ -131,7 +132,7 @@ def compile_condition(condition: Condition) -> Callable[[Any], bool]:
     if name in LISTS:
         return lambda value: value is not None and (value in constant) == (name == "IN")
     if name in {"LIKE", "ILIKE"}:
-        match = _compile_like(constant, ignore_case=name == "ILIKE").fullmatch
+        match = compile_like(constant, ignore_case=name == "ILIKE").fullmatch
         return lambda value: value is not None and match(value) is not None
     compare = _COMPARISONS[name]
     return lambda value: value is not None and compare(value, constant)
@@ -218,16 +219,3 @@ def _unquote(text: str) -> str:
 
 def _listed(fields: Mapping[str, object] | frozenset[str]) -> str:
     return ", ".join(each if "." in each else f"{each}.KEY" for each in sorted(fields))
-
-
-def _compile_like(pattern: str, *, ignore_case: bool) -> re.Pattern[str]:
-    """Compile a LIKE pattern. The segments between wildcards are atomic groups, so matching never backtracks."""
-    segments = [""]
-    for part in re.findall(r"\\.|.", pattern, re.DOTALL):
-        if part == "%":
-            segments.append("")
-        else:
-            segments[-1] += "." if part == "_" else re.escape(part[-1])
-    first, *rest = segments
-    tail = "".join(f"(?>.*?{each})" for each in rest[:-1] if each) + (f".*{rest[-1]}" if rest else "")
-    return re.compile(first + tail, re.DOTALL | (re.IGNORECASE if ignore_case else 0))

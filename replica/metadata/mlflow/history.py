@@ -1,27 +1,29 @@
 """Metric history: all points in pages, or an evenly spaced sample.
 
-MLflow orders a history by timestamp, and points are stored by step. So consecutive windows are gathered into a segment
+MLflow orders a history by timestamp, and points are stored by step. So consecutive steps are gathered into a segment
 of about `SEGMENT_POINTS`, which is sorted by timestamp. The order is MLflow's if the history fits one segment, or if
 timestamps grow with steps, and a page reads at most its own segments.
 """
 
 from __future__ import annotations
 
+import asyncio
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
+from itertools import pairwise
 from typing import Final
 
+from replica.client import Range
+from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend
-from replica.metadata.metrics.points import STEP_MAX
+from replica.metadata.metrics.series import STEP_MAX
+from replica.metadata.metrics.summaries import point_order
 from replica.metadata.mlflow.entities import Metric, json_number
-from replica.metadata.mlflow.errors import MlflowError, invalid
+from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.paging import decode_token, encode_token, validate_max_results
-from replica.metadata.mlflow.points import point_order
 from replica.metadata.mlflow.runs import RunStore
 from replica.metadata.mlflow.validation import TIME_MAX, require, validate_count
 from replica.metadata.model import Point
-from replica.metadata.storage.codec import decode_points
-from replica.metadata.storage.keys import WINDOW_STEPS
 
 SEGMENT_POINTS: Final = 50_000
 PAGE_POINTS_MAX: Final = 1_000_000
@@ -36,25 +38,25 @@ class HistoryReader:
     """Reads the points of runs. As in MLflow, an unknown run or metric has none."""
 
     def __init__(self, backend: Backend, runs: RunStore) -> None:
-        self._db, self._keys = backend.db, backend.keys
+        self._db, self._series = backend.db, backend.series
         self._runs = runs
 
     async def page(
-        self, run_id: str, key: str, max_results: int | None = None, token: str | None = None
+        self, run_id: str, key: str, max_results: int | None = None, token: str | None = None, *, at: int | None = None
     ) -> tuple[list[Metric], str | None]:
         """Return a page of points and the token of the next. All pages show one revision. Raises `MlflowError`."""
         require("metric_key", key)
         limit = PAGE_POINTS_MAX if max_results is None else max_results
         validate_max_results(limit, TIME_MAX)
         limit = min(limit, PAGE_POINTS_MAX)
-        revision = await self._db.revision()
+        identity, revision = await self._runs.locate(run_id, at)
         first, skip = -STEP_MAX, 0
         if token:
             newest, (revision, first, skip) = revision, decode_token(token, 3)
             if not all(type(each) is int for each in (revision, first, skip)) or not 0 < revision <= newest or skip < 0:
                 raise invalid("Invalid page token: pass the token of the previous page of the same history.")
         found: list[Metric] = []
-        async for segment in self._segments(run_id, key, revision, first):
+        async for segment in self._segments(identity, key, revision, first):
             first = segment[0].step
             segment.sort(key=lambda each: each.time_ms)
             end = skip + limit - len(found)
@@ -69,9 +71,10 @@ class HistoryReader:
         _validate_runs(run_ids)
         validate_max_results(max_results, TIME_MAX)
         found: list[Metric] = []
+        revision = await self._db.revision()
         for run_id in sorted(set(run_ids)):
             if left := min(max_results, BULK_POINTS_MAX) - len(found):
-                page, _ = await self.page(run_id, key, left)
+                page, _ = await self.page(run_id, key, left, at=revision)
                 found += [Metric(key, each.value, each.timestamp, each.step, run_id=run_id) for each in page]
         return found
 
@@ -88,46 +91,67 @@ class HistoryReader:
         revision = await self._db.revision()
         found: list[Metric] = []
         for run_id in run_ids:
-            count = sum([len(window) async for window in self._windows(run_id, key, revision, *bounds)])
-            wanted, seen = _sample_positions(count, max_results)[::-1], 0
-            async for window in self._windows(run_id, key, revision, *bounds):
-                while wanted and wanted[-1] < seen + len(window):
-                    point = window[wanted.pop() - seen]
-                    found.append(Metric(key, json_number(point.value), point.time_ms, point.step, run_id=run_id))
-                seen += len(window)
+            identity, _ = await self._runs.locate(run_id, revision)
+            points = await self._sample_outline(identity, key, revision, max_results) if first is None else None
+            if points is None:
+                points = await self._sample_steps(identity, key, revision, max_results, bounds)
+            found += [
+                Metric(key, json_number(point.value), point.time_ms, point.step, run_id=run_id) for point in points
+            ]
         return found
 
-    async def _segments(self, run_id: str, key: str, revision: int, first: int) -> AsyncIterator[list[Point]]:
+    async def _sample_outline(self, identity: int | None, key: str, revision: int, most: int) -> list[Point] | None:
+        """Sample a whole metric from a bounded number of records. Returns None if its outline does not suffice."""
+        if identity is None:
+            return []
+        prefix = self._db.keys.metric(identity, key)
+        (points, buckets), (chunks,) = await asyncio.gather(
+            self._series.outline(identity, key, revision),
+            self._db.fetch_pages([Range(prefix, prefix_end(prefix), 1, keys_only=True, revision=revision)]),
+        )
+        if chunks.items:
+            return None
+        if buckets:
+            last = max((bucket.extremes[-1] for bucket in buckets), key=point_order)
+            ordered = all(left.extremes[-1].step < right.extremes[0].step for left, right in pairwise(buckets))
+            if not ordered or len(buckets) < most or sum(bucket.size for bucket in buckets) <= SEGMENT_POINTS:
+                return None
+            points = [*(bucket.extremes[0] for bucket in buckets[:-1]), last]
+            return [points[-1 - at * (len(points) - 1) // max(1, most - 1)] for at in reversed(range(most))]
+        points.sort(key=point_order)
+        return [points[at] for at in _sample_positions(len(points), most)]
+
+    async def _sample_steps(
+        self, identity: int | None, key: str, revision: int, most: int, bounds: tuple[int, int]
+    ) -> list[Point]:
+        count = sum([len(window) async for window in self._windows(identity, key, revision, *bounds)])
+        wanted, seen, points = _sample_positions(count, most)[::-1], 0, []
+        async for window in self._windows(identity, key, revision, *bounds):
+            while wanted and wanted[-1] < seen + len(window):
+                points.append(window[wanted.pop() - seen])
+            seen += len(window)
+        return points
+
+    async def _segments(self, identity: int | None, key: str, revision: int, first: int) -> AsyncIterator[list[Point]]:
         segment: list[Point] = []
-        async for window in self._windows(run_id, key, revision, first, STEP_MAX):
+        async for window in self._windows(identity, key, revision, first, STEP_MAX):
             segment += window
-            if len(segment) >= SEGMENT_POINTS:
-                yield segment
-                segment = []
+            while len(segment) >= SEGMENT_POINTS:  # the cut must not depend on where the read began
+                end = bisect_right(segment, segment[SEGMENT_POINTS - 1].step, key=lambda point: point.step)
+                yield segment[:end]
+                del segment[:end]
         if segment:
             yield segment
 
-    async def _windows(self, run_id: str, key: str, revision: int, first: int, last: int) -> AsyncIterator[list[Point]]:
-        """Yield the points from step ``first`` to ``last`` in `point_order`, one non-empty window at a time."""
-        identity = None
-        require("run_id", run_id)
-        with suppress(MlflowError):
-            identity = await self._runs.identify(run_id)
+    async def _windows(
+        self, identity: int | None, key: str, revision: int, first: int, last: int
+    ) -> AsyncIterator[list[Point]]:
+        """Yield the points from step ``first`` to ``last`` in `point_order`, in non-empty batches of whole steps."""
         first, last = max(first, -STEP_MAX), min(last, STEP_MAX)
         if identity is None or first > last:
             return
-        low = self._keys.metric(identity, key, first // WINDOW_STEPS)
-        high = self._keys.metric(identity, key, last // WINDOW_STEPS + 1)
-        window, points = b"", list[Point]()
-        async for page in self._db.scan(low, high, revision):
-            for item in page:
-                if item.key[:-16] != window and points:
-                    yield sorted(points, key=point_order)
-                    points = []
-                window = item.key[:-16]
-                points += [each for each in decode_points(item.value) if first <= each.step <= last]
-        if points:
-            yield sorted(points, key=point_order)
+        async for batch in self._series.batches(identity, key, revision, first, last + 1):
+            yield sorted(batch, key=point_order)
 
 
 def _validate_runs(run_ids: Sequence[str]) -> None:

@@ -34,6 +34,7 @@ from replica.metadata.model import (
     CANCELED,
     COMPLETE,
     DATASET_REFERENCE_TYPE,
+    DELETED_PROPERTY,
     FAILED,
     LEASE_ENDED,
     RUNNING,
@@ -53,7 +54,7 @@ MODEL_PREFIX: Final = "mlflow:"
 
 PROXY: Final = "mlflow-artifacts:/"
 
-DELETED_TIME: Final = "mlflow.deleted_time"
+DELETED_TIME: Final = DELETED_PROPERTY
 END_TIME: Final = "mlflow.end_time"
 """0 means none. Without it, the end time of a run that has ended is its update time."""
 SCHEDULED: Final = "mlflow.scheduled"
@@ -99,14 +100,14 @@ def experiment_id_of(experiment: Context) -> str:
     return given if given != external and given.isascii() and given.isdecimal() else str(experiment.id)
 
 
-def artifact_location_of(experiment: Context) -> str:
-    """Return the location under which the new runs of an experiment keep their files."""
-    return _text(experiment.custom.get(ARTIFACT_URI)) or PROXY + experiment_id_of(experiment)
+def artifact_location_of(experiment: Context, directory: str = "") -> str:
+    """Return the location under which the new runs of an experiment keep their files; by default in ``directory``."""
+    return _text(experiment.custom.get(ARTIFACT_URI)) or PROXY + directory + experiment_id_of(experiment)
 
 
-def artifact_uri_in(experiment: Context, path: str) -> str:
+def artifact_uri_in(experiment: Context, path: str, directory: str = "") -> str:
     """Return the URI of a path under an experiment's artifact location, which may have a query."""
-    location, mark, query = artifact_location_of(experiment).partition("?")
+    location, mark, query = artifact_location_of(experiment, directory).partition("?")
     return f"{location.removesuffix('/')}/{path}{mark}{query}"
 
 

@@ -2,8 +2,8 @@
 
 The store has no index of start times or parameters, so a search filters and sorts in memory. An experiment's rows are
 loaded when it is first searched, and a column's values when they are first needed. Before each search, the cache reads
-the audit records and metric summaries that were written since the last one, and drops what they touch. It is never
-the only copy of anything.
+the audit records, edges, summaries and tails that were written since the last one, and drops what they touch. It is
+never the only copy of anything.
 """
 
 from __future__ import annotations
@@ -23,14 +23,15 @@ from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, prefix_end
 from replica.metadata.backend import Backend
 from replica.metadata.errors import StaleRevision
 from replica.metadata.mlflow import mapping
+from replica.metadata.mlflow.ended_runs import EndedRuns
 from replica.metadata.mlflow.entities import RunInfo
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import Field
 from replica.metadata.model import SERIAL_BITS, AuditRecord, Context, Execution
 from replica.metadata.query.range_cache import REVISIONS_PER_READ
 from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import FETCHES_MAX
 from replica.metadata.storage.keys import trailing_id, type_number
+from replica.metadata.storage.reads import FETCHES_MAX
 
 ROWS_MAX: Final = 500_000
 VALUES_MAX: Final = 2_000_000
@@ -78,6 +79,7 @@ class RunCache:
         self._tables: dict[str, _Table] = {}
         """By experiment id, least recently used first."""
         self._columns: dict[Field, dict[int, Any]] = {}
+        self.runs = EndedRuns()
 
     async def advance(self, revision: int) -> None:
         """Bring the cache to a revision, and evict the tables that exceed its limit."""
@@ -111,7 +113,7 @@ class RunCache:
         return column
 
     def _clear(self) -> None:
-        self._tables, self._columns = {}, {}
+        self._tables, self._columns, self.runs = {}, {}, EndedRuns()
 
     def _row_count(self) -> int:
         return sum(len(table.ordered) for table in self._tables.values())
@@ -120,15 +122,18 @@ class RunCache:
         keys = self._keys
         touched: set[int] = set()
         # The range also holds the fence keys, whose last write follows the truncation of a resumed run's points.
-        for item in await self._changes(keys.audit, prefix_end(keys.fences), revision):
+        changes, summaries, tails = await asyncio.gather(
+            self._changes(keys.audit, prefix_end(keys.edges), revision),
+            self._changes(keys.summaries, prefix_end(keys.summaries), revision),
+            self._changes(keys.tails, prefix_end(keys.tails), revision),
+        )
+        for item in changes:
             if item.key.startswith(keys.audit):
                 touched.update(_records.decode(item.value).objects)
             elif item.key.startswith(keys.fences):
                 touched.add(trailing_id(item.key))
-        logged: set[int] = set()
-        if any(field.entity == "metric" for field in self._columns):
-            changes = await self._changes(keys.summaries, prefix_end(keys.summaries), revision)
-            logged = {int(item.key[len(keys.summaries) :][:16], 16) for item in changes}
+        logged = _owners(summaries, keys.summaries) | _owners(tails, keys.tails)
+        linked = _owners(changes, keys.edges)
         numbers = await self._execution_types(revision) if touched else []
         ids = [each for each in touched if type_number(each) in numbers]
         if len(ids) > max(PAGE_KEYS_MAX, self._row_count() // 4):
@@ -136,6 +141,7 @@ class RunCache:
             return
         rows = await self._read_rows(ids, revision)
         # Nothing is awaited from here on, so a cancelled search leaves the cache consistent.
+        self.runs.invalidate(touched, logged | linked)
         for field, column in self._columns.items():
             for identity in [*ids, *logged] if field.entity == "metric" else ids:
                 column.pop(identity, None)
@@ -215,6 +221,11 @@ class RunCache:
         for at in range(len(rows), len(keys), PAGE_KEYS_MAX):
             add(await self._db.fetch_all(keys[at : at + PAGE_KEYS_MAX], self.revision))
         return rows
+
+
+def _owners(items: Iterable[KeyValue], prefix: bytes) -> set[int]:
+    """Return the ids that follow a prefix in the keys that have it."""
+    return {int(item.key[len(prefix) :][:16], 16) for item in items if item.key.startswith(prefix)}
 
 
 def _to_row(run: Execution, experiment_id: str) -> Row:

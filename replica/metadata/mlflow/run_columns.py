@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from replica.client.ranges import PAGE_KEYS_MAX
@@ -65,6 +66,14 @@ class ColumnLoader:
             column.update(zip(batch, await self._read(field, batch), strict=True))
         return lambda row: column[row.id]
 
+    async def values(self, field: Field, rows: Sequence[Row], *, exact: bool = False) -> list[Any]:
+        """Like `load`, but return the values: in one pass, if they are all cached."""
+        if field.entity in {"metric", "param", "tag"} and not exact:
+            column = self._cache.column(field)
+            with suppress(KeyError):
+                return [column[row.id] for row in rows]
+        return list(map(await self.load(field, rows, exact=exact), rows))
+
     def correct(self, metrics: Iterable[Field], runs: Mapping[int, Run], revision: int) -> bool:
         """Replace the values that came from stale index entries, given whole runs. Returns True if there were any."""
         corrected = False
@@ -100,6 +109,8 @@ class ColumnLoader:
                     entries[identity] = None if identity in entries else item.key[len(prefix) + 1 : -32]
                 if len(entries) > KEYS_PER_READ * len(ids):
                     return
+        if metric:  # the index lags behind a tail
+            entries |= dict.fromkeys(await self._backend.summaries.tails.owners(self._cache.revision))
         for identity, value in entries.items():
             if value is not None and (metric or len(value) <= INDEXED_BYTES_MAX):
                 column.setdefault(identity, decode_number(value) if metric else value[:-1].decode())
@@ -109,7 +120,7 @@ class ColumnLoader:
     async def _read(self, field: Field, ids: Sequence[int]) -> Iterable[Any]:
         db, keys, revision, name = self._db, self._keys, self._cache.revision, field.key
         if field.entity == "metric":
-            summaries = await db.fetch_prefixes([keys.summaries_of(each, name) for each in ids], revision)
+            summaries = await self._backend.summaries.read(ids, [name], revision)
             return [latest_points(items)[name].value if items else None for items in summaries]
         if field.entity == "param":
             return await self._read_params(name, ids)

@@ -5,22 +5,26 @@ Each call is idempotent, and each of its transactions requires that the run is a
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
+from functools import partial
 from typing import Any, Final, TypeAlias
+from weakref import WeakValueDictionary
 
 import msgspec
 
 from replica.metadata.backend import Backend
-from replica.metadata.metrics.points import STEP_MAX
+from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair
-from replica.metadata.mlflow.errors import invalid, not_found
-from replica.metadata.mlflow.experiments import ExperimentStore
+from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.points import PointLog
-from replica.metadata.mlflow.runs import RunStore, active_run, validate_tag_names
-from replica.metadata.mlflow.tags import split_tags, write_tags
+from replica.metadata.mlflow.models.logged import LoggedModelStore, to_series
+from replica.metadata.mlflow.points import PointLog, count_operations
+from replica.metadata.mlflow.runs import ANCESTORS_MAX, RunStore, validate_tag_names
+from replica.metadata.mlflow.tags import TRANSACTION_CHARACTERS, split_tags, write_tags
 from replica.metadata.mlflow.validation import (
     BATCH_ENTITIES_MAX,
     BATCH_PARAMS_MAX,
@@ -38,7 +42,8 @@ from replica.metadata.model import DATASET_REFERENCE_TYPE, Artifact, EdgeKind, E
 from replica.metadata.objects.params import decode_param, write_params
 from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
 from replica.metadata.objects.writer import new_object
-from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.storage.keys import LAYOUT_3
+from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 from replica.metadata.tracking.lifecycle import define_built_in
 
 MODEL_HISTORY_TAG: Final = "mlflow.log-model.history"
@@ -48,28 +53,44 @@ DATASET_CHARACTERS_MAX: Final = {"name": 500, "digest": 36, "source": 65_535}
 INPUT_TAG_KEY_CHARACTERS_MAX: Final = 255
 INPUT_TAG_CHARACTERS_MAX: Final = 500
 
-ModelMetricLogger: TypeAlias = Callable[[str, Sequence[Metric]], Awaitable[None]]
-"""Records the metrics of a run that name a logged model."""
+RUN_OPERATIONS: Final = 16
+"""Operations of a batch's transaction besides those of its items: for the run, its name and the audit record."""
 
 _Write: TypeAlias = Callable[[TransactionBuilder, Execution], Awaitable[None]]
+
+
+class _Batch(msgspec.Struct, frozen=True):
+    """A validated ``log-batch`` request."""
+
+    params: dict[str, str]
+    points: dict[str, list[Point]]
+    model_metrics: dict[str, list[Metric]]
+    """The points that name a logged model, by its id."""
+    tags: dict[str, str]
+
+    def fits_transaction(self, layout: int) -> bool:
+        """Return True if one transaction can hold the batch, whatever is stored."""
+        operations = (
+            RUN_OPERATIONS
+            + sum(6 if mapping.spelling_of(text) else 2 for text in self.params.values())
+            + count_operations(self.points, layout)
+            + sum(2 + count_operations(to_series(metrics, "", ""), layout) for metrics in self.model_metrics.values())
+            + 4 * len(self.tags)
+            + (ANCESTORS_MAX + RUN_OPERATIONS if PARENT_TAG in self.tags else 0)
+        )
+        characters = sum(map(len, (*self.params.values(), *self.tags.values())))
+        return operations <= OPERATIONS_MAX and characters <= TRANSACTION_CHARACTERS
 
 
 class RunLogger:
     """Writes what a run logs."""
 
-    def __init__(
-        self,
-        backend: Backend,
-        experiments: ExperimentStore,
-        runs: RunStore,
-        points: PointLog,
-        log_model_metrics: ModelMetricLogger,
-    ) -> None:
+    def __init__(self, backend: Backend, runs: RunStore, points: PointLog, models: LoggedModelStore) -> None:
         self._backend, self._db, self._keys = backend, backend.db, backend.keys
-        self._experiments = experiments
         self._runs = runs
         self._points = points
-        self._log_model_metrics = log_model_metrics
+        self._models = models
+        self._appending: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def log_batch(
         self, run_id: str, metrics: Sequence[Metric] = (), params: Sequence[Pair] = (), tags: Sequence[Pair] = ()
@@ -84,46 +105,77 @@ class RunLogger:
             raise invalid("Duplicate parameter keys have been submitted: a batch may have one value for each key.")
         tag_values = truncate_pairs("tag", tags, TAG_CHARACTERS_MAX)
         validate_tag_names(tag_values)
-        if param_values or not (points or tag_values):
-            await self.log_params(run_id, param_values)
-        if points:
-            await self._points.append(await self._runs.identify(run_id), points, lambda item: active_run(item, run_id))
-        if of_models := [_normalized(each) for each in metrics if each.model_id]:
-            await self._log_model_metrics(run_id, of_models)
-        if tag_values:
-            await self.set_tags(run_id, tag_values)
+        batch = _Batch(param_values, points, {}, tag_values)
+        for metric in metrics:
+            if metric.model_id:
+                batch.model_metrics.setdefault(metric.model_id, []).append(metric)
+        await self._db.open_nearby()
+        layout = self._db.layout
+        # Concurrent appends to one run would conflict on its cursor.
+        queued = points and layout >= LAYOUT_3
+        async with self._appending.setdefault(run_id, asyncio.Lock()) if queued else nullcontext():
+            await (self._log_whole if batch.fits_transaction(layout) else self._log_in_parts)(run_id, batch)
+
+    async def _log_whole(self, run_id: str, batch: _Batch) -> None:
+        def related(identity: int) -> list[bytes]:
+            return [
+                *(self._keys.param(identity, name) for name in batch.params),
+                *self._points.summary_keys(identity, batch.points),
+                *(self._keys.tag(identity, name) for name in batch.tags),
+            ]
+
+        async def build(txn: TransactionBuilder) -> MlflowError | None:
+            run = await self._runs.read_active(txn, run_id, related)
+            await self._write_params(batch.params, txn, run)
+            await self._points.write(txn, run.id, batch.points)
+            try:
+                for model_id, metrics in batch.model_metrics.items():
+                    await self._models.write_metrics(txn, model_id, run_id, metrics)
+            except MlflowError as error:  # what precedes an unknown model is stored, as in a larger batch
+                return error
+            await self._write_tags(batch.tags, txn, run)
+            return None
+
+        action = "log parameters" if batch.params else "tag" if batch.tags else None  # points have no audit record
+        if error := await self._db.transact(action, build):
+            raise error
+
+    async def _log_in_parts(self, run_id: str, batch: _Batch) -> None:
+        if batch.params:
+            await self.log_params(run_id, batch.params)
+        await self._points.append(lambda txn, related: self._runs.read_active(txn, run_id, related), batch.points)
+        for model_id, metrics in batch.model_metrics.items():
+            await self._models.log_metrics(model_id, run_id, metrics)
+        if batch.tags:
+            await self.set_tags(run_id, batch.tags)
 
     async def log_params(self, run_id: str, params: Mapping[str, str]) -> None:
         """Add any number of validated parameters. If one already has another value, nothing is written."""
         batches = split_tags(params)
         if len(batches) > 1:
-            await self._new_params(
-                TransactionBuilder(self._db, reading=False), await self._runs.identify(run_id), params
-            )
+            txn = TransactionBuilder(self._db, reading=True)
+            await self._new_params(txn, (await self._runs.read_active(txn, run_id)).id, params)
         for batch in batches:
-
-            async def write(txn: TransactionBuilder, run: Execution, batch: dict[str, str] = batch) -> None:
-                new = await self._new_params(txn, run.id, batch)
-                if new:
-                    write_params(self._db, txn, run.id, {name: mapping.parse_param(new[name]) for name in new})
-                spellings = {SPELLING + name: text for name, text in new.items() if mapping.spelling_of(text)}
-                await write_tags(self._backend, txn, run.id, spellings)
-
-            await self._transact("log parameters", run_id, write)
+            await self._transact("log parameters", run_id, partial(self._write_params, batch))
 
     async def set_tags(self, run_id: str, tags: Mapping[str, str]) -> None:
         """Set any number of validated tags."""
         for batch in split_tags(tags):
+            await self._transact("tag", run_id, partial(self._write_tags, batch))
 
-            async def write(txn: TransactionBuilder, run: Execution, batch: dict[str, str] = batch) -> None:
-                stored = dict(batch)
-                if (name := stored.pop(RUN_NAME_TAG, "")) and name != run.name:
-                    await self._runs.write(txn, run, msgspec.structs.replace(run, name=name))
-                if PARENT_TAG in stored:
-                    await self._runs.write_parent(txn, run.id, stored[PARENT_TAG])
-                await write_tags(self._backend, txn, run.id, stored)
+    async def _write_params(self, params: Mapping[str, str], txn: TransactionBuilder, run: Execution) -> None:
+        if new := await self._new_params(txn, run.id, params):
+            write_params(self._db, txn, run.id, {name: mapping.parse_param(new[name]) for name in new})
+            spellings = {SPELLING + name: text for name, text in new.items() if mapping.spelling_of(text)}
+            await write_tags(self._backend, txn, run.id, spellings)
 
-            await self._transact("tag", run_id, write)
+    async def _write_tags(self, tags: Mapping[str, str], txn: TransactionBuilder, run: Execution) -> None:
+        stored = dict(tags)
+        if (name := stored.pop(RUN_NAME_TAG, "")) and name != run.name:
+            await self._runs.write(txn, run, msgspec.structs.replace(run, name=name))
+        if PARENT_TAG in stored:
+            await self._runs.write_parent(txn, run.id, stored[PARENT_TAG])
+        await write_tags(self._backend, txn, run.id, stored)
 
     async def delete_tag(self, run_id: str, key: str) -> None:
         """Delete a tag. The name of a run cannot be deleted, so that request has no effect. Raises `MlflowError`."""
@@ -158,12 +210,11 @@ class RunLogger:
         validate_count("data sets and models", len(datasets) + len(models), BATCH_ENTITIES_MAX)
         for each in datasets:
             _validate_input(each)
-        await self._link_models(run_id, "input", {each.model_id: "model" for each in models})
-        if datasets:
+        if models or not datasets:
+            await self._link_models(run_id, "input", {model.model_id: "model" for model in models})
+        for used in datasets:
             await define_built_in(self._backend, DATASET_REFERENCE_TYPE)
-            experiment = await self._experiments.of_run(await self._runs.identify(run_id))
-            for each in datasets:
-                await self._link_dataset(run_id, mapping.experiment_id_of(experiment), each)
+            await self._link_dataset(run_id, used)
 
     async def log_outputs(self, run_id: str, models: Sequence[ModelOutput]) -> None:
         """Record logged models as outputs."""
@@ -172,10 +223,8 @@ class RunLogger:
         await self._link_models(run_id, "output", roles)
 
     async def _transact(self, action: str, run_id: str, write: _Write) -> None:
-        identity = await self._runs.identify(run_id)
-
         async def build(txn: TransactionBuilder) -> None:
-            await write(txn, active_run(await txn.get(self._keys.object(identity)), run_id))
+            await write(txn, await self._runs.read_active(txn, run_id))
 
         await self._db.transact(action, build)
 
@@ -188,7 +237,7 @@ class RunLogger:
             if item is None:
                 new[name] = text
                 continue
-            spelling = decode_tag(await txn.peek(self._keys.tag(identity, SPELLING + name)))
+            spelling = decode_tag(await txn.get(self._keys.tag(identity, SPELLING + name)))
             if (old := mapping.format_param(decode_param(item.value)[1], spelling)) != text:
                 raise invalid(
                     f"Changing param values is not allowed. Param with key={name!r} was already logged with "
@@ -196,10 +245,9 @@ class RunLogger:
                 )
         return new
 
-    async def _link_dataset(self, run_id: str, experiment_id: str, used: DatasetInput) -> None:
-        fields = mapping.dataset_fields(experiment_id, used.dataset)
-
+    async def _link_dataset(self, run_id: str, used: DatasetInput) -> None:
         async def write(txn: TransactionBuilder, run: Execution) -> None:
+            fields = mapping.dataset_fields(await self._runs.read_experiment_id(txn, run.id), used.dataset)
             item = await txn.get(self._keys.external(fields["external_id"]))
             if item is None:
                 typedef = await self._backend.types.type_in(txn, "artifact", DATASET_REFERENCE_TYPE)
@@ -220,7 +268,7 @@ class RunLogger:
 
             async def write(txn: TransactionBuilder, run: Execution, batch: dict[str, str] = batch) -> None:
                 for model_id, role in batch.items():
-                    item = await txn.peek(self._keys.external(mapping.MODEL_PREFIX + require("model_id", model_id)))
+                    item = await txn.get(self._keys.external(mapping.MODEL_PREFIX + require("model_id", model_id)))
                     if item is None or not model_id.startswith("m-"):
                         raise not_found(f"Logged model with ID {model_id[:80]!r} not found.")
                     ends = (int(item.value), run.id) if kind == "input" else (run.id, int(item.value))
@@ -246,10 +294,6 @@ def _to_points(metrics: Sequence[Metric]) -> dict[str, list[Point]]:
             raise invalid(f"Invalid value {str(each.value)[:80]!r} of the metric {each.key!r}: not a number.") from None
         found[each.key].append(Point(step, value, validate_time("timestamp", each.timestamp, 0)))
     return found
-
-
-def _normalized(metric: Metric) -> Metric:
-    return msgspec.structs.replace(metric, value=float(metric.value), step=metric.step or 0)
 
 
 def _validate_input(used: DatasetInput) -> None:

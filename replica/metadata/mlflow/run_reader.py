@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from replica.client import KeyValue
 from replica.metadata.backend import Backend
+from replica.metadata.metrics.summaries import WriterSummary
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import (
     DatasetInput,
@@ -24,13 +25,30 @@ from replica.metadata.mlflow.entities import (
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
 from replica.metadata.mlflow.points import latest_points
 from replica.metadata.mlflow.runs import RunStore, missing_run
-from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Context, Execution
+from replica.metadata.model import (
+    EXPERIMENT,
+    LOGGED_MODEL_TYPE,
+    AnyObject,
+    Artifact,
+    Context,
+    Execution,
+)
 from replica.metadata.objects.params import decode_param
 from replica.metadata.objects.tags import decode_tag_pair
 from replica.metadata.storage.keys import trailing_id, type_number
+from replica.metadata.tracking.lifecycle import is_unfinished
 
 READ_RUNS: Final = 256
 """Runs that are read concurrently."""
+
+
+class LinkedRun(NamedTuple):
+    """A run, and what a cache needs to invalidate it."""
+
+    run: Run
+    neighbours: list[int]
+    """The other objects that it shows."""
+    ended: bool
 
 
 class RunReader:
@@ -42,11 +60,12 @@ class RunReader:
 
     async def get(self, run_id: str) -> Run:
         """Return a run in any lifecycle stage. Raises `MlflowError`."""
-        identity = (await self._runs.resolve(run_id)).id
-        found = await self.read([identity], await self.revision())
-        if identity not in found:
-            raise missing_run(run_id)
-        return found[identity]
+        identity, revision = await self._runs.locate(run_id)
+        revision = await self._backend.summaries.with_summaries(revision, None)
+        for run in (await self.read([identity] if identity else [], revision)).values():
+            if run.info.run_id == run_id:
+                return run
+        raise missing_run(run_id)
 
     async def revision(self) -> int:
         """Return the newest revision. A store of layout 1 is first upgraded, because it has no metric summaries."""
@@ -54,22 +73,31 @@ class RunReader:
 
     async def read(self, ids: Sequence[int], revision: int) -> dict[int, Run]:
         """Return the runs with these native ids that exist."""
-        found: dict[int, Run] = {}
+        return {identity: linked.run for identity, linked in (await self.read_linked(ids, revision)).items()}
+
+    async def read_linked(self, ids: Sequence[int], revision: int) -> dict[int, LinkedRun]:
+        """Like `read`, for a cache."""
+        found: dict[int, LinkedRun] = {}
         neighbours: dict[int, AnyObject | None] = {}
         keys = self._keys
         for at in range(0, len(ids), READ_RUNS):
             batch = ids[at : at + READ_RUNS]
-            prefixes = (keys.summaries_of, keys.params_of, keys.tags_of, keys.edges_of)
-            objects, (summaries, params, tags, edges) = await asyncio.gather(
+            prefixes = (keys.params_of, keys.tags_of, keys.edges_of)
+            objects, summaries, (params, tags, edges) = await asyncio.gather(
                 self._backend.reader.objects_at(batch, revision),
+                self._backend.summaries.read(batch, None, revision),
                 asyncio.gather(*(self._db.fetch_prefixes(list(map(each, batch)), revision) for each in prefixes)),
             )
             links = [await self._links(each, revision) for each in edges]
             missing = list({other for each in links for _, other, _ in each} - neighbours.keys())
             neighbours.update(zip(missing, await self._backend.reader.read_stored(missing, revision), strict=True))
-            for run, *parts, linked in zip(objects, summaries, params, tags, links, strict=True):
+            for run, metrics, *parts, linked in zip(objects, summaries, params, tags, links, strict=True):
                 if isinstance(run, Execution):
-                    found[run.id] = _assemble(run, parts, linked, neighbours)
+                    found[run.id] = LinkedRun(
+                        _assemble(run, metrics, parts, linked, neighbours),
+                        [other for _, other, _ in linked],
+                        not is_unfinished(run),
+                    )
         return found
 
     async def _links(self, edges: Sequence[KeyValue], revision: int) -> list[tuple[bytes, int, str]]:
@@ -90,11 +118,12 @@ class RunReader:
 
 def _assemble(
     run: Execution,
+    summaries: Sequence[WriterSummary],
     parts: Sequence[Sequence[KeyValue]],
     links: Sequence[tuple[bytes, int, str]],
     neighbours: Mapping[int, AnyObject | None],
 ) -> Run:
-    summaries, params, stored_tags = parts
+    params, stored_tags = parts
     tags = dict([decode_tag_pair(item.value) for item in stored_tags])
     experiment_id = ""
     inputs, outputs = RunInputs(), RunOutputs()

@@ -1,13 +1,18 @@
 """The search of runs: filters and sorts the rows of a `RunCache`, then reads the runs of one page.
 
 In the default order, conditions are tested on growing batches until the page is full, so a filter that many runs match
-reads few values. In any other order, all rows are sorted first.
+reads few values. In any other order, the leading rows are tried first, and all rows are sorted only if those do not
+fill the page.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+import heapq
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from itertools import compress, repeat
+from operator import eq
+from typing import Any, Final
 
 from replica.metadata.backend import Backend
 from replica.metadata.mlflow import mapping
@@ -69,8 +74,18 @@ DATASETS_MAX: Final = 1000
 
 FIRST_BATCH: Final = 256
 
+SAMPLE_RANK: Final = 16
+"""The bound of the leading rows is the value with this rank in a sample."""
+
 _COSTS: Final = {ATTRIBUTE: 0, "metric": 1, "tag": 1, "param": 2, "dataset": 3}
 """Conditions are tested in this order: in memory, with an index, by one read, by a range read."""
+
+_STAGE: Final = Field(ATTRIBUTE, "lifecycle_stage")
+_VIEWS: Final = {
+    "ACTIVE_ONLY": [Condition(_STAGE, "!=", DELETED)],
+    "DELETED_ONLY": [Condition(_STAGE, "=", DELETED)],
+    "ALL": [],
+}
 
 _NEWEST_FIRST: Final = Order(Field(ATTRIBUTE, "start_time"), descending=True)
 _TIE_BREAKERS: Final[list[SortKey[Row]]] = [
@@ -110,40 +125,52 @@ class RunSearch:
         fields = {each.field for each in conditions} | {each.field for each in orders}
         metrics = {field for field in fields if field.entity == "metric"}
         while True:
-            async with self._cache.lock:
-                rows = await self._rows(await self._open(experiment_ids))
-                if view != "ALL":
-                    deleted = view == "DELETED_ONLY"
-                    rows = [row for row in rows if (row.info.lifecycle_stage == DELETED) is deleted]
-                page, keys = await self._page(rows, conditions, orders, max_results + 1, token)
+            async with self._open(experiment_ids) as experiments:
+                rows = await self._rows(experiments)
+                page, keys = await self._page(rows, [*conditions, *_VIEWS[view]], orders, max_results + 1, token)
                 next_token = token_after(page[max_results - 1], keys) if len(page) > max_results else None
                 revision = self._cache.revision
-            runs = await self._reader.read([row.id for row in page[:max_results]], revision)
+                cached = {row.id: self._cache.runs.get(row.id) for row in page[:max_results]}
+            runs = await self._read_uncached(cached, revision)
             if not self._columns.correct(metrics, runs, revision):
-                break
-        for run in runs.values():
-            run.inputs.model_inputs.clear()  # MLflow returns these only for a single run
-        return list(runs.values()), next_token
+                return list(runs.values()), next_token
+
+    async def _read_uncached(self, page: dict[int, Run | None], revision: int) -> dict[int, Run]:
+        missing = [identity for identity, run in page.items() if run is None]
+        for identity, linked in (await self._reader.read_linked(missing, revision)).items():
+            linked.run.inputs.model_inputs.clear()  # MLflow returns these only for a single run
+            page[identity] = linked.run
+            if revision == self._cache.revision:
+                self._cache.runs.add(identity, linked)
+        return {identity: run for identity, run in page.items() if run is not None}
 
     async def datasets(self, experiment_ids: Sequence[str]) -> list[DatasetSummary]:
         """Return the distinct data sets and contexts that the runs of experiments used. Raises `MlflowError`."""
         if not experiment_ids:
             raise invalid("The request must specify at least one experiment id.")
         validate_count("experiment ids", len(experiment_ids), DATASET_EXPERIMENTS_MAX)
-        async with self._cache.lock:
-            rows = await self._rows(await self._open(experiment_ids))
+        async with self._open(experiment_ids) as experiments:
+            rows = await self._rows(experiments)
             used = await self._columns.load(DATASETS, rows)
             found = dict.fromkeys(DatasetSummary(row.info.experiment_id, **each) for row in rows for each in used(row))
         return list(found)[:DATASETS_MAX]
 
-    async def _open(self, experiment_ids: Sequence[str]) -> list[Context]:
-        """Bring the cache to the newest revision, and return those of the experiments that exist."""
+    @asynccontextmanager
+    async def _open(self, experiment_ids: Sequence[str]) -> AsyncIterator[list[Context]]:
+        """Lock the cache at a current revision, and yield those of the experiments that exist."""
         wanted = dict.fromkeys(map(normalize_id, experiment_ids))
-        revision = await self._reader.revision()
-        await self._cache.advance(revision)
-        if len(wanted) == 1:
-            return [each for each in [await self._experiments.find(next(iter(wanted)), revision)] if each is not None]
-        return [each for each in await self._experiments.all(revision) if mapping.experiment_id_of(each) in wanted]
+        # The round precedes the lock, so that concurrent searches do not wait for each other's.
+        earlier, revision = self._cache.revision, await self._reader.revision()
+        async with self._cache.lock:
+            if revision >= earlier:  # else the store was replaced
+                revision = max(revision, self._cache.revision)
+            await self._cache.advance(revision)
+            if len(wanted) == 1:
+                experiment = await self._experiments.find(next(iter(wanted)), revision)
+                yield [] if experiment is None else [experiment]
+            else:
+                experiments = await self._experiments.all(revision)
+                yield [experiment for experiment in experiments if mapping.experiment_id_of(experiment) in wanted]
 
     async def _rows(self, experiments: Sequence[Context]) -> list[Row]:
         tables = [await self._cache.rows(each) for each in experiments]
@@ -156,6 +183,18 @@ class RunSearch:
         self, rows: list[Row], conditions: Sequence[Condition], orders: Sequence[Order], count: int, token: str | None
     ) -> tuple[list[Row], list[SortKey[Row]]]:
         """Return the first ``count`` matches after a token, and the keys that they are sorted by."""
+        leading = max(FIRST_BATCH, 4 * count)
+        if orders and not token and _COSTS[orders[0].field.entity] <= 1 and len(rows) > 4 * leading:
+            # Halves the CPU time of a sorted search of 20,000 runs.
+            candidates = _leading(rows, await self._columns.values(orders[0].field, rows), leading, orders[0])
+            page, keys = await self._sorted_page(candidates, conditions, orders, count, token)
+            if len(page) == count:
+                return page, keys
+        return await self._sorted_page(rows, conditions, orders, count, token)
+
+    async def _sorted_page(
+        self, rows: list[Row], conditions: Sequence[Condition], orders: Sequence[Order], count: int, token: str | None
+    ) -> tuple[list[Row], list[SortKey[Row]]]:
         if orders:
             # Sorting needs a value of every row, so first apply the conditions that are no more expensive than that.
             cost = max(1, *(_COSTS[each.field.entity] for each in orders))
@@ -165,7 +204,7 @@ class RunSearch:
         exact = has_null(token, len(orders) + len(_TIE_BREAKERS))
         while True:
             keys = [(await self._columns.load(field, rows, exact=exact), descending) for field, descending in orders]
-            ordered = sort_items(rows, keys)
+            ordered = sort_items(rows, keys) if keys else rows
             keys += _TIE_BREAKERS
             at = position_after(ordered, keys, token)
             page: list[Row] = []
@@ -182,9 +221,24 @@ class RunSearch:
         for condition in conditions:
             field, test = condition.field, compile_condition(condition)
             # NaN satisfies only `!=`, so no other operator has to tell it from a missing value.
-            value = await self._columns.load(field, rows, exact=condition.operator == "!=")
+            values = await self._columns.values(field, rows, exact=condition.operator == "!=")
             if field.entity == "dataset":
-                rows = [row for row in rows if any(test(each[field.key]) for each in value(row))]
+                rows = list(compress(rows, [any(test(used[field.key]) for used in inputs) for inputs in values]))
+            elif condition.operator == "=":
+                rows = list(compress(rows, map(eq, values, repeat(condition.value))))
             else:
-                rows = [row for row in rows if test(value(row))]
+                rows = list(compress(rows, map(test, values)))
         return rows
+
+
+def _leading(rows: Sequence[Row], values: Sequence[Any], count: int, order: Order) -> list[Row]:
+    """Return about ``count`` rows, unsorted, whose values precede those of all other rows."""
+    stride = max(1, count // SAMPLE_RANK)
+    sample = [value for value in values[::stride] if value is not None and value == value]  # noqa: PLR0124 - NaN
+    if not sample:
+        return []
+    if order.descending:
+        bound = heapq.nlargest(count // stride, sample)[-1]
+        return list(compress(rows, [value is not None and value >= bound for value in values]))
+    bound = heapq.nsmallest(count // stride, sample)[-1]
+    return list(compress(rows, [value is not None and value <= bound for value in values]))

@@ -5,18 +5,18 @@ from __future__ import annotations
 import secrets
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
-from replica.client import KeyValue
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, Pair, Run, RunData, RunInfo, RunInputs, Status, to_pairs
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
-from replica.metadata.mlflow.experiments import ExperimentStore, require_active
+from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id, require_active
 from replica.metadata.mlflow.mapping import DELETED_TIME, END_TIME, PARENT_TAG, RUN_NAME_TAG, SCHEDULED, SPELLING
+from replica.metadata.mlflow.points import RelatedKeys
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
     KEY_CHARACTERS_MAX,
@@ -25,9 +25,10 @@ from replica.metadata.mlflow.validation import (
     validate_length,
     validate_time,
 )
-from replica.metadata.model import RUN_TYPE, RUNNING, SERIAL_BITS, Context, Execution, now_ms
+from replica.metadata.model import FAILED, LEASE_ENDED, RUN_TYPE, RUNNING, SERIAL_BITS, Context, Execution, now_ms
 from replica.metadata.properties import merge_properties, validate_name
 from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.database import reclaiming
 from replica.metadata.storage.keys import trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.lifecycle import define_built_in
@@ -48,16 +49,6 @@ def missing_run(run_id: str) -> MlflowError:
     return not_found(f"Run with id={run_id[:80]} not found.")
 
 
-def active_run(item: KeyValue | None, run_id: str) -> Execution:
-    """Decode a run that may be written to. Raises `MlflowError`."""
-    found = None if item is None else decode_object(item)
-    if not isinstance(found, Execution) or mapping.run_id_of(found) != run_id:
-        raise missing_run(run_id)
-    if mapping.is_deleted(found):
-        raise invalid(f"The run {run_id} must be in the 'active' state. Current state is deleted: restore it first.")
-    return found
-
-
 def validate_tag_names(tags: Mapping[str, object]) -> None:
     """Raise `MlflowError` if a tag has a reserved name."""
     if any(name.startswith(SPELLING) for name in tags):
@@ -71,31 +62,71 @@ class RunStore:
         self._backend, self._db, self._keys = backend, backend.db, backend.keys
         self._experiments = experiments
         self._ids: dict[str, int] = {}
-        """Native ids by run id. An entry is stale only if the run was deleted permanently."""
+        """Native ids by run id. An entry is a hint: the object says whether it has that run id."""
+
+    async def locate(self, run_id: str, at: int | None = None) -> tuple[int | None, int]:
+        """Return the native id that a run id names, which the caller checks, and the revision of that one read."""
+        if not mapping.is_external_run_id(require("run_id", run_id)):
+            return mapping.padded_native_id(run_id), await self._db.at(at)
+        (external,), revision = await self._db.snapshot([self._keys.external(run_id)], at)
+        return None if external is None else int(external.value), revision
 
     async def identify(self, run_id: str) -> int:
-        """Return the native id of a run, usually without a read; the caller checks it. Raises `MlflowError`."""
-        await self._db.open()
-        found = self._ids.get(require("run_id", run_id)) or await self._look_up(run_id)
-        if found is None:
-            raise missing_run(run_id)
-        return found
+        """Return the native id of a run. Raises `MlflowError`."""
+        return (await self.resolve(run_id)).id
 
-    async def resolve(self, run_id: str) -> Execution:
+    async def resolve(self, run_id: str, at: int | None = None) -> Execution:
         """Return the execution of a run, in any lifecycle stage. Raises `MlflowError`."""
-        cached = run_id in self._ids
-        (found,) = await self._backend.reader.objects_at([await self.identify(run_id)], await self._db.revision())
-        if isinstance(found, Execution) and mapping.run_id_of(found) == run_id:
-            return found
-        self._ids.pop(run_id, None)
-        if cached:
-            return await self.resolve(run_id)
+        identity, revision = await self.locate(run_id, at)
+        for run in await self._backend.reader.objects_at([identity] if identity else [], revision):
+            if isinstance(run, Execution) and mapping.run_id_of(run) == run_id:
+                return run
         raise missing_run(run_id)
 
-    async def info(self, run_id: str) -> RunInfo:
+    async def info(self, run_id: str, at: int | None = None) -> RunInfo:
         """Return the attributes of a run. Raises `MlflowError`."""
-        run = await self.resolve(run_id)
-        return mapping.to_run_info(run, mapping.experiment_id_of(await self._experiments.of_run(run.id)))
+        revision = await self._db.at(at)
+        return await self.describe(await self.resolve(run_id, revision), revision)
+
+    async def describe(self, run: Execution, revision: int) -> RunInfo:
+        """Return the attributes of an execution."""
+        (edges,) = await self._db.fetch_prefixes([self._keys.edges_of(run.id, b"mc")], revision)
+        return mapping.to_run_info(run, await self._experiments.id_among(edges, revision))
+
+    async def find_for_update(
+        self, txn: TransactionBuilder, run_id: str, related: RelatedKeys | None = None
+    ) -> Execution | None:
+        """Read a run, or None, and require that it is unchanged at commit. ``related`` keys are prefetched with it."""
+
+        async def read(identity: int | None) -> Execution | None:
+            if identity is None:
+                return None
+            key = self._keys.object(identity)
+            await txn.prefetch([key, *(related(identity) if related else ())])
+            run = None if (item := await txn.get(key)) is None else decode_object(item)
+            return run if isinstance(run, Execution) and mapping.run_id_of(run) == run_id else None
+
+        if not mapping.is_external_run_id(run_id):
+            return await read(mapping.padded_native_id(run_id))
+        if (run := await read(self._ids.get(run_id))) is not None:
+            return run
+        external = await txn.get(self._keys.external(run_id))
+        return await read(None if external is None else self._remember(run_id, int(external.value)))
+
+    async def read_active(self, txn: TransactionBuilder, run_id: str, related: RelatedKeys | None = None) -> Execution:
+        """Like `find_for_update`, for a run that may be written to. Raises `MlflowError`."""
+        if (run := await self.find_for_update(txn, require("run_id", run_id), related)) is None:
+            raise missing_run(run_id)
+        if mapping.is_deleted(run):
+            raise invalid(
+                f"The run {run_id} must be in the 'active' state. Current state is deleted: restore it first."
+            )
+        return run
+
+    async def read_experiment_id(self, txn: TransactionBuilder, identity: int) -> str:
+        """Return MLflow's id of a run's experiment, and require that the run is not moved before the commit."""
+        edges = await txn.get_prefix(self._keys.edges_of(identity, b"mc"))
+        return await self._experiments.id_among(edges, txn.revision)
 
     async def create(
         self, experiment_id: str, *, name: str = "", user: str = "", start_time: int = 0, tags: Sequence[Pair] = ()
@@ -108,59 +139,70 @@ class RunStore:
             for each in tags
         }
         validate_tag_names(values)
-        experiment = require_active(await self._experiments.ensure(experiment_id))
         tagged = values.pop(RUN_NAME_TAG, "")
-        if name and tagged and name != tagged:
-            raise invalid(f"run_name is {name!r}, but the tag {RUN_NAME_TAG} is {tagged!r}: give only one of them.")
         name = name or tagged or f"{secrets.choice(_ADJECTIVES)}-{secrets.choice(_NOUNS)}-{secrets.randbelow(1000)}"
         run_id = uuid.uuid4().hex
-        info = RunInfo(
-            run_id=run_id,
-            run_uuid=run_id,
-            run_name=validate_name("the name of a run", name),
-            experiment_id=mapping.experiment_id_of(experiment),
-            user_id=user,
-            status="RUNNING",
-            start_time=validate_time("start_time", start_time),
-            artifact_uri=mapping.artifact_uri_in(experiment, f"{run_id}/artifacts"),
-            lifecycle_stage=ACTIVE,
-        )
-        await self._create(mapping.run_fields(info), experiment, values, active=True)
+
+        def describe(experiment: Context) -> RunInfo:
+            require_active(experiment)
+            if tagged and name != tagged:
+                raise invalid(f"run_name is {name!r}, but the tag {RUN_NAME_TAG} is {tagged!r}: give only one of them.")
+            return RunInfo(
+                run_id=run_id,
+                run_uuid=run_id,
+                run_name=validate_name("the name of a run", name),
+                experiment_id=mapping.experiment_id_of(experiment),
+                user_id=user,
+                status="RUNNING",
+                start_time=validate_time("start_time", start_time),
+                artifact_uri=mapping.artifact_uri_in(experiment, f"{run_id}/artifacts", self._experiments.directory),
+                lifecycle_stage=ACTIVE,
+            )
+
+        created = await self._create(experiment_id, describe, values)
+        info = mapping.to_run_info(created, normalize_id(experiment_id or mapping.DEFAULT_EXPERIMENT_ID))
         return Run(info, RunData(tags=to_pairs({**values, RUN_NAME_TAG: name})), RunInputs())
 
     async def insert(self, info: RunInfo, tags: Mapping[str, str], deleted_time: int = 0) -> Execution:
         """Store a run with the given id, times, status and stage. Raises `MlflowError` if the id is taken."""
         if not mapping.is_external_run_id(info.run_id):
             raise invalid(f"Invalid run id {info.run_id[:80]!r}: it must have 32 lowercase hexadecimal digits.")
-        experiment = await self._experiments.ensure(info.experiment_id)
         values = {name: value for name, value in tags.items() if name != RUN_NAME_TAG}
         try:
-            return await self._create(mapping.run_fields(info, deleted_time), experiment, values, active=False)
+            return await self._create(info.experiment_id, lambda _: info, values, deleted_time)
         except AlreadyExists:
             raise already_exists(f"Run with id={info.run_id} already exists.") from None
 
     async def update(self, run_id: str, status: Status | None, end_time: int | None, name: str | None) -> RunInfo:
         """Change the status, end time or name of an active run. A run that has ended may be reopened."""
-        identity = await self.identify(run_id)
         validate_time("end_time", end_time or 0)
 
-        async def build(txn: TransactionBuilder) -> Execution:
-            before = active_run(await txn.get(self._keys.object(identity)), run_id)
+        merger, ended = self._backend.merger, set[int]()
+
+        async def build(txn: TransactionBuilder) -> RunInfo:
+            before = await self.read_active(txn, run_id)
             after = _with_status(before, status, end_time)
-            running, liveness = self._keys.run_markers(identity)
+            after = await self.write(txn, before, msgspec.structs.replace(after, name=name or before.name))
+            running, liveness = self._keys.run_markers(before.id)
+            expired = after.state == RUNNING and await txn.get(liveness) is None
             if status is not None and after.state == RUNNING:
                 txn.put(running)
-                if await txn.get(liveness) is None:
+                if expired:
                     txn.put(liveness)
             elif status is not None:
                 txn.delete(running)
                 txn.delete(liveness)
-            return await self.write(txn, before, msgspec.structs.replace(after, name=name or before.name))
+                self._db.observe(txn.revision)
+                merger.finish(before.id)  # its round overlaps with this one
+                ended.add(before.id)
+            elif expired:
+                after = msgspec.structs.replace(after, state=FAILED, error=LEASE_ENDED)
+            return mapping.to_run_info(after, await self.read_experiment_id(txn, before.id))
 
-        updated = await self._db.transact("update run", build)
-        (found,) = await self._backend.reader.apply_liveness([updated], 0)
-        assert isinstance(found, Execution)
-        return mapping.to_run_info(found, mapping.experiment_id_of(await self._experiments.of_run(identity)))
+        info = await self._db.transact("update run", build)
+        for identity in ended:
+            await merger.wait(identity)
+        return info
 
     async def rename(self, identity: int, name: str) -> None:
         """Rename an execution. Raises `MlflowError`, or `InvalidValue` for an invalid name."""
@@ -195,6 +237,18 @@ class RunStore:
         """Undo `delete`. Raises `MlflowError`."""
         await self._set_deleted([identity], deleted=False, required=True)
 
+    async def set_deleted(self, run_id: str, *, deleted: bool) -> None:
+        """Soft-delete or restore a run. Raises `MlflowError`."""
+        require("run_id", run_id)
+
+        async def build(txn: TransactionBuilder) -> None:
+            if (run := await self.find_for_update(txn, run_id)) is None:
+                raise missing_run(run_id)
+            await self._write_stage(txn, run, deleted=deleted)
+
+        with reclaiming(when=deleted):
+            await self._db.transact("delete run" if deleted else "restore run", build)
+
     async def set_experiment_deleted(self, experiment_id: str, *, deleted: bool) -> None:
         """Soft-delete or restore an experiment with all its runs. An interrupted call can be repeated."""
         experiment = await self._experiments.ensure(require("experiment_id", experiment_id))
@@ -206,11 +260,12 @@ class RunStore:
             for at in range(0, len(ids), CASCADE_RUNS):
                 await self._set_deleted(ids[at : at + CASCADE_RUNS], deleted=deleted, required=False)
 
-        known = await self._db.read_ids(members, await self._db.revision())
+        known = await self._db.read_ids(members, self._db.newest_revision)
         await cascade(known)
-        await self._experiments.set_deleted(experiment.id, deleted=deleted)
+        with reclaiming(when=deleted):
+            await self._experiments.set_deleted(experiment.id, deleted=deleted)
         # Runs may have been created until the experiment was deleted.
-        await cascade(sorted(set(await self._db.read_ids(members, await self._db.revision())).difference(known)))
+        await cascade(sorted(set(await self._db.read_ids(members, self._db.newest_revision)).difference(known)))
 
     async def write(self, txn: TransactionBuilder, before: Execution, after: Execution) -> Execution:
         """Add a changed run to a transaction that has read it. Raises `MlflowError` if its new name is taken."""
@@ -235,13 +290,9 @@ class RunStore:
         for edge in old:
             for key in self._keys.edge("part", identity, trailing_id(edge.key)):
                 txn.delete(key)
-        parent = await self._look_up(parent_run_id or "")
-        item = None if parent is None else await txn.peek(self._keys.object(parent))
-        found = None if item is None else decode_object(item)
-        if isinstance(found, Execution) and (
-            identity in txn.created or await self._is_acyclic(txn, identity, found.id)
-        ):
-            await self._backend.writer.link(txn, "part", identity, found.id)
+        parent = await self.find_for_update(txn, parent_run_id or "")
+        if parent is not None and (identity in txn.created or await self._is_acyclic(txn, identity, parent.id)):
+            await self._backend.writer.link(txn, "part", identity, parent.id)
         txn.touched[identity] = None
         return bool(old)
 
@@ -255,12 +306,6 @@ class RunStore:
             ancestor = trailing_id(edges[0].key)
         return False
 
-    async def _look_up(self, run_id: str) -> int | None:
-        if not mapping.is_external_run_id(run_id):
-            return mapping.padded_native_id(run_id)
-        item = await self._db.get_key(self._keys.external(run_id))
-        return None if item is None else self._remember(run_id, int(item.value))
-
     def _remember(self, run_id: str, identity: int) -> int:
         if len(self._ids) >= IDS_CACHED_MAX:
             self._ids.clear()
@@ -268,17 +313,14 @@ class RunStore:
         return identity
 
     async def _create(
-        self, fields: dict[str, Any], experiment: Context, tags: Mapping[str, str], *, active: bool
+        self, experiment_id: str, describe: Callable[[Context], RunInfo], tags: Mapping[str, str], deleted_time: int = 0
     ) -> Execution:
         await define_built_in(self._backend, RUN_TYPE)
         serial = await self._db.serial()
         first, *rest = split_tags(tags)
 
-        async def build(txn: TransactionBuilder) -> Execution:
-            if active and txn.reading:
-                require_active(await self._experiments.read_for_update(txn, experiment.id))
-            elif active:
-                txn.require_unchanged(self._keys.object(experiment.id), experiment.revision)
+        async def write(txn: TransactionBuilder, experiment: Context) -> Execution:
+            fields = mapping.run_fields(describe(experiment), deleted_time)
             typedef = await self._backend.types.type_in(txn, "execution", RUN_TYPE)
             created = Execution(id=typedef.number << SERIAL_BITS | serial, type=RUN_TYPE, **fields)
             await self._backend.writer.create(txn, typedef, created)
@@ -291,8 +333,8 @@ class RunStore:
                     txn.put(key)
             return created
 
-        created = await self._db.transact("create run", build)
-        self._remember(fields["external_id"], created.id)
+        created = await self._experiments.transact("create run", experiment_id, write)
+        self._remember(mapping.run_id_of(created), created.id)
         for batch in rest:
             await self._backend.tags.tag(created.id, batch)
         return created
@@ -317,14 +359,18 @@ class RunStore:
             for identity, key in zip(ids, keys, strict=True):
                 item = await txn.get(key)
                 before = None if item is None else decode_object(item)
-                if not isinstance(before, Execution):
-                    if required:
-                        raise missing_run(str(identity))
-                elif mapping.is_deleted(before) != deleted:
-                    custom = merge_properties(before.custom, {DELETED_TIME: now_ms() if deleted else None})
-                    await self.write(txn, before, msgspec.structs.replace(before, custom=custom))
+                if isinstance(before, Execution):
+                    await self._write_stage(txn, before, deleted=deleted)
+                elif required:
+                    raise missing_run(str(identity))
 
-        await self._db.transact("delete run" if deleted else "restore run", build)
+        with reclaiming(when=deleted):
+            await self._db.transact("delete run" if deleted else "restore run", build)
+
+    async def _write_stage(self, txn: TransactionBuilder, run: Execution, *, deleted: bool) -> None:
+        if mapping.is_deleted(run) != deleted:
+            custom = merge_properties(run.custom, {DELETED_TIME: now_ms() if deleted else None})
+            await self.write(txn, run, msgspec.structs.replace(run, custom=custom))
 
 
 def _with_status(before: Execution, status: Status | None, end_time: int | None) -> Execution:

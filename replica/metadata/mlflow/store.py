@@ -26,6 +26,7 @@ class MlflowStore:
         self.metadata = metadata
         self.artifacts = artifacts
         backend = metadata.backend
+        backend.writer.add_root(artifacts)
         self.experiments = ExperimentStore(backend)
         self.runs = RunStore(backend, self.experiments)
         self.points = PointLog(backend)
@@ -34,5 +35,5 @@ class MlflowStore:
         self.search = RunSearch(backend, self.experiments, self.reader)
         self.locations = Locations(artifacts)
         self.logged_models = LoggedModelStore(backend, self.experiments, self.points, self.locations)
-        self.logger = RunLogger(backend, self.experiments, self.runs, self.points, self.logged_models.log_metrics)
+        self.logger = RunLogger(backend, self.runs, self.points, self.logged_models)
         self.registry = ModelRegistry(metadata, self.locations, self.experiments, self.runs, self.logged_models)

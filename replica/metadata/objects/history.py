@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import aclosing
 from typing import Final
 
 from replica.client import AsyncWatch, KeyValue
@@ -11,12 +12,15 @@ from replica.client.errors import Compacted
 from replica.kv.operations import prefix_end
 from replica.metadata.arguments import as_int, id_of
 from replica.metadata.errors import InvalidValue, NotFound, StaleRevision
-from replica.metadata.model import AnyObject, Change, Kind, Ref
+from replica.metadata.model import Change, Kind, Ref
+from replica.metadata.objects.past_reader import earlier_states, state_at
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.results import History
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
+from replica.metadata.storage.keys import LAYOUT_3
+from replica.metadata.storage.reads import FETCHES_MAX
 
 HISTORY_MAX: Final = 1000
 """The default number of states in a history."""
@@ -31,23 +35,26 @@ class ChangeReader:
         self._reader = reader
 
     async def history(self, ref: Ref, *, limit: int = HISTORY_MAX, at: int | None = None) -> History:
-        """Return the states of an object, newest first, back to the last compaction."""
+        """Return the states of an object, newest first. In a store of layout 1 or 2, compaction removes old ones."""
         identity, limit = id_of(ref), as_int(limit, "limit", least=1)
-        revision = await self._db.at(at)
         key = self._keys.object(identity)
-        states: list[AnyObject] = []
-        item = await self._db.get_key(key, revision)
+        try:
+            (item,), revision = await self._db.snapshot([key], at)
+        except StaleRevision:
+            (item, layout), revision = await self._db.snapshot([key, self._keys.layout])
+            self._db.check_layout(layout)
+            if item is None or at is None or self._db.layout < LAYOUT_3:
+                raise
+            item = await state_at(self._db, item, at)
         if item is None:
-            raise NotFound(f"there is no object {identity} at revision {revision}")
-        complete = False
-        with suppress(StaleRevision):
-            while item is not None:
-                states.append(decode_object(item))
-                complete = item.mod_revision == item.create_revision
-                if complete or len(states) >= limit:
-                    break
-                item = await self._db.get_key(key, item.mod_revision - 1)
-        states[0] = (await self._reader.apply_liveness(states[:1], revision))[0] or states[0]
+            raise NotFound(f"there is no object {identity} at revision {at or revision}")
+        states = [decode_object(item)]
+        async with aclosing(earlier_states(self._db, item, revision if at is None else 0)) as earlier:
+            while len(states) < limit and (state := await anext(earlier, None)) is not None:
+                states.append(decode_object(state))
+        complete = states[-1].revision == item.create_revision
+        if at in {None, revision}:  # liveness has no history
+            states[0] = (await self._reader.apply_liveness(states[:1], revision))[0] or states[0]
         return History(states=tuple(states), complete=complete)
 
     async def diff(
@@ -58,18 +65,35 @@ class ChangeReader:
         Purged objects are included. Deleted ones are not; the audit log has those. One page is in memory at a time.
 
         Raises:
-            StaleRevision: one of the revisions has been compacted.
+            StaleRevision: a state that it needs was compacted while the store had layout 1 or 2.
         """
         before, after = as_int(before, "before"), as_int(after, "after")
         if not 0 < before <= after:
             raise InvalidValue(f"a diff must go from an earlier to a later revision, not from {before} to {after}")
         await self._db.open()
-        for typedef in sorted(await self._types.select(after, type, kind), key=lambda each: each.number):
-            async for page in self._db.scan(*self._keys.objects_of(typedef.number), after):
+        revision = after
+        try:
+            typedefs = await self._types.select(after, type, kind)
+        except StaleRevision:
+            (layout,), revision = await self._db.snapshot([self._keys.layout])
+            self._db.check_layout(layout)
+            if self._db.layout < LAYOUT_3:
+                raise
+            typedefs = await self._types.select(revision, type, kind)
+
+        async def change_of(item: KeyValue) -> Change | None:
+            new = await state_at(self._db, item, after)
+            if new is None or new.mod_revision <= before:
+                return None
+            return _change(new.mod_revision, await state_at(self._db, new, before), new)
+
+        for typedef in sorted(typedefs, key=lambda typedef: typedef.number):
+            async for page in self._db.scan(*self._keys.objects_of(typedef.number), revision):
                 changed = [item for item in page if item.mod_revision > before]
-                older = await self._db.fetch_all([item.key for item in changed], before)
-                for item, old in zip(changed, older, strict=True):
-                    yield _change(item.mod_revision, old, item)
+                for start in range(0, len(changed), FETCHES_MAX):
+                    for change in await asyncio.gather(*map(change_of, changed[start : start + FETCHES_MAX])):
+                        if change is not None:
+                            yield change
 
     async def watch(self, type: str | None = None, *, kind: Kind | None = None, revision: int = 0) -> Changes:
         """Watch the creation and updates of objects, each exactly once and in order, from ``revision`` or from now.
@@ -79,7 +103,7 @@ class ChangeReader:
         await self._db.open()
         first, last = self._keys.objects, prefix_end(self._keys.objects)
         if type is not None:
-            typedef = await self._types.type_at(await self._db.revision(), type, kind)
+            typedef, _ = await self._types.type_now(type, kind)
             first, last = self._keys.objects_of(typedef.number)
         watch = self._db.store.watch(first=first, last=last, revision=revision, deletes=False, previous=True)
         if not revision:

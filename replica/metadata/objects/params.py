@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import dataclasses
 import datetime as dt
 import enum
@@ -14,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from replica.client import Range
-from replica.kv.operations import Ranged, prefix_end
+from replica.kv.operations import prefix_end
 from replica.metadata.arguments import storable_text, to_builtin, to_json_value
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import NAME_BYTES_MAX
@@ -168,11 +167,9 @@ async def read_params(
 async def preview_params(db: Database, ids: Sequence[int], revision: int) -> dict[int, dict[str, Any]]:
     """Read the first `PREVIEW_PARAMS` parameters of each run."""
     prefixes = [db.keys.params_of(each) for each in ids]
-    pages = await asyncio.gather(
-        *[db.store.read(Range(each, prefix_end(each), PREVIEW_PARAMS, revision=revision)) for each in prefixes]
+    pages = await db.fetch_pages(
+        [Range(each, prefix_end(each), PREVIEW_PARAMS, revision=revision) for each in prefixes]
     )
     return {
-        each: dict(_params.decode(item.value) for item in page.items)
-        for each, page in zip(ids, pages, strict=True)
-        if isinstance(page, Ranged)
+        each: dict(_params.decode(item.value) for item in page.items) for each, page in zip(ids, pages, strict=True)
     }

@@ -41,8 +41,8 @@ class ObjectReader:
     async def get(self, ref: Ref, *, at: int | None = None) -> AnyObject:
         """Return an object, now or at a revision. Raises `NotFound`."""
         identity = id_of(ref)
-        revision = await self._db.at(at)
-        (found,) = await self.objects_at([identity], revision)
+        (item,), revision = await self._db.snapshot([self._keys.object(identity)], at)
+        (found,) = await self.apply_liveness([None if item is None else decode_object(item)], revision)
         if found is None:
             raise NotFound(f"there is no object {identity} at revision {revision}")
         return found
@@ -79,9 +79,8 @@ class ObjectReader:
 
     async def by_external_id(self, external_id: str, *, at: int | None = None) -> AnyObject:
         """Return the object with an external id. Raises `NotFound`."""
-        revision = await self._db.at(at)
-        ids = await self.ids_at([self._keys.external(external_id)], revision)
-        for found in await self.objects_at(ids, revision):
+        (item,), revision = await self._db.snapshot([self._keys.external(external_id)], at)
+        for found in await self.objects_at([] if item is None else [int(item.value)], revision):
             if found is not None:
                 return found
         raise NotFound(f"nothing has the external id {external_id!r} at revision {revision}")

@@ -17,7 +17,7 @@ import msgspec
 
 from replica.client import Put
 from replica.client.errors import Conflict, NotCommitted
-from replica.metadata.errors import AlreadyExists
+from replica.metadata.errors import AlreadyExists, WrongState
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import trailing_id
@@ -66,6 +66,9 @@ async def stage(db: Database, run: int, ids: Sequence[int], puts: Sequence[Put])
             for each in batch:
                 if _is_claim(db, each.key):
                     await txn.require_absent(each.key, lambda taken: _taken(taken.key if taken else b""))
+                elif each.key.startswith(db.keys.references):
+                    condemnation = db.keys.condemnations + each.key[len(db.keys.references) : -16]
+                    await txn.require_absent(condemnation, lambda _: WrongState("an output's files were removed"))
                 txn.put(each.key, each.value)
 
         await db.transact("stage outputs", write)
@@ -115,12 +118,13 @@ async def roll_back(db: Database, run: int) -> None:
     await db.transact("roll back outputs", forget, reading=True)
 
 
-async def roll_back_dead(db: Database) -> None:
-    """Roll back the stagings of runs that hold no lease."""
+async def roll_back_dead(db: Database) -> int:
+    """Roll back the stagings of runs that hold no lease. Returns a revision that was the newest during the call."""
     revision = await db.revision()
     for run in await _read(db, revision):
         if await db.get_key(db.keys.run_markers(run)[1], revision) is None:
             await roll_back(db, run)
+    return db.newest_revision
 
 
 async def staged_ids(db: Database, revision: int) -> set[int]:

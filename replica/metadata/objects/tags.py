@@ -50,14 +50,13 @@ class TagStore:
 
         async def build(txn: TransactionBuilder) -> None:
             await txn.require_object(self._keys, identity)
-            await txn.prefetch(self._keys.tag(identity, name) for name in wanted)
             for name, value in wanted.items():
                 before = decode_tag(await txn.get(self._keys.tag(identity, name)))
                 if before != value:
                     self.write_tag(txn, identity, name, before, value)
                     txn.touched[identity] = None
 
-        await self._db.transact("tag", build, reading=True)
+        await self._db.transact("tag", build, prefetch=[self._keys.tag(identity, name) for name in wanted])
 
     def write_tag(
         self, txn: TransactionBuilder, identity: int, name: str, before: str | None, after: str | None

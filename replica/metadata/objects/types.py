@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final
 
 import msgspec
 
-from replica.client import Get, KeyValue
+from replica.client import KeyValue
 from replica.metadata.arguments import as_dict, as_text, as_tuple, one_of
 from replica.metadata.errors import InvalidValue, TypeConflict, UnknownType, missing_object
 from replica.metadata.model import BESTS, KINDS, NAME_BYTES_MAX, RESERVED, TYPES_MAX, Best, Kind, TypeDef
@@ -105,20 +104,30 @@ class TypeCatalog:
                 txn.put(key, encode(msgspec.structs.replace(after, revision=0)))
             return after
 
-        found = await self._db.transact("define type", build, reading=True)
+        found = await self._db.transact("define type", build, prefetch=(key, self._keys.type_numbers))
         if found.building:
             await self._backfill(key, found)
-        return self._remember(await self.type_at(await self._db.revision(), name, kind))
+        return self._remember(await self.type_at(self._db.newest_revision, name, kind))
+
+    async def ensure_defined(self, name: str, properties: dict[str, Any], kind: Kind, description: str) -> None:
+        """Define a built-in type on first use. Types only grow, so even a stale replica can show that it exists."""
+        if (kind, name) in self._cache:
+            return
+        await self._db.open_nearby()
+        (item,) = await self._db.fetch_nearby([self._keys.type(kind, name)])
+        if item is not None and properties.items() <= (typedef := decode_type(item)).properties.items():
+            self._remember(typedef)
+        else:
+            await self.define(name, properties, (), kind, description)
 
     async def _backfill(self, key: bytes, found: TypeDef) -> None:
         """Write the entries of new indexes. Concurrent writers maintain the entries of their own objects."""
         first, last = self._keys.objects_of(found.number)
         size = max(1, BACKFILL_OPERATIONS // (1 + len(found.building)))
-        async for page in self._db.scan(first, last, await self._db.revision(), keys_only=True, page=size):
+        async for page in self._db.scan(first, last, self._db.newest_revision, keys_only=True, page=size):
             keys = [item.key for item in page]
 
             async def fill(txn: TransactionBuilder, keys: list[bytes] = keys) -> None:
-                await txn.prefetch(keys)
                 for each in keys:
                     item = await txn.get(each)
                     if item is None:  # deleted since the scan
@@ -126,7 +135,7 @@ class TypeCatalog:
                     for entry in index_entries(self._keys, decode_object(item), found.building):
                         txn.put(entry)
 
-            await self._db.transact("fill index", fill, reading=True)
+            await self._db.transact("fill index", fill, prefetch=keys)
 
         async def finish(txn: TransactionBuilder) -> None:
             item = await txn.get(key)
@@ -138,7 +147,7 @@ class TypeCatalog:
                 after = msgspec.structs.replace(now, index=now.index + done, building=rest, revision=0)
                 txn.put(key, encode(after))
 
-        await self._db.transact("finish index", finish, reading=True)
+        await self._db.transact("finish index", finish, prefetch=[key])
 
     async def types(self, *, kind: Kind | None = None, at: int | None = None) -> list[TypeDef]:
         """Return all types, sorted by kind and name."""
@@ -153,7 +162,7 @@ class TypeCatalog:
         """Return a type, and make the transaction conditional on its definition. Raises `UnknownType`."""
         key = self._keys.type(kind, name)
         known = self._cache.get((kind, name))
-        if known is None or txn.reading:
+        if known is None or (txn.reading and not txn.stale):
             item = await txn.peek(key)
             if item is None:
                 raise UnknownType(f"no {kind} type is called {name!r}")
@@ -167,7 +176,7 @@ class TypeCatalog:
 
     async def learn_type(self, kind: Kind, name: str) -> TypeDef:
         """Read a type's current definition into the cache. Raises `UnknownType`."""
-        return self._remember(await self.type_at(await self._db.revision(), name, kind))
+        return self._remember((await self.type_now(name, kind))[0])
 
     async def learn_types(self) -> None:
         """Read all types into the cache, once, so that later calls can validate without a round trip."""
@@ -201,13 +210,8 @@ class TypeCatalog:
 
     async def type_now(self, name: str, kind: Kind | None = None) -> tuple[TypeDef, int]:
         """Return a type by name and a current revision, in one round trip. Raises `UnknownType`."""
-        await self._db.open()
         kinds: tuple[Kind, ...] = (kind,) if kind is not None else KINDS
-        found = await asyncio.gather(*(self._db.fetch(Get(self._keys.type(each, name))) for each in kinds))
-        revision = min(each.revision for each in found)
-        items = [each.item for each in found]
-        if any(item is not None and item.mod_revision > revision for item in items):
-            return await self.type_at(revision, name, kind), revision
+        items, revision = await self._db.snapshot([self._keys.type(candidate, name) for candidate in kinds])
         return await self._first_defined(items, revision, name, kind), revision
 
     async def _first_defined(
@@ -229,7 +233,12 @@ class TypeCatalog:
     async def expect_kind(self, identity: int, kind: Kind) -> None:
         """Raise `NotFound` or `InvalidValue` unless the id belongs to a type of the given kind."""
         number = type_number(identity)
-        typedef = self._cached_number(number) or await self._read_number(number, await self._db.revision())
+        # A type's kind never changes, so only its absence needs the newest revision.
+        typedef = (
+            self._cached_number(number)
+            or await self._read_number(number, await self._db.nearby_revision())
+            or await self._read_number(number, await self._db.revision())
+        )
         if typedef is None:
             raise missing_object(identity)
         if typedef.kind != kind:

@@ -18,6 +18,7 @@ from replica.metadata.errors import AlreadyExists, CyclicParent, InvalidValue, W
 from replica.metadata.model import (
     DRAFT,
     LIVE,
+    RESERVED,
     SERIAL_BITS,
     AnyObject,
     Artifact,
@@ -29,11 +30,13 @@ from replica.metadata.model import (
     TypeDef,
     now_ms,
 )
+from replica.metadata.objects.file_registry import FileRegistry
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.properties import merge_properties, validate_custom, validate_name, validate_properties
-from replica.metadata.storage.codec import decode_object, encode_object, index_entries
+from replica.metadata.storage.addresses import root_uri, split_address, to_address
+from replica.metadata.storage.codec import decode_address, decode_object, encode_object, index_entries
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.keys import LAYOUT_3, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 
 O = TypeVar("O", bound=Artifact | Execution | Context)  # noqa: E741 - an object
@@ -64,6 +67,13 @@ class ObjectWriter:
     def __init__(self, db: Database, types: TypeCatalog) -> None:
         self._db, self._keys = db, db.keys
         self._types = types
+        self.files = FileRegistry(db)
+        self._roots: dict[str, str] = {}
+
+    def add_root(self, location: str) -> None:
+        """Store addresses relative to this artifact root too, besides the process's own."""
+        if location and location not in self._roots:
+            self._roots[location] = root_uri(location)
 
     async def put_object(
         self, make: Callable[..., O], kind: Kind, type_name: str, links: Sequence[tuple[EdgeKind, int]], **fields: Any
@@ -118,6 +128,7 @@ class ObjectWriter:
                     if not isinstance(before, Artifact):
                         raise InvalidValue(f"{before.label} is not an artifact and has no {field}")
                     changes[field] = as_text(field, path_to_text(value))
+            await self.files.require_available(txn, changes.get("uri", ""))
             if not isinstance(name, _Unset):
                 changes["name"] = validate_name("a name", name)
                 if before.name != name:
@@ -128,7 +139,7 @@ class ObjectWriter:
             self.write(txn, typedef, before, after)
             return after
 
-        return await self._db.transact("update", build, reading=True)
+        return await self._db.transact("update", build, prefetch=[self._keys.object(identity)])
 
     async def put_edge(self, kind: EdgeKind, source: int, target: int, role: str, kinds: tuple[Kind, Kind]) -> None:
         as_text("a role", role)
@@ -166,14 +177,18 @@ class ObjectWriter:
 
         await self._db.transact("add parent", build, reading=True)
 
-    async def create(self, txn: TransactionBuilder, typedef: TypeDef, created: AnyObject) -> None:
-        """Write a new object with its names and index entries."""
+    async def create(
+        self, txn: TransactionBuilder, typedef: TypeDef, created: AnyObject, *, imported: bool = False
+    ) -> None:
+        """Write a new object with its names and index entries. An imported one may point at removed files."""
         if created.name is not None:
             await self.claim_name(txn, typedef, created.name, created.id)
         if created.external_id is not None:
             external = self._keys.external(created.external_id)
             await txn.require_absent(external, _already_exists(f"the external id {created.external_id!r} is taken"))
             txn.put(external, b"%d" % created.id)
+        if isinstance(created, Artifact) and not imported:
+            await self.files.require_available(txn, created.uri)
         self.write(txn, typedef, None, created)
         txn.created.add(created.id)
 
@@ -192,8 +207,23 @@ class ObjectWriter:
         # During a backfill, the entry of an unchanged value may still be missing.
         for entry in new if typedef.building else new - old:
             txn.put(entry)
-        txn.put(self._keys.object(after.id), encode_object(after))
+        txn.put(self._keys.object(after.id), encode_object(self._with_address(txn, before, after)))
+        self.files.track(txn, before, after)
         txn.touched[after.id] = None
+
+    def _with_address(self, txn: TransactionBuilder, before: AnyObject | None, after: AnyObject) -> AnyObject:
+        """Return an object with its URI in the stored form."""
+        if not (isinstance(after, Artifact) and after.uri and after.type.startswith(RESERVED)):
+            return after
+        if self._db.layout < LAYOUT_3:
+            return after
+        if isinstance(before, Artifact) and before.uri == after.uri:
+            # This client may have another root, or see the same one at another path.
+            item = txn.cached(self._keys.object(after.id))
+            if item is not None and split_address(address := decode_address(item))[0]:
+                return msgspec.structs.replace(after, uri=address)
+        roots = [root_uri(), *self._roots.values()]
+        return msgspec.structs.replace(after, uri=to_address(after.uri, roots))
 
     async def read_for_update(self, txn: TransactionBuilder, identity: int) -> AnyObject:
         """Read an object, and require that it is unchanged at commit. Raises `NotFound`."""

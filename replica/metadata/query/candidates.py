@@ -79,11 +79,11 @@ class CandidateScanner:
             return prefix + hexadecimal(low), prefix + hexadecimal(max(low, high))
 
         async def read_listed(
-            first: bytes, last: bytes, index: Index = MEMBER_INDEX
+            first: bytes, last: bytes, index: Index = MEMBER_INDEX, skipped: Iterable[int] = ()
         ) -> AsyncIterator[list[AnyObject | None]]:
             """Read the objects whose ids are in the keys of a range."""
             if first < last:
-                seen: set[int] = set()
+                seen = set(skipped)
                 pages = self._db.scan(first, last, revision, keys_only=True, reverse=backwards, page=page_keys)
                 async for page in pages:
                     ids = [each for each in dict.fromkeys(index.ids(page)) if each not in seen and is_possible(each)]
@@ -126,10 +126,13 @@ class CandidateScanner:
             if index is not None and by_id:
                 # The index is in value order, so sort its ids here.
                 pages = self._db.scan(*index[1:], revision, keys_only=True)
-                async for batch in read_ids({each async for page in pages for each in index[0].ids(page)}):
+                listed = {each async for page in pages for each in index[0].ids(page)}
+                async for batch in read_ids(listed | plan.unindexed(typedef)):
                     yield batch
             elif index is not None:
-                async for batch in read_listed(*index[1:], index[0]):
+                async for batch in read_ids(plan.unindexed(typedef)):
+                    yield batch
+                async for batch in read_listed(*index[1:], index[0], plan.unindexed(typedef)):
                     yield batch
             else:
                 first, last = within(self._keys.objects, typedef.number, typedef.number)

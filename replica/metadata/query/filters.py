@@ -19,6 +19,7 @@ import msgspec
 
 from replica.metadata.errors import FilterError
 from replica.metadata.model import Scalar
+from replica.metadata.query.like import compile_like
 
 LENGTH_MAX: Final = 10_000
 """Maximum length of a filter in characters."""
@@ -436,31 +437,9 @@ def compare(value: Any, relation: str, constant: Any) -> bool | None:
         results = [compare(value, "=", each) for each in constant]
         return True if True in results else None if None in results else False
     if relation == "LIKE":
-        return bool(like_to_regex(constant).fullmatch(value)) if isinstance(value, str) else None
+        return bool(compile_like(constant).fullmatch(value)) if isinstance(value, str) else None
     if isinstance(value, bool) != isinstance(constant, bool) or isinstance(value, str) != isinstance(constant, str):
         return None
     if not isinstance(value, bool | int | float | str):
         return None
     return _OPERATORS[relation](value, constant)
-
-
-def like_to_regex(like: str) -> re.Pattern[str]:
-    """Compile a LIKE pattern."""
-    parts: list[str] = []
-    literal = False
-    for character in like:
-        if literal:
-            parts.append(re.escape(character))
-            literal = False
-        elif character == "\\":
-            literal = True
-        else:
-            parts.append({"%": ".*", "_": "."}.get(character) or re.escape(character))
-    if literal:
-        parts.append(re.escape("\\"))
-    return re.compile("".join(parts), re.DOTALL)  # `re` caches recent patterns
-
-
-def literal_prefix(like: str) -> str:
-    """Return the prefix that all matches of a LIKE pattern share."""
-    return re.split(r"[%_\\]", like, maxsplit=1)[0]

@@ -161,7 +161,7 @@ class Finder:
         after = tuple(token.sort_key) if token is not None else None
         found = await self._pages.first_objects(plan, limit, after)
         if token is None:
-            await check_order(self._db, plan, found, order)
+            await check_order(self._db, self._summaries.tails, plan, found, order)
         next_token = None
         if len(found) > limit:
             found = found[:limit]
@@ -219,4 +219,5 @@ class Finder:
         plan = QueryPlan(sorted(types, key=lambda each: each.number), node, revision, orders, lookup, residual)
         if plan.names("metrics") or any(each.field.of == "metrics" for each in predicates(node)):
             plan.revision = await self._summaries.with_summaries(plan.revision, at)
+            plan.unmerged = await self._summaries.tails.owners(plan.revision)
         return plan

@@ -81,7 +81,7 @@ class IndexSelector:
         """Return a close superset of the matching ids from the cached indexes, or None if they give none."""
         parts = await asyncio.gather(*(self._possible_ids_of(each, plan) for each in plan.types))
         known = [each for each in parts if each is not None]
-        return set().union(*known) if len(known) == len(parts) else None
+        return set().union(*known, *map(plan.unindexed, plan.types)) if len(known) == len(parts) else None
 
     async def _possible_ids_of(self, typedef: TypeDef, plan: QueryPlan) -> Collection[int] | None:
         bounds = derive_bounds(plan.node, lambda field: self.numeric_index(typedef, field))

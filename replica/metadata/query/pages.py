@@ -172,7 +172,7 @@ class PageScanner:
         """Return the candidate ids from an index, or None if there is no index or there are too many."""
         if len(plan.types) != 1 or (chosen := self._indexes.best_range(plan.types[0], plan.node)) is None:
             return None
-        found: set[int] = set()
+        found = plan.unindexed(plan.types[0])
         async for page in self._db.scan(*chosen[1:], plan.revision, keys_only=True, page=PAGE_KEYS_MAX):
             found.update(chosen[0].ids(page))
             if len(found) >= LISTED_MAX:
@@ -270,8 +270,9 @@ class PageScanner:
             if has_ambiguous_order(here):
                 return None
             first, last = (first, min(last, prefix_end(here))) if plan.descending else (max(first, here), last)
-        kept: list[AnyObject] = []
-        seen: set[int] = set()
+        seen = plan.unindexed(typedef)
+        matches = await self._candidates.read_matching(plan, sorted(seen))
+        kept = _merge(plan, [], [each for each in matches if plan.sort_key(each)[0] != NULL_RANK], limit, after)
         walked, walked_max = 0, max(WALKED_MAX if possible is None else KEYS_PER_OBJECT * len(possible), 2 * limit)
         if first >= last:
             return kept if bounded else None

@@ -25,12 +25,12 @@ from replica.metadata.query.filters import (
     Field,
     IsNull,
     Node,
-    literal_prefix,
     map_predicates,
     predicates,
     unquote,
 )
-from replica.metadata.storage.keys import encode_value
+from replica.metadata.query.like import literal_prefix
+from replica.metadata.storage.keys import encode_value, type_number
 
 ORDERS_MAX: Final = 8
 """Maximum number of sort fields."""
@@ -77,6 +77,8 @@ class QueryPlan(msgspec.Struct):
     """The filter to evaluate on each candidate."""
     possible: set[int] | None = None
     """A close superset of the ids of all matches, if the indexes give one."""
+    unmerged: Sequence[int] = ()
+    """The objects with unmerged points, which the indexes of metrics may miss."""
     every_metric: bool = False
     """True if the caller wants all metrics of the results, not only those that the query uses."""
     related: dict[int, RelatedData] = {}
@@ -100,6 +102,10 @@ class QueryPlan(msgspec.Struct):
     def needs_contexts(self) -> bool:
         """True if the residual filter tests contexts."""
         return any(each.field.multiple for each in predicates(self.residual))
+
+    def unindexed(self, typedef: TypeDef) -> set[int]:
+        """Return the objects of a type that are candidates whatever an index says."""
+        return {identity for identity in self.unmerged if type_number(identity) == typedef.number}
 
     def names(self, namespace: str) -> list[str]:
         """Return the names in one namespace that the filter and order use."""

@@ -9,7 +9,8 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata.errors import FilterError
-from replica.metadata.model import SERIAL_BITS, AnyObject, TypeDef
+from replica.metadata.metrics.rows import TailReader
+from replica.metadata.model import SERIAL_BITS, AnyObject
 from replica.metadata.query.plan import QueryPlan
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
@@ -23,7 +24,9 @@ NAMES_MAX: Final = 50_000
 SHOWN_MAX: Final = 5
 
 
-async def check_order(db: Database, plan: QueryPlan, found: Sequence[AnyObject], order: str | Sequence[str]) -> None:
+async def check_order(
+    db: Database, tails: TailReader, plan: QueryPlan, found: Sequence[AnyObject], order: str | Sequence[str]
+) -> None:
     """Raise `FilterError` if the query is ordered by a name that no object of its types has.
 
     The store is read only when none of the objects found has a value, so a correct order costs nothing.
@@ -34,7 +37,7 @@ async def check_order(db: Database, plan: QueryPlan, found: Sequence[AnyObject],
         if field.of == "metrics" and any(field.name in typedef.metrics for typedef in plan.types):
             continue  # declared, and not logged yet
         known: set[str] = set()
-        async for name in _names(db, plan.types, field.of, plan.revision):
+        async for name in _names(db, tails, plan, field.of):
             if name == field.name:
                 break
             if len(known) < NAMES_MAX:
@@ -53,10 +56,13 @@ def _suggest(name: str, known: set[str]) -> str:
     return f"available: {', '.join(sorted(known)[:SHOWN_MAX]) or 'none'}{more}"
 
 
-async def _names(db: Database, types: Sequence[TypeDef], namespace: str, revision: int) -> AsyncIterator[str]:
-    keys = db.keys
+async def _names(db: Database, tails: TailReader, plan: QueryPlan, namespace: str) -> AsyncIterator[str]:
+    keys, revision = db.keys, plan.revision
     prefix = {"metrics": keys.summaries, "params": keys.params, "tags": keys.tags, "custom": keys.objects}[namespace]
-    for typedef in types:
+    for typedef in plan.types:
+        for owner in plan.unindexed(typedef) if namespace == "metrics" else ():
+            for name in (await tails.read(owner, revision)).names:
+                yield name
         first, last = (prefix + hexadecimal(number << SERIAL_BITS) for number in (typedef.number, typedef.number + 1))
         async for page in db.scan(first, last, revision):
             for item in page:

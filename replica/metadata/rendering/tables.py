@@ -30,12 +30,17 @@ def object_repr(kind: str, label: str, identity: int, state: str, properties: Ma
     return f"<{' '.join([kind, printable(label), f'id={identity}', *facts])}>"
 
 
+def missing_pandas() -> MissingLibrary:
+    """Return the error of a ``to_pandas`` method without pandas."""
+    return MissingLibrary(f"to_pandas needs pandas: {install_command('data')}")
+
+
 def to_frame(rows: Sequence[Row], index: str | None = "id") -> pd.DataFrame:
     """Return the rows as a DataFrame. Raises `MissingLibrary`."""
     try:
         import pandas as pd
     except ImportError:
-        raise MissingLibrary(f"to_pandas needs pandas: {install_command('data')}") from None
+        raise missing_pandas() from None
     frame = pd.DataFrame(list(rows), columns=_columns(rows) or ([index] if index else None))
     return frame if index is None else frame.set_index(index)
 

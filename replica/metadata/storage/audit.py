@@ -1,7 +1,7 @@
 """Readers of the audit log, oldest first or newest first.
 
-A record's key starts with a *hint*: the newest revision that its writer had seen when it began, which precedes the
-commit. Key order is therefore only roughly commit order.
+A record's key starts with a *hint*: the newest revision that its writer had seen before sending it, which precedes
+the commit. Key order is therefore only roughly commit order.
 """
 
 from __future__ import annotations

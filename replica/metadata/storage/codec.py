@@ -9,7 +9,8 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.metadata.errors import UnitTooLarge
-from replica.metadata.model import OBJECT_BYTES_MAX, PURGED, AnyObject, Artifact, Point, TypeDef
+from replica.metadata.model import OBJECT_BYTES_MAX, PURGED, RESERVED, AnyObject, Artifact, Point, TypeDef
+from replica.metadata.storage.addresses import MARK, to_uri
 from replica.metadata.storage.keys import Keys, type_number
 
 _objects: msgspec.msgpack.Decoder[AnyObject] = msgspec.msgpack.Decoder(AnyObject)
@@ -19,12 +20,20 @@ encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def decode_object(item: KeyValue) -> AnyObject:
-    """Decode an object, and fill in its revisions from the key."""
+    """Decode an object, resolve its address, and fill in its revisions from the key."""
     obj = _objects.decode(item.value)
+    if isinstance(obj, Artifact) and obj.uri.startswith(MARK) and obj.type.startswith(RESERVED):
+        obj = msgspec.structs.replace(obj, uri=to_uri(obj.uri))
     if isinstance(obj, Artifact) and obj.asset:
         # A version's properties are undeclared: they are stored as custom ones, and exposed under both names.
         obj = msgspec.structs.replace(obj, properties=obj.custom)
     return msgspec.structs.replace(obj, created=item.create_revision, revision=item.mod_revision)
+
+
+def decode_address(item: KeyValue) -> str:
+    """Return the address of an artifact as it is stored; empty for any other object."""
+    obj = _objects.decode(item.value)
+    return obj.uri if isinstance(obj, Artifact) else ""
 
 
 def encode_object(obj: AnyObject) -> bytes:

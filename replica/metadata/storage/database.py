@@ -6,23 +6,38 @@ import asyncio
 import getpass
 import os
 import random
+import secrets
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Final, TypeVar
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import Final, Generic, TypeVar
 
 import msgspec
 
 from replica.client import AsyncStore, Compare, Get, KeyValue, Put, Range, Unchanged
-from replica.client.errors import Compacted, Conflict, Indefinite, NotCommitted, Overloaded, Unavailable, Unsupported
+from replica.client.errors import (
+    Compacted,
+    Conflict,
+    Indefinite,
+    MaybeCommitted,
+    NotCommitted,
+    Overloaded,
+    StorageFull,
+    Unavailable,
+    Unsupported,
+)
 from replica.client.ranges import FEW_KEYS, PAGE_KEYS
-from replica.kv.operations import Added, Got, Ranged, Transacted, Transaction, prefix_end
+from replica.kv.operations import DeleteRange, Got, Ranged, Transacted, Transaction, prefix_end
 from replica.metadata.arguments import as_int, as_text, storable_text
-from replica.metadata.errors import NeedsTotalOrder, StaleRevision, UnknownProperty, WrongLayout
-from replica.metadata.model import SERIAL_BITS, Artifact, AuditRecord, Context, Execution, now_ms
+from replica.metadata.errors import InvalidValue, NeedsTotalOrder, UnknownProperty, WrongLayout
+from replica.metadata.model import Artifact, AuditRecord, Context, Execution, now_ms
 from replica.metadata.storage.codec import encode
-from replica.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, Keys, trailing_id
-from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, LAYOUT_2, LAYOUT_3, NONCE_BIT, Keys, trailing_id
+from replica.metadata.storage.past_states import record_past_states
+from replica.metadata.storage.reads import FETCHES_MAX, ReadSet, compacted_as_stale, read_keys, read_snapshot
+from replica.metadata.storage.serials import SerialAllocator
+from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 R = TypeVar("R")
 
@@ -35,17 +50,28 @@ RESENDS: Final = 4
 PAUSE_FIRST_S: Final = 0.001
 PAUSE_MAX_S: Final = 0.1
 
-BLOCK_SERIALS: Final = 256
-"""Serial numbers allocated at once. Those that a client does not use are wasted."""
-
-SERIAL_MAX: Final = (1 << SERIAL_BITS) - 1
-
-FETCHES_MAX: Final = 256
-"""Maximum number of concurrent reads of one query."""
-
 PREFIX: Final = "md/"
 
 _records = msgspec.msgpack.Decoder(AuditRecord)
+
+_building: Final[ContextVar[TransactionBuilder | None]] = ContextVar("building", default=None)
+"""The transaction that this task is building. What any component reads at its revision joins its read set."""
+
+DELETION_RETRIES: Final = 8
+"""Repetitions of a deletion that a nearly full disk rejects."""
+
+_reclaiming: Final = ContextVar("reclaiming", default=False)
+
+
+@contextmanager
+def reclaiming(*, when: bool = True) -> Iterator[None]:
+    """Mark this task's writes as part of a deletion, so that they may use the reserve of a nearly full disk."""
+    outer = _reclaiming.get()
+    _reclaiming.set(outer or when)
+    try:
+        yield
+    finally:
+        _reclaiming.set(outer)
 
 
 class Database:
@@ -55,12 +81,17 @@ class Database:
         self.store = store
         self.keys = Keys(prefix)
         self.actor = as_text("an actor", actor) if actor is not None else _default_actor()
+        self.layout = 0
+        """The layout version as last read; 0 until the store is open. Another client may have upgraded it since."""
         self.layout_revision = 0
         """The revision of the layout key, which every write compares; 0 until the store is open."""
-        self._newest_revision = 0
+        self.newest_revision = 0
+        """The newest revision seen in a response, so at least that of the last `transact`."""
+        self.unanswered = 0
+        """Requests that got no result, and so may have committed."""
+        self._was_full = False
         self._open_lock = asyncio.Lock()
-        self._serials = range(0)
-        self._serials_lock = asyncio.Lock()
+        self._serials = SerialAllocator(lambda count: self.store.add(self.keys.serials, count))
         self._random = random.Random()
 
     async def open(self) -> None:
@@ -70,6 +101,13 @@ class Database:
         if not self.layout_revision:
             async with self._open_lock:
                 await self._initialize()
+
+    async def open_nearby(self) -> None:
+        """Like `open`, without a consensus round if the store exists. For writes, which compare the layout."""
+        if not self.layout_revision:
+            with suppress(Unsupported, WrongLayout):  # `open` confirms these
+                self.check_layout(*await self.fetch_nearby([self.keys.layout]))
+            await self.open()
 
     async def _initialize(self) -> None:
         if not self.layout_revision:
@@ -100,15 +138,15 @@ class Database:
             raise WrongLayout(
                 f"the keys under {self.keys.prefix!r} have layout {found!r}, this package writes {LAYOUT}"
             )
-        self.layout_revision = item.mod_revision
+        self.layout, self.layout_revision = int(item.value), item.mod_revision
 
-    async def upgrade_layout(self) -> None:
-        """Upgrade the store to the current layout, which locks out the releases that do not support it."""
-        key, current = self.keys.layout, b"%d" % LAYOUT
+    async def upgrade_layout(self, layout: int = LAYOUT_2) -> None:
+        """Raise the layout version to at least ``layout``, which locks out the releases that do not support it."""
+        key, current = self.keys.layout, b"%d" % layout
         while True:
             item = await self.get_key(key)
             self.check_layout(item)
-            if item is None or item.value == current:
+            if item is None or self.layout >= layout:
                 return
             unchanged = Compare(key, "mod", "=", item.mod_revision)
             upgrade = Transaction((unchanged,), (Put(key, current),), ())
@@ -116,9 +154,34 @@ class Database:
 
     async def revision(self) -> int:
         """Return the newest revision. A read at it sees every write that was acknowledged before this call."""
-        await self.open()
-        got = await self.fetch(Get(self.keys.layout))
-        return got.revision
+        return (await self.snapshot([self.keys.layout]))[1]
+
+    async def snapshot(self, keys: Sequence[bytes], at: int | None = None) -> tuple[list[KeyValue | None], int]:
+        """Read keys at a revision, by default the newest, and return that too. One round chooses it and reads."""
+        if at is not None:
+            revision = await self.at(at)
+            return await self.fetch_all(keys, revision), revision
+        if not self.layout_revision:
+            async with self._open_lock:
+                if not self.layout_revision:
+                    await self._initialize()  # its read is linearizable, and began during this call
+                    return await self.snapshot(keys, self.newest_revision)
+        items, revision = await read_snapshot(self.store, keys, nearby=False)
+        self.observe(revision)
+        return items, revision
+
+    async def nearby_revision(self) -> int:
+        """Return a revision that is at least the nearest replica's and this client's, but may not be the newest."""
+        await self.open_nearby()
+        await self.fetch_nearby([self.keys.layout])
+        return self.newest_revision
+
+    async def fetch_nearby(self, keys: Sequence[bytes]) -> list[KeyValue | None]:
+        """Read keys from the nearest replica. They may be stale, but include everything that this client has seen."""
+        results = await read_keys(self.store.read_nearby, keys, 0)
+        for got in results:
+            self.observe(got.revision)
+        return [got.item for got in results]
 
     async def at(self, revision: int | None) -> int:
         """Validate a revision to read at; for None, return the newest."""
@@ -130,7 +193,7 @@ class Database:
 
     def observe(self, revision: int) -> None:
         """Note a revision seen in a response. Audit records are keyed by the newest one."""
-        self._newest_revision = max(self._newest_revision, revision)
+        self.newest_revision = max(self.newest_revision, revision)
 
     async def get_key(self, key: bytes, revision: int = 0) -> KeyValue | None:
         """Read one key, by default at the newest revision."""
@@ -138,25 +201,34 @@ class Database:
 
     async def fetch(self, operation: Get) -> Got:
         """Perform one read. Raises `StaleRevision`."""
-        with _compacted_as_stale():
+        with compacted_as_stale():
             got = await self.store.read(operation)
         assert isinstance(got, Got)
         self.observe(got.revision)
+        if read_set := _read_set_at(operation.revision):
+            read_set.add_key(operation.key, got.item)
         return got
 
     async def fetch_all(self, keys: Sequence[bytes], revision: int) -> list[KeyValue | None]:
         """Read many keys concurrently at one revision."""
-        found: list[KeyValue | None] = []
-        for begin in range(0, len(keys), FETCHES_MAX):
-            batch = keys[begin : begin + FETCHES_MAX]
-            # Gather the client's futures directly: a task for each would cost more than the read.
-            with _compacted_as_stale():
-                got = await asyncio.gather(*[self.store.read(Get(key, revision)) for key in batch])
-            for each in got:
-                assert isinstance(each, Got)
-                found.append(each.item)
-                self.observe(each.revision)
-        return found
+        results, read_set = await read_keys(self.store.read, keys, revision), _read_set_at(revision)
+        for key, got in zip(keys, results, strict=True):
+            self.observe(got.revision)
+            if read_set:
+                read_set.add_key(key, got.item)
+        return [got.item for got in results]
+
+    async def fetch_pages(self, ranges: Sequence[Range]) -> list[Ranged]:
+        """Read the first page of each range concurrently."""
+        with compacted_as_stale():
+            results = await asyncio.gather(*map(self.store.read, ranges))
+        pages = []
+        for operation, page in zip(ranges, results, strict=True):
+            assert isinstance(page, Ranged)
+            pages.append(page)
+            if read_set := _read_set_at(operation.revision):
+                read_set.add_page(operation, page)
+        return pages
 
     async def fetch_prefixes(self, prefixes: Sequence[bytes], revision: int) -> list[list[KeyValue]]:
         """Read the items under each of many prefixes at one revision. Meant for prefixes with few keys."""
@@ -164,10 +236,7 @@ class Database:
         for begin in range(0, len(prefixes), FETCHES_MAX):
             batch = [(each, prefix_end(each)) for each in prefixes[begin : begin + FETCHES_MAX]]
             ranges = [Range(first, last, FEW_KEYS, revision=revision) for first, last in batch]
-            with _compacted_as_stale():
-                got = await asyncio.gather(*map(self.store.read, ranges))
-            for page, (_, last) in zip(got, batch, strict=True):
-                assert isinstance(page, Ranged)
+            for page, (_, last) in zip(await self.fetch_pages(ranges), batch, strict=True):
                 items = list(page.items)
                 if page.more and items:
                     async for more in self.scan(items[-1].key + b"\x00", last, revision):
@@ -190,9 +259,7 @@ class Database:
         left, right = first, last
         while True:
             operation = Range(left, right, page, reverse, keys_only, revision=revision, changed_since=changed_since)
-            with _compacted_as_stale():
-                found = await self.store.read(operation)
-            assert isinstance(found, Ranged)
+            (found,) = await self.fetch_pages([operation])
             if items := list(found.items):
                 yield items
             if not found.more or not items:
@@ -220,72 +287,59 @@ class Database:
 
     async def serial(self) -> int:
         """Allocate a serial number that is unique in this store."""
-        if not self._serials:
-            await self.open()
-            async with self._serials_lock:
-                if not self._serials:
-                    # A lost response only wastes a block.
-                    added = await self.retry(lambda: self.store.add(self.keys.serials, BLOCK_SERIALS))
-                    assert isinstance(added, Added)
-                    self._serials = range(added.value - BLOCK_SERIALS + 1, added.value + 1)
-        number, self._serials = self._serials[0], self._serials[1:]
-        assert number <= SERIAL_MAX, "a store has at most 2**40 objects"
-        return number
+        await self.open_nearby()
+        return await self.retry(self._serials.allocate)
+
+    async def reserve_serials(self) -> None:
+        """Fetch the first block of serial numbers, for a caller that has another round to overlap it with."""
+        await self.open_nearby()
+        await self.retry(self._serials.reserve)
 
     async def transact(
-        self, action: str, build: Callable[[TransactionBuilder], Awaitable[R]], *, reading: bool = False
+        self,
+        action: str | None,
+        build: Callable[[TransactionBuilder], Awaitable[R]],
+        *,
+        reading: bool = False,
+        prefetch: Sequence[bytes] = (),
     ) -> R:
         """Build a transaction and commit it, rebuilding it after each conflict. Returns the result of ``build``.
 
+        Without a conflict this takes one consensus round, also if ``build`` raises or writes nothing.
+
+        Args:
+            action: for the audit record. With None there is no record, so the writes themselves must be idempotent.
+            reading: the first attempt is not blind, and has a revision when ``build`` is called.
+            prefetch: keys that ``build`` will read, to fetch with the first request. Implies ``reading``.
+
         Raises:
             Conflict: all `ATTEMPTS` attempts conflicted with other writers. Nothing was changed.
-            MaybeCommitted: the response was lost `RESENDS` times.
+            MaybeCommitted: a response was lost, and no resend has shown whether the transaction committed.
         """
-        await self.open()
-        marker = self.keys.audit_record(self._newest_revision, await self.serial())
-        results: dict[int, R] = {}  # by attempt
+        return self._with_revision(*await self.commit(action, build, reading=reading, prefetch=prefetch))
+
+    async def commit(
+        self,
+        action: str | None,
+        build: Callable[[TransactionBuilder], Awaitable[R]],
+        *,
+        reading: bool = False,
+        prefetch: Sequence[bytes] = (),
+    ) -> tuple[R, int]:
+        """Like `transact`, and also return the revision of the commit, or at which there was nothing to write."""
+        await self.open_nearby()
+        call = _Call(self, action, build, prefetch)
+        txn = TransactionBuilder(self, reading=reading or bool(prefetch), stale=True)
         pause_s = PAUSE_FIRST_S
         for attempt in range(ATTEMPTS):
-            txn = TransactionBuilder(self, reading=reading or attempt > 0)
-            if txn.reading:
-                self.check_layout(await txn.peek(self.keys.layout))
-            txn.require_unchanged(self.keys.layout, self.layout_revision)
-            try:
-                result = await build(txn)
-            except UnknownProperty:
-                if txn.reading:
-                    raise
-                # The cached type may be stale.
-                continue
-            except NotCommitted:
-                # An earlier attempt may have committed although its response was lost.
-                if attempt and (done := await self._committed_attempt(marker)) in results:
-                    return results[done]
-                raise
-            results[attempt] = result
-            if txn.empty:
-                return result
-            record = AuditRecord(
-                action=action, actor=self.actor, objects=tuple(txn.touched), time_ms=now_ms(), attempt=attempt
-            )
-            response = await self.execute(txn.build(marker, encode(record)))
-            assert isinstance(response, Transacted)
-            self.observe(response.revision)
-            if response.succeeded:
-                return self._with_revision(result, response.revision)
-            (got,) = response.results
-            assert isinstance(got, Got)
-            if got.item is not None:
-                done = _records.decode(got.item.value).attempt
-                return self._with_revision(results[done], got.item.mod_revision)
+            if (outcome := await call.attempt(txn, attempt)) is not None:
+                return outcome
             if attempt > 0:
                 await asyncio.sleep(pause_s * (0.5 + self._random.random()))
                 pause_s = min(2 * pause_s, PAUSE_MAX_S)
-        raise Conflict(f"{action} conflicted with other writers {ATTEMPTS} times")
-
-    async def _committed_attempt(self, marker: bytes) -> int | None:
-        item = await self.get_key(marker)
-        return None if item is None else _records.decode(item.value).attempt
+            # The revision of a failed transaction is as good as a linearizable read's, but outdated after a pause.
+            txn = TransactionBuilder(self, reading=True, revision=0 if attempt else call.failed_at)
+        raise Conflict(f"{action or 'a write'} conflicted with other writers {ATTEMPTS} times")
 
     def _with_revision(self, result: R, revision: int) -> R:
         """Fill in the commit revision of an object that the transaction wrote."""
@@ -295,19 +349,141 @@ class Database:
 
     async def execute(self, operation: Put | Transaction) -> object:
         """Execute an idempotent operation, with `retry`."""
-        return await self.retry(lambda: self.store.execute(operation))
+        txn = operation if isinstance(operation, Transaction) else Transaction((), (operation,), ())
+        if not _reclaiming.get() or len(txn.conditions) + len(txn.then) + len(txn.otherwise) >= OPERATIONS_MAX:
+            return await self.retry(lambda: self.store.execute(operation))
+        if not self._was_full:
+            with suppress(StorageFull):
+                return await self.retry(lambda: self.store.execute(operation))
+            self._was_full = True
+        # Replicas count a transaction that deletes a range as a deletion. This range holds no key.
+        marker = DeleteRange(self.keys.layout + b"\x00", self.keys.layout + b"\x00\x00")
+        deletion = Transaction(txn.conditions, (*txn.then, marker), txn.otherwise)
+        for _ in range(DELETION_RETRIES):  # a batch is rejected as a whole, and may hold another task's write
+            with suppress(StorageFull):
+                return await self.retry(lambda: self.store.execute(deletion))
+        return await self.retry(lambda: self.store.execute(deletion))
 
     async def retry(self, send: Callable[[], Awaitable[R]]) -> R:
-        """Send an idempotent request, and resend it if the cluster does not answer."""
+        """Send an idempotent request, and resend it if the cluster does not answer.
+
+        After a lost response, a rejected resend raises the first error, because the first send may have committed.
+        """
         resends = 0
+        lost: Indefinite | None = None
         while True:
             try:
                 return await send()
-            except (Indefinite, Unavailable, Overloaded):
+            except Compacted:  # the next attempt of `commit` finds the outcome
+                raise
+            except (Indefinite, NotCommitted) as error:
+                if isinstance(error, Indefinite):
+                    self.unanswered += 1
+                    lost = error
                 resends += 1
-                if resends >= RESENDS:
-                    raise
+                if resends >= RESENDS or not isinstance(error, Indefinite | Unavailable | Overloaded):
+                    if lost is None or lost is error:
+                        raise
+                    raise lost from error
                 await asyncio.sleep(PAUSE_MAX_S * self._random.random())
+
+
+class _Call(Generic[R]):
+    """The attempts of one `Database.commit`, of which at most one takes effect."""
+
+    def __init__(
+        self,
+        db: Database,
+        action: str | None,
+        build: Callable[[TransactionBuilder], Awaitable[R]],
+        prefetch: Sequence[bytes],
+    ) -> None:
+        self._db, self._action, self._build, self._prefetch = db, action, build, prefetch
+        self._marker: bytes | None = None
+        self._results: dict[int, R] = {}  # by attempt
+        self._unanswered_before = db.unanswered
+        self.failed_at = 0
+        """The revision at which a condition last failed."""
+
+    async def attempt(self, txn: TransactionBuilder, number: int) -> tuple[R, int] | None:
+        """Make one attempt. Returns the call's result and revision, or None if it needs another."""
+        try:
+            result = self._results[number] = await self._prepare(txn)
+            operation = None if txn.empty else txn.build(self._audit_key(txn), self._record(txn, number))
+        except Exception as error:
+            if _may_be_outdated(error, txn):
+                return None
+            if (outcome := await self._earlier_outcome()) is not None:
+                return outcome
+            raise
+        if operation is None:
+            return None if txn.stale else await self._earlier_outcome() or (result, txn.revision)
+        try:
+            response = await self._db.execute(operation)
+        except Compacted:  # a range can no longer be compared
+            return None
+        assert isinstance(response, Transacted)
+        self._db.observe(response.revision)
+        if response.succeeded:
+            return result, response.revision
+        self.failed_at = response.revision
+        return self._outcome(next((got.item for got in response.results if isinstance(got, Got)), None))
+
+    async def _prepare(self, txn: TransactionBuilder) -> R:
+        db = self._db
+        if txn.reading:
+            await txn.prefetch((db.keys.layout, *self._prefetch))
+            db.observe(txn.revision)
+            db.check_layout(await txn.peek(db.keys.layout))
+        txn.require_unchanged(db.keys.layout, db.layout_revision)
+        outer = _building.get()
+        _building.set(txn)
+        try:
+            result = await self._build(txn)
+            if db.layout >= LAYOUT_3:
+                await record_past_states(db.keys, txn)
+            return result
+        finally:
+            _building.set(outer)
+
+    def _audit_key(self, txn: TransactionBuilder) -> bytes | None:
+        """Return the key of the audit record. It is chosen after the first reads, so that it sorts near its commit."""
+        if self._marker is None and self._action is not None:
+            nonce = NONCE_BIT | secrets.randbelow(NONCE_BIT)  # unlike a serial number, it never needs a round
+            self._marker = self._db.keys.audit_record(max(self._db.newest_revision, txn.revision), nonce)
+        return self._marker
+
+    def _record(self, txn: TransactionBuilder, attempt: int) -> bytes:
+        action, actor, objects = self._action or "", self._db.actor, tuple(txn.touched)
+        return encode(AuditRecord(action=action, actor=actor, objects=objects, time_ms=now_ms(), attempt=attempt))
+
+    async def _earlier_outcome(self) -> tuple[R, int] | None:
+        """Check with a linearizable read whether an attempt whose response was lost has committed."""
+        if self._db.unanswered == self._unanswered_before or self._marker is None:
+            return None
+        try:
+            return self._outcome(await self._db.get_key(self._marker))
+        except NotCommitted as error:
+            raise MaybeCommitted(f"a response was lost, and the outcome cannot be read: {error.reason}") from error
+
+    def _outcome(self, record: KeyValue | None) -> tuple[R, int] | None:
+        return None if record is None else (self._results[_records.decode(record.value).attempt], record.mod_revision)
+
+
+def _may_be_outdated(error: Exception, txn: TransactionBuilder) -> bool:
+    """Return True if building the transaction from newer data might not raise the error."""
+    if isinstance(error, Compacted):
+        return txn.stale or txn.revision < error.revision
+    if not txn.stale or isinstance(error, Unavailable | Overloaded | Indefinite):
+        return False
+    # A blind attempt checks values against cached types, which can only have gained properties.
+    return bool(txn.revision) or isinstance(error, UnknownProperty) or not isinstance(error, InvalidValue)
+
+
+def _read_set_at(revision: int) -> ReadSet | None:
+    """Return the read set that a read at this revision belongs to, if any."""
+    txn = _building.get()
+    return txn.read_set if txn is not None and revision and revision == txn.revision else None
 
 
 def _default_actor() -> str:
@@ -316,11 +492,3 @@ def _default_actor() -> str:
     except (OSError, KeyError, ImportError):
         name = str(os.getuid())
     return storable_text(f"{name}@{socket.gethostname()}")
-
-
-@contextmanager
-def _compacted_as_stale() -> Iterator[None]:
-    try:
-        yield
-    except Compacted as error:
-        raise StaleRevision(error.reason, error.revision) from None

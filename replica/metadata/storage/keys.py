@@ -17,8 +17,14 @@ from replica.metadata.arguments import as_text, one_of
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import KINDS, REPEATED_NAMES, SERIAL_BITS, EdgeKind, TypeDef, Version
 
-LAYOUT: Final = 2
-"""The layout version; incremented by any change other than an addition."""
+LAYOUT_2: Final = 2
+"""Adds metric summaries. No store is upgraded beyond it implicitly."""
+
+LAYOUT_3: Final = 3
+"""Adds metric rows and columns, the history of objects, and files that belong to one store."""
+
+LAYOUT: Final = LAYOUT_3
+"""The layout of a new store; incremented by any change other than an addition."""
 
 FIRST_LAYOUT: Final = 1
 """The oldest supported layout. It lacks metric summaries, which the first query of metrics backfills."""
@@ -31,6 +37,16 @@ INDEXED_BYTES_MAX: Final = 64
 
 WINDOW_STEPS: Final = 4096
 """A chunk of metric points never crosses a multiple of this number of steps."""
+
+MLFLOW_WRITER: Final = (1 << 64) - 2
+"""The writer number that all servers of MLflow's API share."""
+
+MERGED_WRITER: Final = (1 << 64) - 3
+"""The writer number of the summary of a metric's merged rows."""
+
+CONVERTED: Final = b"0"
+MERGED: Final = b"1"
+"""After a metric's prefix, its two sequences of columns: from the chunks of earlier layouts, and from rows."""
 
 EDGE_CODES: Final[dict[EdgeKind, tuple[bytes, bytes]]] = {
     "input": (b"di", b"ui"),
@@ -46,6 +62,9 @@ KIND_AT_SOURCE: Final = {code[0]: kind for kind, code in EDGE_CODES.items()}
 KIND_AT_TARGET: Final = {code[1]: kind for kind, code in EDGE_CODES.items()}
 ALIAS: Final = b"xa"
 """The edge code of an alias's back reference at its target."""
+
+NONCE_BIT: Final = 1 << 63
+"""Set in the random number that ends an audit record's key. Earlier releases put a serial number there."""
 
 
 def hexadecimal(number: int) -> bytes:
@@ -108,6 +127,7 @@ class Keys:
         self.type_numbers = content + b"types"
         self.types = content + b"t/"
         self.objects = content + b"o/"
+        self.past_states = content + b"H/"
         self.names = content + b"n/"
         self.externals = content + b"x/"
         self.indexes = content + b"i/"
@@ -122,8 +142,19 @@ class Keys:
         self.running = content + b"q/"
         self.liveness = content + b"r/"
         self.fences = content + b"c/"
+        self.registrations = content + b"F/"
+        self.references = content + b"G/"
+        self.releases = content + b"D/r/"
+        self.condemnations = content + b"D/c/"
+        self.store_seed = content + b"D/seed"
+        self.pins = content + b"P/"
         self.deletions = content + b"k/"
         self.metrics = content + b"m/"
+        self.rows = content + b"R/"
+        self.name_lists = content + b"N/"
+        self.tails = content + b"M/"
+        self.columns = content + b"C/"
+        self.envelopes = content + b"Y/"
         self.summaries = content + b"y/"
         self.summarised = content + b"summarised"
         self.tags = content + b"g/"
@@ -138,6 +169,12 @@ class Keys:
 
     def object(self, identity: int) -> bytes:
         return self.objects + hexadecimal(identity)
+
+    def past_states_of(self, identity: int) -> bytes:
+        return self.past_states + hexadecimal(identity) + b"/"
+
+    def past_state(self, identity: int, revision: int) -> bytes:
+        return self.past_states_of(identity) + hexadecimal(revision)
 
     def objects_of(self, number: int) -> tuple[bytes, bytes]:
         return self.object(number << SERIAL_BITS), self.object((number + 1) << SERIAL_BITS)
@@ -231,6 +268,33 @@ class Keys:
         # Negative windows sort first, in ascending order.
         return begin + (b"%013x/" % window if window >= 0 else b"-%012x/" % ((1 << 48) + window))
 
+    def row(self, owner: int, writer: int, sequence: int, part: int) -> bytes:
+        """A row of points. Its numbers are binary, because a replica holds six copies of the key until compaction."""
+        size = (sequence.bit_length() + 7) // 8
+        return self.rows_of(owner) + writer.to_bytes(8) + size.to_bytes() + sequence.to_bytes(size) + b"%x" % part
+
+    def row_writer(self, key: bytes) -> int:
+        begin = len(self.rows) + 17
+        return int.from_bytes(key[begin : begin + 8])
+
+    def rows_of(self, owner: int) -> bytes:
+        return self.rows + hexadecimal(owner) + b"/"
+
+    def name_lists_of(self, owner: int) -> bytes:
+        return self.name_lists + hexadecimal(owner) + b"/"
+
+    def tail(self, owner: int) -> bytes:
+        """The total weight of an object's rows."""
+        return self.tails + hexadecimal(owner)
+
+    def columns_of(self, owner: int, name: str | None = None) -> bytes:
+        begin = self.columns + hexadecimal(owner) + b"/"
+        return begin if name is None else begin + encode_text(name) + b"\x00"
+
+    def envelope(self, sequence: bytes) -> bytes:
+        """The envelope of the sequence of columns with this prefix."""
+        return self.envelopes + sequence[len(self.columns) :]
+
     def summary(self, owner: int, name: str, writer: int) -> bytes:
         return self.summaries_of(owner, name) + hexadecimal(writer)
 
@@ -273,6 +337,10 @@ class Keys:
     def origin(self, source: str, identity: str) -> bytes:
         """Maps an object's id in the source of an import to its id here."""
         return self.prefix + b"h/" + encode_text(f"{source}:{identity}")
+
+    def upgrade_step(self, name: str) -> bytes:
+        """The progress of one step of the upgrade to layout 3."""
+        return self.prefix + b"U/" + encode_text(name)
 
     def audit_record(self, hint: int, identity: int) -> bytes:
         """An audit record; ``hint`` is a revision before its commit."""

@@ -1,24 +1,34 @@
 """Builder for the optimistic transaction that holds all changes of one API call.
 
-The first attempt is blind: its assumptions (an object exists, a name is free, a type is unchanged) become conditions
-instead of reads, so a create takes one round trip. If a condition fails, nothing has changed, and the next attempt is
-made with ``reading``: it reads its dependencies at one revision, and raises the specific error, or proceeds if it only
-lost a race.
+The first attempt costs no consensus round before its commit. It is either blind, so that its assumptions (an object
+exists, a name is free, a type is unchanged) become conditions, or it reads from the nearest replica. That replica may
+lag, so the attempt is ``stale`` and its transaction compares its whole read set. If a condition fails, nothing has
+changed. The next attempt reads a revision that was the newest during the call, and raises the specific error, or
+proceeds if it only lost a race.
 
-Every transaction also writes an audit record, under a key that is chosen before the first attempt and must be absent.
+Every transaction also writes an audit record, under a key that is chosen before the first send and must be absent.
 This makes retries idempotent: at most one attempt commits, even if responses are lost, and the record says which.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from replica.client import AsyncStore, Compare, Delete, Get, KeyValue, Put, Unchanged
 from replica.client.errors import NotCommitted
-from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, Condition, Got, Simple, Transaction, prefix_end
+from replica.kv.operations import (
+    TRANSACTION_OPERATIONS_MAX,
+    Add,
+    Condition,
+    DeleteRange,
+    Simple,
+    Transaction,
+    prefix_end,
+)
 from replica.metadata.errors import UnitTooLarge, missing_object
 from replica.metadata.storage.keys import Keys
+from replica.metadata.storage.reads import ReadSet, read_keys, read_snapshot
 
 OPERATIONS_MAX: Final = TRANSACTION_OPERATIONS_MAX
 """Maximum number of conditions and writes in one transaction."""
@@ -28,44 +38,62 @@ Taken = Callable[[KeyValue | None], NotCommitted]
 
 
 class Reader(Protocol):
-    """The read methods of `Database` that a transaction uses."""
+    """What a transaction needs of `Database`."""
 
     store: AsyncStore
 
-    async def fetch(self, operation: Get, /) -> Got: ...
-    async def fetch_all(self, keys: Sequence[bytes], revision: int, /) -> list[KeyValue | None]: ...
-
 
 class TransactionBuilder:
-    """One attempt at a transaction. If ``reading``, requirements are also checked by reads as they are added."""
+    """One attempt at a transaction. All its reads see one revision.
 
-    def __init__(self, reader: Reader, *, reading: bool) -> None:
-        self._reader = reader
+    Args:
+        reading: requirements are also checked by reads as they are added.
+        stale: read from the nearest replica, and compare everything that was read.
+        revision: read at this revision instead of choosing one.
+    """
+
+    def __init__(self, reader: Reader, *, reading: bool, stale: bool = False, revision: int = 0) -> None:
+        self._store = reader.store
         self.reading = reading
-        self.revision = 0
+        self.stale = stale
+        self.revision = revision
         """The revision of its reads; 0 before the first one."""
+        self.read_set = ReadSet()
         self.touched: dict[int, None] = {}
         """The objects that it creates or changes, for the audit record."""
         self.created: set[int] = set()
         """The objects that it creates."""
-        self._conditions: dict[tuple[bytes, str], Condition] = {}
-        self._writes: dict[bytes, Put | Delete] = {}
+        self._conditions: dict[Condition, None] = {}
+        self._writes: dict[bytes, Put | Delete | Add] = {}
+        self._deleted_ranges: list[DeleteRange] = []
         self._read_cache: dict[bytes, KeyValue | None] = {}
 
     async def peek(self, key: bytes) -> KeyValue | None:
-        """Read a key at this attempt's revision, without adding a condition."""
+        """Read a key that may change once the call has begun. Only a stale attempt compares it."""
+        item = await self._read(key)
+        self.read_set.add_key(key, item)
+        return item
+
+    def cached(self, key: bytes) -> KeyValue | None:
+        """Return a key's item if this attempt has read it."""
+        return self._read_cache.get(key)
+
+    async def _read(self, key: bytes) -> KeyValue | None:
         if key not in self._read_cache:
-            got = await self._reader.fetch(Get(key, self.revision))
-            self.revision = self.revision or got.revision
-            self._read_cache[key] = got.item
+            await self.prefetch((key,))
         return self._read_cache[key]
 
     async def prefetch(self, keys: Iterable[bytes]) -> None:
-        """Read many keys concurrently, for later `peek` and `get` calls."""
+        """Read many keys concurrently, for later calls. A key that none of them uses is not compared."""
         missing = [key for key in dict.fromkeys(keys) if key not in self._read_cache]
         if missing and not self.revision:
-            await self.peek(missing.pop())
-        self._read_cache.update(zip(missing, await self._reader.fetch_all(missing, self.revision), strict=True))
+            items, revision = await read_snapshot(self._store, missing, nearby=self.stale)
+            if self.revision in {0, revision}:  # unless a concurrent read has chosen another
+                self.revision = revision
+                self._read_cache.update(zip(missing, items, strict=True))
+                return
+        results = await read_keys(self._store.read, missing, self.revision)
+        self._read_cache.update((key, got.item) for key, got in zip(missing, results, strict=True))
 
     async def get(self, key: bytes) -> KeyValue | None:
         """Read a key, and require that it is unchanged at commit."""
@@ -75,24 +103,25 @@ class TransactionBuilder:
 
     async def get_prefix(self, prefix: bytes) -> list[KeyValue]:
         """Read all keys with a prefix, and require that none is changed, added or deleted before the commit."""
-        found = self._reader.store.range(prefix, revision=self.revision)
-        items = await found.all()
-        self.revision = self.revision or found.revision or 0
+        if not self.revision:
+            await self.prefetch((prefix,))  # chooses the revision
+        items = await self._store.range(prefix, revision=self.revision).all()
         first, last = prefix, prefix_end(prefix)
-        self._conditions[first, "range"] = Unchanged(first, last, self.revision)
+        self._conditions[Unchanged(first, last, self.revision)] = None
         return items
 
     def require_unchanged(self, key: bytes, revision: int) -> None:
         """Require that a key was last modified at ``revision``, or for 0 that it is absent."""
-        self._conditions[key, "mod"] = Compare(key, "mod", "=", revision)
+        # If a cache gives two revisions of a key during one attempt, both are compared, so the attempt fails.
+        self._conditions[Compare(key, "mod", "=", revision)] = None
 
     async def require_present(self, key: bytes, missing: Missing) -> None:
         """Require that a key exists, with any value."""
         if isinstance(self._writes.get(key), Put):
             return
-        if self.reading and await self.peek(key) is None:
+        if self._checks(key) and await self._read(key) is None:
             raise missing()
-        self._conditions[key, "exists"] = Compare(key, "exists", "=", 1)
+        self._conditions[Compare(key, "exists", "=", 1)] = None
 
     async def require_object(self, keys: Keys, identity: int) -> None:
         """Require that an object exists. Raises `NotFound`."""
@@ -102,15 +131,30 @@ class TransactionBuilder:
         """Require that a key does not exist."""
         if isinstance(self._writes.get(key), Put):
             raise taken(None)
-        if self.reading and (item := await self.peek(key)) is not None:
+        if self._checks(key) and (item := await self._read(key)) is not None:
             raise taken(item)
-        self._conditions[key, "exists"] = Compare(key, "exists", "=", 0)
+        self._conditions[Compare(key, "exists", "=", 0)] = None
+
+    def _checks(self, key: bytes) -> bool:
+        """Return True if a requirement is checked now. A stale attempt spends no request on what its commit checks."""
+        return self.reading and (not self.stale or key in self._read_cache)
 
     def put(self, key: bytes, value: bytes = b"", *, lease: int = 0) -> None:
         self._writes[key] = Put(key, value, lease)
 
+    def add(self, key: bytes, delta: int) -> None:
+        self._writes[key] = Add(key, delta)
+
     def delete(self, key: bytes) -> None:
         self._writes[key] = Delete(key)
+
+    def delete_prefix(self, prefix: bytes) -> None:
+        self._deleted_ranges.append(DeleteRange(prefix, prefix_end(prefix)))
+
+    def writes_under(self, prefix: bytes) -> list[Put | Delete]:
+        """Return the puts and deletions of the keys with a prefix."""
+        writes = self._writes.values()
+        return [write for write in writes if isinstance(write, Put | Delete) and write.key.startswith(prefix)]
 
     @property
     def puts(self) -> list[Put]:
@@ -120,13 +164,20 @@ class TransactionBuilder:
     @property
     def empty(self) -> bool:
         """True if there is nothing to write."""
-        return not self._writes
+        return not (self._writes or self._deleted_ranges)
 
-    def build(self, marker: bytes, record: bytes) -> Transaction:
+    def build(self, marker: bytes | None, record: bytes) -> Transaction:
         """Return the transaction, which reads ``marker`` if its conditions fail. Raises `UnitTooLarge`."""
-        conditions = (*self._conditions.values(), Compare(marker, "exists", "=", 0))
-        writes: tuple[Simple, ...] = (*self._writes.values(), Put(marker, record))
-        operations = len(conditions) + len(writes) + 1
+        conditions = dict(self._conditions)
+        if self.stale:
+            conditions |= self.read_set.conditions
+        writes: list[Simple] = [*self._deleted_ranges, *self._writes.values()]
+        otherwise: list[Simple] = []
+        if marker is not None:
+            conditions[Compare(marker, "exists", "=", 0)] = None
+            writes.append(Put(marker, record))
+            otherwise.append(Get(marker))
+        operations = len(conditions) + len(writes) + len(otherwise)
         if operations > OPERATIONS_MAX:
             raise UnitTooLarge(f"the transaction has {operations} conditions and writes; the limit is {OPERATIONS_MAX}")
-        return Transaction(conditions, writes, (Get(marker),))
+        return Transaction(tuple(conditions), tuple(writes), tuple(otherwise))

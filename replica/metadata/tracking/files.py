@@ -17,8 +17,9 @@ import msgspec
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import Artifact
 from replica.metadata.properties import validate_name
+from replica.metadata.storage.file_paths import UNASSIGNED, prefix_tag, upload_directory
 from replica.metadata.tracking.progress import progress_bar
-from replica.metadata.tracking.records import LoggedFile
+from replica.metadata.tracking.records import Header, LoggedFile
 from replica.metadata.tracking.settings import artifact_location
 
 MANIFEST_BYTES_MAX: Final = 16 << 10
@@ -46,11 +47,11 @@ def validate_artifact_name(name: object) -> str:
     return found
 
 
-def store_files(record: LoggedFile, path: Path, run_key: str, options: Mapping[str, Any] | None = None) -> LoggedFile:
+def store_files(record: LoggedFile, path: Path, header: Header, options: Mapping[str, Any] | None = None) -> LoggedFile:
     """Upload a file or directory to the record's location. Returns the record with URI, digest and manifest."""
-    location = (
-        f"{(record.location or artifact_location()).rstrip('/')}/{'models' if record.model else f'runs/{run_key}'}"
-    )
+    store = header.store or prefix_tag(header.prefix) + UNASSIGNED
+    directory = upload_directory(store, header.id or header.key, record.external_id)
+    location = f"{(record.location or artifact_location()).rstrip('/')}/{directory}"
     stored = _upload(path, location, record, options)
     properties = record.properties | stored.properties
     return msgspec.structs.replace(record, uri=stored.uri, digest=stored.digest, properties=properties, copy="")
@@ -98,15 +99,20 @@ def fetch_files(artifact: Artifact, target: str | os.PathLike[str] | None, optio
         artifact = msgspec.structs.replace(artifact, uri=found.uri, digest=found.digest, custom=found.properties)
     label = artifact.name or artifact.label
     with progress_bar(f"downloading {label}") as progress:
-        return download(
-            artifact.uri,
-            artifact.digest,
-            artifact.custom,
-            target=target,
-            label=label,
-            progress=progress,
-            storage_options=options,
-        )
+        try:
+            return download(
+                artifact.uri,
+                artifact.digest,
+                artifact.custom,
+                target=target,
+                label=label,
+                progress=progress,
+                storage_options=options,
+            )
+        except NoData as error:
+            if not artifact.uri:
+                raise
+            raise NoData(f"{error}. If the artifact root has moved, run `synod md relocate OLD NEW`") from None
 
 
 @contextmanager

@@ -5,22 +5,25 @@ from __future__ import annotations
 import atexit
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Unpack
 
 from replica.client import AsyncStore, Store
-from replica.client.options import OptionFields, make_options
+from replica.client.options import OptionFields, Options, make_options
 from replica.client.port import scheme_of
 from replica.metadata.arguments import as_text, id_of, path_to_text
+from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, NotFound
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import RUN_TYPE, Artifact, Ref
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.database import PREFIX
+from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata
+from replica.metadata.tracking.connections import CONNECTIONS
 from replica.metadata.tracking.files import fetch_files
 from replica.metadata.tracking.manager import TTL_S, run_config
 from replica.metadata.tracking.provenance import provenance
@@ -31,13 +34,14 @@ from replica.metadata.tracking.settings import LOCAL_URL, local_store
 from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.sync_run import SyncRun
 from replica.metadata.tracking.system_metrics import SystemMonitor
+from replica.passwords import environment_token
 
 
 def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
     """Like `replica.client.connect`, with defaults from the environment.
 
-    ``url`` defaults to ``SYNOD_ENDPOINTS``, or else to the local store. ``SYNOD_TOKEN`` and ``SYNOD_TLS_*`` apply as
-    they do for the command line.
+    ``url`` defaults to ``SYNOD_ENDPOINTS``, or else to the local store. ``SYNOD_TOKEN``, ``SYNOD_USER``,
+    ``SYNOD_PASSWORD`` and ``SYNOD_TLS_*`` apply as they do for the command line.
     """
     return Store(_url(url), make_options(_options(options)))
 
@@ -56,12 +60,21 @@ def _url(url: str | None) -> str:
 def _options(given: OptionFields) -> OptionFields:
     get = os.environ.get
     return {
-        "token": get("SYNOD_TOKEN", ""),
+        "token": "" if given.get("user") else environment_token(),
         "tls_authority": get("SYNOD_TLS_AUTHORITY", ""),
         "tls_certificate": get("SYNOD_TLS_CERTIFICATE", ""),
         "tls_key": get("SYNOD_TLS_KEY", ""),
         **given,
     }
+
+
+def _own_options() -> Options:
+    """Return the options of the connections that these functions share."""
+    return make_options(_options({"drain_s": 0.0}))
+
+
+def _with_connection(endpoints: str | None, work: Callable[[Store], Artifact]) -> Artifact:
+    return CONNECTIONS.call(_url(endpoints), _own_options(), work)
 
 
 def start_run(
@@ -132,7 +145,14 @@ def start_run(
             **arguments,
         )
 
-    store = connect(endpoints, drain_s=0.0)
+    run = CONNECTIONS.acquire(_url(endpoints), _own_options(), lambda store: _start_on(store, prefix, make))
+    if resume is not None:
+        run.set_tags(arguments["tags"])
+    return run
+
+
+def _start_on(store: Store, prefix: str, make: Callable[[AsyncMetadata], Run]) -> SyncRun:
+    """Start a run that releases its connection when it ends."""
 
     def finish_at_exit() -> None:
         # In an interactive session the last exception says nothing about the run.
@@ -140,18 +160,15 @@ def start_run(
 
     def release() -> None:
         atexit.unregister(finish_at_exit)
-        store.close()
+        if run.pending:  # requests may still be waiting for the store
+            store.close()
+        else:
+            CONNECTIONS.release(store)
 
-    try:
-        store.call(survive_exit)
-        run = SyncRun(Metadata(store, prefix=prefix), make, on_end=release)
-        run._start()
-    except BaseException:
-        store.close()
-        raise
+    store.call(survive_exit)
+    run = SyncRun(Metadata(store, prefix=prefix), make, on_end=release)
+    run._start()
     atexit.register(finish_at_exit)
-    if resume is not None:
-        run.set_tags(arguments["tags"])
     return run
 
 
@@ -181,8 +198,7 @@ def download(
             header = ref._started._current_handle().header
             endpoints, prefix = header.url, header.prefix
         ref = ref.id or ref.execution  # the latter explains that the run is not in the store yet
-    with connect(endpoints) as store:
-        artifact = find_artifact(Metadata(store, prefix=prefix), ref, name)
+    artifact = _with_connection(endpoints, lambda store: find_artifact(Metadata(store, prefix=prefix), ref, name))
     return fetch_files(artifact, target, storage_options)
 
 
@@ -204,25 +220,36 @@ def set_alias(
             f"an alias must begin with its model's name, as in 'classifier@production'; {alias!r} does not"
         )
     model_aliases(model, word)
-    with connect(endpoints) as store:
-        metadata = Metadata(store, prefix=prefix)
-        if not isinstance(version, Artifact):
-            numbered = not isinstance(version, str) or version.isdecimal()
-            version = metadata.resolve(f"{model}@{version}" if numbered else str(version))
-        if (version.name or "").rpartition("@")[0] != model:
-            raise InvalidValue(f"{version.label} is not a version of {model!r}")
-        metadata.alias(alias, version)
-    return version
+    if not isinstance(version, Artifact):
+        numbered = not isinstance(version, str) or version.isdecimal()
+        version = f"{model}@{version}" if numbered else str(version)
+
+    async def move(store: AsyncStore) -> Artifact:
+        backend = Backend(store, prefix=prefix)
+
+        async def build(txn: TransactionBuilder) -> Artifact:
+            target = (
+                version if isinstance(version, Artifact) else await backend.assets.resolve(version, at=txn.revision)
+            )
+            if (target.name or "").rpartition("@")[0] != model:
+                raise InvalidValue(f"{target.label} is not a version of {model!r}")
+            await backend.assets.move_alias(txn, alias, target.id)
+            return target
+
+        return await backend.db.transact("alias", build, prefetch=[backend.keys.alias(alias)])
+
+    return _with_connection(endpoints, lambda store: store.call(move))
 
 
 def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:
     """Return the artifact that the arguments of `download` refer to. Raises `NotFound`."""
-    found = metadata.lookup(ref) if isinstance(ref, str) else metadata.get(ref)
+    revision = metadata.revision()
+    found = metadata.lookup(ref, at=revision) if isinstance(ref, str) else metadata.get(ref, at=revision)
     if isinstance(found, Artifact):
         if name is not None:
             raise InvalidValue(f"{found.label} is downloaded whole; a name chooses among the files of a run")
         return found
-    files = metadata.files(found)
+    files = metadata.files(found, at=revision)
     if name is None or name not in files:
         known = ", ".join(list(files)[:20]) or "none"
         raise NotFound(f"{found.label} has no file called {name!r} (available: {known})")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
@@ -53,18 +55,28 @@ async def define_built_in(backend: Backend, name: str) -> None:
     """Define one of the package's own types on first use. Any other name is ignored."""
     if name in _BUILT_IN:
         kind, properties, description = _BUILT_IN[name]
-        if backend.types.known_type(kind, name) is None:
-            await backend.types.define(name, validate_declarations(properties), (), kind, description)
+        await backend.types.ensure_defined(name, validate_declarations(properties), kind, description)
+
+
+def built_in_types(begin: Begin) -> list[str]:
+    """Return the types to pass to `define_built_in` before a run is created."""
+    names_experiment = any(isinstance(context, str) for context in begin.contexts)
+    return [begin.type, EXPERIMENT] if names_experiment else [begin.type]
+
+
+async def prepare_run(backend: Backend, grant: Callable[[], Awaitable[int]] | None) -> int:
+    """Fetch what a run needs in one round: types, serial numbers, the store's id and a lease. Returns that, or 0."""
+    await backend.db.open_nearby()
+    lease = asyncio.sleep(0, 0) if grant is None else grant()
+    others = backend.types.learn_types(), backend.db.reserve_serials(), backend.files.identity.ensure()
+    return (await asyncio.gather(lease, *others))[0]
 
 
 async def create_run(backend: Backend, begin: Begin, lease: int) -> Execution:
     """Create a ``RUNNING`` execution with its edges and tags. With ``lease`` 0 it has no heartbeat yet."""
-    await backend.db.open()
-    await backend.types.learn_types()
-    await define_built_in(backend, begin.type)
+    for name in built_in_types(begin):
+        await define_built_in(backend, name)
     experiments = {each: await backend.db.serial() for each in begin.contexts if isinstance(each, str)}
-    if experiments:
-        await define_built_in(backend, EXPERIMENT)
     serial = await backend.db.serial()
 
     async def build(txn: TransactionBuilder) -> Execution:
@@ -123,9 +135,15 @@ async def _parent(backend: Backend, txn: TransactionBuilder, parent: int | str) 
     return int(item.value)
 
 
+def run_keys(backend: Backend, identity: int) -> list[bytes]:
+    """Return the keys that `require_owned_run` reads."""
+    return [backend.keys.object(identity), backend.keys.fence(identity)]
+
+
 async def require_owned_run(backend: Backend, txn: TransactionBuilder, header: Header) -> Execution:
     """Read the run, and make the transaction depend on its not being deleted or resumed. Raises `RunLost`."""
     key = backend.keys.object(header.id)
+    await txn.prefetch(run_keys(backend, header.id))
     item = await txn.peek(key)
     found = None if item is None else decode_object(item)
     missing = RunLost(f"execution {header.id} was deleted, or belongs to another store")
@@ -159,7 +177,7 @@ async def reclaim_run(backend: Backend, header: Header, lease: int) -> None:
         await write_state(backend, txn, before, msgspec.structs.replace(before, state=RUNNING, error=""))
         txn.put(backend.keys.run_markers(header.id)[1], lease=lease)
 
-    await backend.db.transact("reclaim execution", build, reading=True)
+    await backend.db.transact("reclaim execution", build, prefetch=run_keys(backend, header.id))
 
 
 async def end_run(
@@ -186,7 +204,8 @@ async def end_run(
         after = msgspec.structs.replace(before, state=state, error=error)
         return await write_state(backend, txn, before, after)
 
-    return await backend.db.transact("end execution", build, reading=True)
+    inputs = [*run_keys(backend, identity), backend.keys.run_markers(identity)[1]]
+    return await backend.db.transact("end execution", build, prefetch=inputs)
 
 
 async def write_state(

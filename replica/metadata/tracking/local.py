@@ -13,7 +13,9 @@ import json
 import os
 import socket
 import subprocess
-from collections.abc import Sequence
+import time
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import aclosing, contextmanager
 from typing import Final
 
 from replica.children import python_command
@@ -23,6 +25,8 @@ from replica.metadata.tracking.settings import LOCAL_URL, local_store
 from replica.wire.typed import Hello, StatusReply
 
 POLL_S: Final = 0.05
+
+STOP_TIMEOUT_S: Final = 30.0
 
 LOCK_FILE: Final = "lock"
 ADDRESS_FILE: Final = "address.json"
@@ -49,6 +53,28 @@ class LocalPort:
         """The replica's status. Raises `StreamLost`."""
         port = await self._running()
         return await port.status(port.endpoints[0])
+
+    async def call_admin(self, _endpoint: str, method: str, request: bytes) -> AsyncGenerator[bytes, None]:
+        """See `GrpcPort.call_admin`."""
+        port = await self._running()
+        async with aclosing(port.call_admin(port.endpoints[0], method, request)) as responses:
+            async for response in responses:
+                yield response
+
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Stop the replica, and keep clients from starting it. Raises `StreamLost`, `OSError`."""
+        deadline = time.monotonic() + STOP_TIMEOUT_S
+        while (lock := self._try_lock()) is None:
+            if time.monotonic() > deadline:
+                raise StreamLost(f"the local store in {self._directory} is in use: stop its clients first")
+            if self.address() is not None:
+                (self._directory / ADDRESS_FILE).unlink(missing_ok=True)  # the replica stops when this is gone
+            time.sleep(POLL_S)
+        try:
+            yield
+        finally:
+            os.close(lock)
 
     async def close(self) -> None:
         """Do nothing: the replica stops by itself when it has no clients."""
@@ -105,6 +131,11 @@ class LocalPort:
             os.close(lock)
 
     def _published(self) -> GrpcPort | None:
+        published = self.address()
+        return None if published is None else GrpcPort(published[0], PortOptions(token=published[1]))
+
+    def address(self) -> tuple[str, str] | None:
+        """Return the address and token of the running replica, if any. Raises `StreamLost`."""
         try:
             facts = json.loads((self._directory / ADDRESS_FILE).read_bytes())
         except FileNotFoundError:
@@ -114,7 +145,7 @@ class LocalPort:
                 f"the local store in {self._directory} is in use on the host {facts['host']}; to share a store between "
                 "hosts, run a cluster and set SYNOD_ENDPOINTS"
             )
-        return GrpcPort(facts["address"], PortOptions(token=facts["token"]))
+        return facts["address"], facts["token"]
 
     def _last_line(self) -> str:
         lines = (self._directory / LOG_FILE).read_text(errors="replace").strip().splitlines()

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
+from replica.client.errors import PermissionDenied, StorageFull
 from replica.metadata.arguments import as_dict, as_text, as_tuple, id_of, storable_text
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, WrongState
@@ -202,19 +204,22 @@ class RunManager:
         """
         ended = await end_run(self._backend, id_of(ref), CANCELED, storable_text(reason)[:ERROR_CHARACTERS_MAX])
         if ended is None:
-            found = await self._backend.reader.get(ref)
+            found = await self._backend.reader.get(ref, at=self._db.newest_revision)
             raise WrongState(f"{found.label} is {getattr(found, 'state', 'a context')}, and not an unfinished run")
         return ended
 
     async def reap(self) -> list[Execution]:
         """Mark the executions whose lease has expired as ``FAILED``, and return them. Any client may call it.
 
-        It also finishes the deletions and renames, and rolls back publications, that dead processes left incomplete.
+        It also finishes the deletions and renames, and rolls back publications, that dead processes left incomplete,
+        and merges the recent metric points of all objects that hold no lease.
         """
-        await self._deleter.finish_deletions()
-        await self._backend.renamer.finish()
-        await roll_back_dead(self._db)
-        revision = await self._db.revision()
+        keys, revision = self._db.keys, await self._db.revision()
+        if any(await self._db.fetch_prefixes([keys.deletions, keys.renamings, keys.stagings], revision)):
+            await self._deleter.finish_deletions()
+            await self._backend.renamer.finish()
+            await roll_back_dead(self._db)
+            revision = await self._db.revision()
         found: list[Execution] = []
         async for page in self._db.scan_prefix(self._db.keys.running, revision, keys_only=True):
             ids = [trailing_id(item.key) for item in page]
@@ -223,4 +228,6 @@ class RunManager:
                 if item is None:
                     ended = await end_run(self._backend, identity, FAILED, LEASE_ENDED, dead=True)
                     found += [ended] if ended is not None else []
+        with suppress(PermissionDenied, StorageFull):
+            await self._backend.merger.merge_idle(revision)
         return found

@@ -22,7 +22,7 @@ OUTPUTS_MAX: Final = 200
 BYTES_MAX: Final = 2 << 20
 """Maximum encoded size of all outputs of a run, since one transaction writes their objects."""
 
-END_OPERATIONS: Final = 14
+END_OPERATIONS: Final = 15
 """Conditions and writes of the end of a run, without its outputs and its own index entries."""
 
 
@@ -91,11 +91,11 @@ async def check_unclaimed(backend: Backend, type_name: str, name: str | None, ex
         claims[backend.keys.name(typedef.number, name)] = f"the name {name!r} is taken in type {type_name!r}"
     if external_id is not None:
         claims[backend.keys.external(external_id)] = f"the external id {external_id!r} is taken"
-    for key, text in claims.items():
-        (item,) = await backend.db.fetch_all([key], 0)
-        if item is not None:
-            await staging.roll_back_dead(backend.db)  # a run that died while publishing may hold it
-            (item,) = await backend.db.fetch_all([key], 0)
+    items = await backend.db.fetch_all(list(claims), 0)
+    if any(items):
+        await staging.roll_back_dead(backend.db)  # a run that died while publishing may hold it
+        items = await backend.db.fetch_all(list(claims), 0)
+    for text, item in zip(claims.values(), items, strict=True):
         if item is not None:
             raise AlreadyExists(f"{text} by object {item.value.decode()}", int(item.value))
 
@@ -128,6 +128,8 @@ class Publication:
         """Add the outputs to the transaction that ends the run. Returns their ids."""
         backend = self._backend
         if not self._staging_revision:
+            if self._outputs and await txn.peek(backend.keys.staging(self._run)) is not None:
+                raise UnitTooLarge("an earlier attempt had to stage these outputs")
             return [each.id for each in await self._create(txn)]
         await staging.expect_staging(backend.db, txn, self._run, self._staging_revision)
         for typedef in self._types:
@@ -135,6 +137,7 @@ class Publication:
                 raise staging.interrupted(self._run)  # it may have gained an index that the staged keys lack
         for created in self._staged:
             txn.put(backend.keys.object(created.id), encode_object(created))
+            txn.created.add(created.id)
             txn.touched[created.id] = None
         txn.delete(backend.keys.staging(self._run))
         return [each.id for each in self._staged]
@@ -144,7 +147,7 @@ class Publication:
         if not self._outputs:
             return []
         self._serials = self._serials or [await backend.db.serial() for _ in self._outputs]
-        contexts = await contexts_of(backend, self._run)
+        contexts = await contexts_of(backend, txn, self._run)
         found = []
         for output, serial in zip(self._outputs, self._serials, strict=True):
             typedef = await backend.types.type_in(txn, "artifact", output.arguments["type"])
@@ -155,9 +158,10 @@ class Publication:
         return found
 
 
-async def contexts_of(backend: Backend, run: int) -> list[int]:
+async def contexts_of(backend: Backend, txn: TransactionBuilder, run: int) -> list[int]:
     """Return the ids of the contexts that a run belongs to."""
-    return await backend.db.read_ids(backend.keys.edges_of(run, b"mc"), 0)
+    await txn.prefetch([backend.keys.object(run)])  # a blind attempt has no revision yet
+    return await backend.db.read_ids(backend.keys.edges_of(run, b"mc"), txn.revision)
 
 
 async def link_output(

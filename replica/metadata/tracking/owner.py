@@ -24,7 +24,7 @@ from replica.metadata.tracking.records import Cursor, End, Header
 from replica.metadata.tracking.settings import logger, spool_root
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
 from replica.metadata.tracking.spool import logs_in
-from replica.metadata.tracking.uploader import Uploader
+from replica.metadata.tracking.uploader import Uploader, unless_stalled
 from replica.platforms import now
 
 R = TypeVar("R")
@@ -63,6 +63,7 @@ class Owner:
         self.recorder = Recorder(self.directory, "owner", header, config)
         self.heartbeat = heartbeat
         self.uploader = Uploader(backend, header, heartbeat=heartbeat, storage_options=config.storage_options)
+        self.uploader.add_new(self.recorder.log.reader)
         self.pid = os.getpid()
         self.terminated = False
         self.ended = False
@@ -88,7 +89,10 @@ class Owner:
 
     async def flush(self) -> Result:
         """Upload what this process and its local workers have logged. Raises the store's errors."""
-        return await self.uploader.result(await self._upload())
+        before = self.uploader.progress_at
+        cursor = await self._upload()
+        # After a commit, the nearest replica is as recent as this call.
+        return await self.uploader.result(cursor, nearby=self.uploader.progress_at != before)
 
     async def _upload(self) -> Cursor:
         async with self._uploading:
@@ -116,16 +120,11 @@ class Owner:
 
     async def within(self, work: Coroutine[Any, Any, R], timeout_s: float) -> R | None:
         """Return the result of ``work``, or None once the store has committed nothing for ``timeout_s``."""
-        task, began = asyncio.create_task(work), now()
         try:
-            while not task.done() and (left_s := max(began, self.uploader.progress_at) + timeout_s - now()) > 0:
-                await asyncio.wait([task], timeout=left_s)
-            if task.done():
-                return task.result()
+            return await unless_stalled(work, timeout_s, lambda: self.uploader.progress_at)
+        except TimeoutError:
             self.unreachable = True
             return None
-        finally:
-            task.cancel()
 
     async def _keep_uploading(self) -> None:
         while True:

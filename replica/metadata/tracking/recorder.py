@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import glob
 import threading
 import time
 import uuid
 from collections.abc import Mapping
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from replica.client import Options
-from replica.metadata.arguments import as_dict
+from replica.metadata.arguments import as_dict, as_text
 from replica.metadata.errors import InvalidValue
-from replica.metadata.metrics.points import STEP_MAX, validate_metric_name, validate_metric_value, validate_step
+from replica.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
+from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
 from replica.metadata.objects.tags import TAGS_MAX, validate_tags
+from replica.metadata.space.deleter import validate_retention
 from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, copy_files, store_files
 from replica.metadata.tracking.records import Header, LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.settings import logger
@@ -129,7 +133,15 @@ class Recorder:
             self.log.dropped = 0
 
     def file(
-        self, source: Any, name: str, *, model: bool, aliases: list[str], properties: dict[str, Any]
+        self,
+        source: Any,
+        name: str,
+        *,
+        model: bool,
+        aliases: list[str],
+        properties: dict[str, Any],
+        keep: int | None = None,
+        pattern: str | None = None,
     ) -> str | None:
         """Upload files and append their record. Returns the artifact's external id; None if it has to wait, or is lost.
 
@@ -139,13 +151,19 @@ class Recorder:
         config = self._config
         external_id = f"{'m' if model else 'f'}-{uuid.uuid4().hex}"
         record = LoggedFile(name, external_id, model, aliases, properties, location=config.location)
+        if pattern is not None and (keep is None or not fnmatchcase(name, as_text("a pattern", pattern))):
+            raise InvalidValue(f"pattern= names the series of {name!r} for keep=, so it needs that and must match")
+        if keep is not None:
+            record = msgspec.structs.replace(
+                record, keep=validate_retention(keep, pattern), pattern=pattern or glob.escape(name)
+            )
         self.transfers.add(external_id)
         try:
             with as_path(source, name) as path:
                 # Queue behind waiting files, so that versions are numbered in the order in which they were logged.
                 if not config.offline and not self.files_waiting:
                     try:
-                        record = store_files(record, path, self.header.key, config.storage_options)
+                        record = store_files(record, path, self.header, config.storage_options)
                     except UnusableSource:
                         raise
                     except UploadFailed as error:

@@ -42,6 +42,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     begin: Begin | None = None
     """For a run that may have started without the store."""
     format: int = FORMAT
+    store: str = ""
+    """The id of the store; empty until the run has reached it."""
 
 
 class Points(msgspec.Struct, frozen=True, array_like=True, tag=0):
@@ -85,6 +87,9 @@ class LoggedFile(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """If not uploaded yet: the path of its copy, relative to the log's directory."""
     location: str = ""
     """Where to upload the copy; empty for the default of the process that uploads it."""
+    keep: int = 0
+    """If not 0, all but this many of the run's checkpoints that match `pattern` are deleted afterwards."""
+    pattern: str = ""
 
 
 class OutputSpec(msgspec.Struct, frozen=True, array_like=True):

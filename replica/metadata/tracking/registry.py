@@ -11,6 +11,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import FILE_TYPE, Artifact
 from replica.metadata.objects.writer import new_object
+from replica.metadata.storage.file_paths import parse_path
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.outputs import contexts_of, link_output
 from replica.metadata.tracking.records import LoggedFile
@@ -34,9 +35,12 @@ def model_aliases(name: str, aliases: str | Iterable[str]) -> list[str]:
 
 async def register_file(backend: Backend, txn: TransactionBuilder, run: int, record: LoggedFile) -> None:
     """Add an uploaded file to a transaction, as an output of the run. Its type must be defined."""
+    backend.writer.add_root(record.location)
     created = await (_create_model if record.model else _create_file)(backend, txn, record)
+    if (path := parse_path(record.uri)) is not None and path.kind == "upload":
+        await backend.files.register(txn, record.uri, record.properties)
     role = "model" if record.model else "file"
-    await link_output(backend, txn, run, created.id, role=role, contexts=await contexts_of(backend, run))
+    await link_output(backend, txn, run, created.id, role=role, contexts=await contexts_of(backend, txn, run))
 
 
 async def _create_file(backend: Backend, txn: TransactionBuilder, record: LoggedFile) -> Artifact:

@@ -6,13 +6,14 @@ is conditional on its token, so a process that was wrongly presumed dead can no 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
 
 from replica.client import Put
 from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, WrongState, resumed_elsewhere
+from replica.metadata.errors import InvalidValue, RunLost, WrongState, resumed_elsewhere
 from replica.metadata.model import COMPLETE, RUNNING, Execution, now_ms
 from replica.metadata.storage.keys import trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -37,6 +38,7 @@ async def resume_run(backend: Backend, identity: int, lease: int, step: int | No
     key = backend.keys.fence(identity)
     contexts: list[int] = []
     truncate_at = step
+    versions: dict[int, int] = {}  # that each attempt would give the fence key, by the revision of its reads
 
     async def build(txn: TransactionBuilder) -> Execution:
         nonlocal contexts, truncate_at
@@ -47,6 +49,7 @@ async def resume_run(backend: Backend, identity: int, lease: int, step: int | No
             raise WrongState(f"{before.label} is {COMPLETE}, so its outputs are published and it cannot be resumed")
         contexts = [trailing_id(item.key) for item in await txn.get_prefix(backend.keys.edges_of(identity, b"mc"))]
         earlier = await txn.get(key)
+        versions[txn.revision] = 1 if earlier is None else earlier.version + 1
         steps = [step] if step is not None else []
         if earlier is not None and earlier.value:
             steps.append(int(earlier.value))  # an earlier truncation is unfinished
@@ -60,15 +63,25 @@ async def resume_run(backend: Backend, identity: int, lease: int, step: int | No
         txn.put(key, b"" if truncate_at is None else b"%d" % truncate_at)
         return after
 
-    execution = await backend.db.transact("resume execution", build, reading=True)
+    execution = await backend.db.transact("resume execution", build, prefetch=(backend.keys.object(identity), key))
     fence = execution.revision
     if truncate_at is not None:
         await backend.truncator.truncate(identity, truncate_at, fence)
-        fence = await backend.points.write_owned(identity, [Put(key, b"")], fence) or 0
-        if not fence:
-            item = await backend.db.get_key(key)
-            fence = 0 if item is None else item.mod_revision
+        version = versions[max(revision for revision in versions if revision < fence)]
+        fence = await _end_truncation(backend, identity, fence, version)
     return ResumedRun(execution, fence, contexts)
+
+
+async def _end_truncation(backend: Backend, identity: int, fence: int, version: int) -> int:
+    """Clear the step from this version of the fence key, and return the new fencing token. Raises `RunLost`."""
+    key = backend.keys.fence(identity)
+    with suppress(RunLost):  # a resend is fenced by its own first copy
+        if revision := await backend.points.write_owned(identity, [Put(key, b"")], fence):
+            return revision
+    item = await backend.db.get_key(key)
+    if item is None or item.value or item.version != version + 1:  # another resume would have kept the step
+        raise resumed_elsewhere(identity)
+    return item.mod_revision
 
 
 async def require_fence(backend: Backend, txn: TransactionBuilder, identity: int, fence: int) -> None:

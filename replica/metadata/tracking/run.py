@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 import msgspec
 
 from replica.client import AsyncStore
-from replica.client.errors import Indefinite, Overloaded, SynodError, Unavailable
+from replica.client.errors import Indefinite, Overloaded, StorageFull, SynodError, Unavailable
 from replica.metadata.arguments import as_dict, as_text, id_of, path_to_text, storable_text
 from replica.metadata.backend import Backend, BackendOwner
 from replica.metadata.errors import InvalidValue, NotFound, WrongState
@@ -29,7 +29,7 @@ from replica.metadata.properties import (
 )
 from replica.metadata.tracking.files import validate_artifact_name
 from replica.metadata.tracking.heartbeat import Heartbeat
-from replica.metadata.tracking.lifecycle import create_run
+from replica.metadata.tracking.lifecycle import create_run, prepare_run
 from replica.metadata.tracking.outputs import Output, OutputList, check_unclaimed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, TERMINATED, Owner
 from replica.metadata.tracking.recorder import Recorder, RunConfig, validate_params
@@ -48,7 +48,7 @@ EXIT_TIMEOUT_S: Final = 30.0
 
 EMPTY: Final[Mapping[str, Any]] = MappingProxyType({})
 
-OUTAGE: Final = (Unavailable, Indefinite, Overloaded, TimeoutError)
+OUTAGE: Final = (Unavailable, Indefinite, Overloaded, StorageFull, TimeoutError)
 
 
 class Run:
@@ -155,7 +155,9 @@ class Run:
             header = msgspec.structs.replace(header, begin=msgspec.structs.replace(self._begin, time_ms=now_ms()))
         else:
             created, fence = await self._create()
-            header = msgspec.structs.replace(header, id=created.id, created_ms=created.create_time_ms, turn=fence)
+            header = msgspec.structs.replace(
+                header, id=created.id, created_ms=created.create_time_ms, turn=fence, store=backend.files.identity.id
+            )
         earlier_s = 0.0 if self._execution is None else self._execution.properties.get("duration_s", 0.0)
         owner = self._owner = Owner(
             backend, header, self._config, self._heartbeat, self._begin.type, earlier_s=earlier_s
@@ -176,14 +178,13 @@ class Run:
 
     async def _create(self) -> tuple[Execution, int]:
         backend, fence = self._backend, NO_FENCE
-        await backend.db.open()
-        await backend.types.learn_types()
         try:
             if self._resumed is None:
-                self._execution = await create_run(backend, self._begin, await self._heartbeat.grant())
+                lease = await prepare_run(backend, self._heartbeat.grant)
+                self._execution = await create_run(backend, self._begin, lease)
             else:
                 await recover_before_resume(backend, self._resumed)
-                lease = await self._heartbeat.grant()
+                lease = await prepare_run(backend, self._heartbeat.grant)
                 self._execution, fence, contexts = await resume_run(backend, self._resumed, lease, self._step)
                 self._begin = Begin(type=self._execution.type, contexts=[*contexts])
                 await staging.roll_back(backend.db, self._resumed)
@@ -226,18 +227,22 @@ class Run:
         used = as_text("a name", ref) if isinstance(ref, str) else id_of(ref)
         self.recorder().log.append(Input(used, as_text("a role", role)))
 
-    async def log_artifact(self, source: Any, name: str | None = None) -> Artifact | None:
+    async def log_artifact(
+        self, source: Any, name: str | None = None, *, keep: int | None = None, pattern: str | None = None
+    ) -> Artifact | None:
         """Store a file, directory, bytes, figure or image, and publish it at once as an output of the run.
 
         Args:
             name: a relative path such as ``plots/roc.png``; by default the file's own name.
+            keep: then delete all but the run's last ``keep`` files of this name, as `AsyncMetadata.prune` does.
+            pattern: a glob such as ``epoch-*.pt``, if ``keep`` counts files of different names.
 
         Returns None if the storage or the store is unreachable: the artifact then waits in the spool.
 
         Raises:
             InvalidValue: the source is missing or unsupported, or the name leaves its directory.
         """
-        return await self.published(await asyncio.to_thread(self.store_artifact, source, name))
+        return await self.published(await asyncio.to_thread(self.store_artifact, source, name, keep, pattern))
 
     async def log_model(
         self,
@@ -246,23 +251,29 @@ class Run:
         *,
         aliases: str | Iterable[str] = (),
         properties: Mapping[str, Any] | None = None,
+        keep: int | None = None,
     ) -> Artifact | None:
         """Store a file or directory as the next version of a model. It is published at once and survives a failed run.
 
         Args:
             aliases: ``"production"`` points ``name@production`` at this version.
+            keep: then purge all but the run's last ``keep`` versions of this model, as `AsyncMetadata.prune` does.
 
         Returns and raises as `log_artifact`.
         """
-        return await self.published(await asyncio.to_thread(self.store_model, path, name, aliases, properties))
+        return await self.published(await asyncio.to_thread(self.store_model, path, name, aliases, properties, keep))
 
-    def store_artifact(self, source: Any, name: str | None) -> str | None:
+    def store_artifact(
+        self, source: Any, name: str | None, keep: int | None = None, pattern: str | None = None
+    ) -> str | None:
         """The blocking half of `log_artifact`."""
         if name is None:
             if not isinstance(source, str | os.PathLike):
                 raise InvalidValue(f"a {type(source).__name__} needs a name, such as name='figure.png'")
             name = os.path.basename(os.path.abspath(source))
-        return self.recorder().file(source, validate_artifact_name(name), model=False, aliases=[], properties={})
+        return self.recorder().file(
+            source, validate_artifact_name(name), model=False, aliases=[], properties={}, keep=keep, pattern=pattern
+        )
 
     def store_model(
         self,
@@ -270,12 +281,15 @@ class Run:
         name: str,
         aliases: str | Iterable[str],
         properties: Mapping[str, Any] | None,
+        keep: int | None = None,
     ) -> str | None:
         """The blocking half of `log_model`."""
         if not isinstance(path, str | os.PathLike):
             raise InvalidValue(f"a model must be a file or directory, not a {type(path).__name__}: save it first")
         full = model_aliases(validate_artifact_name(name), aliases)
-        return self.recorder().file(path, name, model=True, aliases=full, properties=validate_custom(properties))
+        return self.recorder().file(
+            path, name, model=True, aliases=full, properties=validate_custom(properties), keep=keep
+        )
 
     async def published(self, external_id: str | None) -> Artifact | None:
         """Wait briefly until a logged file is in the store, and return its artifact."""
@@ -283,8 +297,8 @@ class Run:
             return await asyncio.to_thread(worker.published, external_id)
         with suppress(SynodError, TimeoutError):
             if external_id is not None and await self._flush_briefly():
-                async with asyncio.timeout(ANSWER_TIMEOUT_S):
-                    return await self._owned().uploader.artifact(external_id)
+                uploader = self._owned().uploader
+                return await uploader.while_answered(uploader.artifact(external_id), ANSWER_TIMEOUT_S)
         return None
 
     async def flush(self) -> None:
@@ -300,15 +314,12 @@ class Run:
         if owner.unreachable:
             return False
         try:
-            result = await owner.within(owner.flush(), timeout_s)
+            result = await owner.uploader.while_answered(owner.flush(), timeout_s)
         except (*OUTAGE, NotFound) as error:
             # A parent that started in an outage may reach the store a moment after its child does.
             if isinstance(error, NotFound) and not isinstance(self._begin.parent, str):
                 raise
-            owner.warn_unreachable(getattr(error, "reason", "no answer"))
-            return False
-        if result is None:
-            owner.warn_unreachable(f"no answer from {self._backend.db.store.url}")
+            owner.warn_unreachable(getattr(error, "reason", f"no answer from {self._backend.db.store.url}"))
             return False
         self._execution = result[0] or self._execution
         return True

@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from replica.metadata.storage.addresses import artifact_location as artifact_location  # noqa: PLC0414
 from replica.platforms import home
 
 LOCAL_URL: Final = "local:"
@@ -23,11 +24,6 @@ def spool_root() -> Path:
 def local_store(url: str = LOCAL_URL) -> Path:
     """The directory of ``local:DIRECTORY``; for ``local:`` alone, ``store`` in the home directory."""
     return _absolute(url.partition(":")[2] or home() / "store")
-
-
-def artifact_location() -> str:
-    """``SYNOD_ARTIFACTS``, a directory or an fsspec URL; by default ``artifacts`` in the home directory."""
-    return os.environ.get("SYNOD_ARTIFACTS") or str(home() / "artifacts")
 
 
 def _absolute(path: str | Path) -> Path:

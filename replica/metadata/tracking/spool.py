@@ -25,6 +25,11 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from replica.atomic_files import (
+    AtomicFile,
+    flush_path,
+    write_locked,
+)
 from replica.client.forking import GUARD
 from replica.metadata.errors import WrongLayout
 from replica.metadata.tracking.records import FORMAT, Cursor, Header, Points, Record
@@ -234,11 +239,7 @@ class LogWriter:
         """Flush the files that exist. Takes no lock, which a thread in a signal handler may hold."""
         try:
             for path in (*self.path.glob("*.*"), self.path, self.path.parent):
-                descriptor = os.open(path, os.O_RDONLY)
-                try:
-                    os.fsync(descriptor)
-                finally:
-                    os.close(descriptor)
+                flush_path(path)
         except OSError:
             return False
         return True
@@ -271,16 +272,8 @@ class LogWriter:
 
     def _write_header(self) -> None:
         """Lock the header before renaming it into place, so that no process sees a live log unlocked."""
-        temporary = self.path / "header"
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            with open(descriptor, "wb", closefd=False) as file:
-                file.write(msgspec.json.encode(self._header))
-            temporary.replace(self.path / HEADER_FILE)
-        except OSError:
-            os.close(descriptor)
-            raise
+        target = AtomicFile(self.path / HEADER_FILE, mode=0o600, durable=False, temporary_name="header")
+        descriptor = write_locked(target, msgspec.json.encode(self._header))
         previous, self._lock_file = self._lock_file, descriptor
         if previous >= 0:
             os.close(previous)

@@ -93,9 +93,11 @@ class SyncRun:
         """See `Run.log_input`."""
         self._started.log_input(ref, role=role)
 
-    def log_artifact(self, source: Any, name: str | None = None) -> Artifact | None:
+    def log_artifact(
+        self, source: Any, name: str | None = None, *, keep: int | None = None, pattern: str | None = None
+    ) -> Artifact | None:
         """See `Run.log_artifact`."""
-        return self._published(self._started.store_artifact(source, name))
+        return self._published(self._started.store_artifact(source, name, keep, pattern))
 
     def log_model(
         self,
@@ -104,9 +106,10 @@ class SyncRun:
         *,
         aliases: str | Iterable[str] = (),
         properties: Mapping[str, Any] | None = None,
+        keep: int | None = None,
     ) -> Artifact | None:
         """See `Run.log_model`."""
-        return self._published(self._started.store_model(path, name, aliases, properties))
+        return self._published(self._started.store_model(path, name, aliases, properties, keep))
 
     def _published(self, external_id: str | None) -> Artifact | None:
         run = self._started

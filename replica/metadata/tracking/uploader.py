@@ -8,32 +8,42 @@ cursor. Any call may be cancelled or fail at any point, and be repeated.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from replica.client import Compare, Put
+from replica.client import Compare, KeyValue, Put
 from replica.client.errors import InvalidArgument, SynodError
-from replica.kv.operations import Transacted, Transaction
+from replica.kv.operations import Simple, Transacted, Transaction
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
-from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, Artifact, Execution
+from replica.metadata.metrics.rows import pack_rows
+from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, AnyObject, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import write_params
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.objects.writer import updated_object
+from replica.metadata.space.checkpoints import superseded
+from replica.metadata.space.deleter import default_policy, delete_selection
+from replica.metadata.space.planner import Scope
+from replica.metadata.space.reports import REASONS
 from replica.metadata.storage.codec import decode_object, encode
+from replica.metadata.storage.keys import LAYOUT_3
+from replica.metadata.storage.reads import ReadSet
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import points
 from replica.metadata.tracking.files import store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.lifecycle import (
+    built_in_types,
     create_run,
     define_built_in,
     is_unfinished,
     lease_ended,
+    prepare_run,
     require_owned_run,
+    run_keys,
     write_state,
 )
 from replica.metadata.tracking.outputs import Publication
@@ -42,6 +52,8 @@ from replica.metadata.tracking.registry import register_file
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import Batch, Log
 from replica.platforms import now
+
+R = TypeVar("R")
 
 PERMANENT_ERRORS: Final = (InvalidArgument, AlreadyExists, NotFound, UnitTooLarge, WrongState)
 """Errors that a retry of the same record would raise again."""
@@ -83,9 +95,12 @@ class Uploader:
         """Points committed by this uploader."""
         self.publish_error: SynodError | None = None
         """The error that rejected the run's outputs, and so failed the run."""
+        self._answered_at = 0.0
+        """When the store last answered a step that commits nothing."""
         self._heartbeat = heartbeat
         self._storage_options = storage_options
         self._report = report
+        self._prune_problem = ""
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
 
@@ -94,25 +109,42 @@ class Uploader:
         if self._verified:
             return
         backend = self.backend
-        await backend.db.open()
-        if not self.header.id:
-            found = await self._create()
-            self.header = msgspec.structs.replace(self.header, id=found.id, created_ms=found.create_time_ms)
-        await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
+        await backend.db.open_nearby()
+        self._answered_at = now()
+        if self.header.id or not await self._create():
+            await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
         self._verified, self.progress_at = True, now()
 
-    async def _create(self) -> Execution:
+    async def _create(self) -> bool:
+        """Create the run and learn its id. Returns False if an earlier attempt has created it."""
         begin, heartbeat = self.header.begin, self._heartbeat
         assert begin is not None
+        lease = await prepare_run(self.backend, None if heartbeat is None else heartbeat.grant)
+        self._answered_at = now()
+        for name in built_in_types(begin):  # in a new store, each takes a round
+            await define_built_in(self.backend, name)
+            self._answered_at = now()
         try:
-            created = await create_run(self.backend, begin, 0 if heartbeat is None else await heartbeat.grant())
-        except AlreadyExists as error:  # its external id is unique to it: an earlier attempt has created it
-            found = await self.backend.reader.get(error.id)
-            assert isinstance(found, Execution)
-            return found
+            self._identify(await create_run(self.backend, begin, lease))
+        except AlreadyExists as error:  # its external id is unique to it
+            self._identify(await self.backend.reader.get(error.id))
+            return False
         if heartbeat is not None:
             heartbeat.attach()
-        return created
+        return True
+
+    def _identify(self, run: AnyObject) -> None:
+        self.header = msgspec.structs.replace(
+            self.header, id=run.id, created_ms=run.create_time_ms, store=self.backend.files.identity.id
+        )
+
+    async def while_answered(self, work: Coroutine[Any, Any, R], timeout_s: float) -> R:
+        """Await an upload, however slow the link. Raises `TimeoutError` if one of its steps takes ``timeout_s``."""
+        return await unless_stalled(work, timeout_s, lambda: max(self.progress_at, self._answered_at))
+
+    def add_new(self, log: Log) -> None:
+        """Note that a log has just been created, so that the store need not be asked for its cursor."""
+        self._positions[log.writer] = _position(None)
 
     async def upload(self, log: Log) -> Cursor:
         """Commit everything that is in a log.
@@ -142,8 +174,7 @@ class Uploader:
 
     async def _reload(self, log: Log) -> None:
         item = await self.backend.db.get_key(self.backend.keys.cursor(self.header.id, log.writer))
-        found = Position(Cursor(), 0) if item is None else Position(_cursors.decode(item.value), item.mod_revision)
-        self._positions[log.writer] = found
+        self._positions[log.writer], self._answered_at = _position(item), now()
 
     async def _upload_points(self, log: Log, batch: Batch) -> None:
         backend, keys, run = self.backend, self.backend.keys, self.header.id
@@ -158,19 +189,28 @@ class Uploader:
                 "Upload a complete copy of it, or delete it with synod md sync --discard"
             )
         key = keys.cursor(run, log.writer)
-        for chunks in points.split(records, done):
+        as_rows, layout_revision = backend.db.layout >= LAYOUT_3, backend.db.layout_revision
+        for chunks in (pack_rows if as_rows else points.split)(points.to_chunks(records, done)):
             count = sum(len(some) for _, some in chunks)
             done += count
             after = Cursor(batch.segment, batch.offset, batch.end, done) if done < total else _cursor_after(batch)
+            writes: list[Simple]
+            if as_rows:
+                add, puts = await backend.points.rows.writes(run, log.writer, revision, [chunks])
+                read_set, writes = ReadSet(), [*([] if self.points else [backend.merger.count_tails]), add, *puts]
+            else:
+                read_set, writes = await points.writes_for(backend, run, log.writer, chunks)
+            self._answered_at = now()
             conditions = (
+                *read_set.conditions,
                 Compare(key, "mod", "=", revision),
                 Compare(keys.object(run), "exists", "=", 1),
                 Compare(keys.fence(run), "mod", "=", self.header.turn),
-                Compare(keys.layout, "mod", "=", backend.db.layout_revision),
+                Compare(keys.layout, "mod", "=", layout_revision),
             )
-            writes = (*await points.writes_for(backend, run, log.writer, chunks), Put(key, encode(after)))
-            response = await backend.db.store.execute(Transaction(conditions, writes, ()))
+            response = await backend.db.store.execute(Transaction(conditions, (*writes, Put(key, encode(after))), ()))
             assert isinstance(response, Transacted)
+            backend.db.observe(response.revision)
             if not response.succeeded:
                 await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
                 backend.db.check_layout(await backend.db.get_key(keys.layout))
@@ -179,40 +219,92 @@ class Uploader:
             revision = response.revision
             self._positions[log.writer] = Position(after, revision)
             self.points, self.progress_at = self.points + count, now()
+            with backend.merger.reporting_progress(self._note_progress):
+                await backend.merger.after_upload(run, response)
             if not after.points:
                 return
         raise AssertionError("a cursor counts fewer points than its batch has")
 
+    def _note_progress(self) -> None:
+        self.progress_at = now()
+
     async def _upload_record(self, log: Log, batch: Batch) -> None:
         (record,) = batch.records
         if isinstance(record, End):
+            self.backend.merger.finish(self.header.id)  # its round overlaps with that of the result
             await self._end(log, batch, record)
+            with self.backend.merger.reporting_progress(self._note_progress):
+                await self.backend.merger.wait(self.header.id)
             return
         try:
-            await self._commit(log, batch, *await self._prepare(log, record))
+            await self._commit(log, batch, *await self._prepare(log, record), prefetch=self._inputs(record))
         except PERMANENT_ERRORS as error:
             await self._commit(log, batch, "skip record", _nothing)
             what = f"{record.name} (its files are at {record.uri})" if isinstance(record, LoggedFile) else record
             self._report(f"run {self.header.id}: the store rejected {what}: {error.reason}")
+        else:
+            if isinstance(record, LoggedFile) and record.keep:
+                await self._prune(record)
+
+    async def _prune(self, record: LoggedFile) -> None:
+        """Delete the checkpoints that a record supersedes. If that fails, the next checkpoint makes up for it."""
+        backend, run = self.backend, self.header.id
+
+        async def select(revision: int) -> list[int]:
+            self._answered_at = now()
+            outputs = await backend.reader.neighbours(run, b"do", revision, Artifact)
+            return superseded(
+                (output for output in outputs if bool(output.asset) == record.model), record.keep, record.pattern
+            )
+
+        policy = default_policy(self._storage_options, record.location)
+        try:
+            report = await delete_selection(backend, select, Scope(sweep=True), policy)
+            problems = [*report.errors, *(REASONS[reason] for reason in report.files_left)]
+        except SynodError as error:
+            problems = [error.reason]
+        if problems and problems[0] != self._prune_problem:
+            self._prune_problem = problems[0]
+            logger.warning("run %s: earlier checkpoints of %s were not removed: %s", run, record.name, problems[0])
 
     async def _commit(
-        self, log: Log, batch: Batch, action: str, write: Callable[[TransactionBuilder], Awaitable[list[int] | None]]
+        self,
+        log: Log,
+        batch: Batch,
+        action: str,
+        write: Callable[[TransactionBuilder], Awaitable[list[int] | None]],
+        *,
+        prefetch: Sequence[bytes] = (),
     ) -> None:
         """Apply a record together with the cursor after it, unless the cursor has moved."""
         backend, header = self.backend, self.header
         keys, revision = backend.keys, self._positions[log.writer].revision
         key = keys.cursor(header.id, log.writer)
 
-        async def build(txn: TransactionBuilder) -> None:
-            await txn.prefetch((key, keys.object(header.id), keys.fence(header.id)))
-            item = await txn.get(key)
-            if revision == (0 if item is None else item.mod_revision):
-                await require_owned_run(backend, txn, header)
-                outputs = await write(txn)
-                txn.put(key, encode(msgspec.structs.replace(_cursor_after(batch), outputs=outputs or [])))
+        async def build(txn: TransactionBuilder) -> Position | Cursor:
+            self._answered_at = now()
+            stored = _position(await txn.get(key))
+            if stored.revision != revision:
+                return stored
+            await require_owned_run(backend, txn, header)
+            cursor = msgspec.structs.replace(_cursor_after(batch), outputs=await write(txn) or [])
+            txn.put(key, encode(cursor))
+            self._answered_at = now()
+            return cursor
 
-        await backend.db.transact(action, build, reading=True)
-        await self._reload(log)
+        self._answered_at = now()
+        inputs = (key, *run_keys(backend, header.id), *prefetch)
+        reached, committed = await backend.db.commit(action, build, prefetch=inputs)
+        self._positions[log.writer] = reached if isinstance(reached, Position) else Position(reached, committed)
+
+    def _inputs(self, record: Record) -> list[bytes]:
+        """Return the keys that applying a record reads first."""
+        keys = self.backend.keys
+        if isinstance(record, Tags):
+            return [keys.tag(self.header.id, name) for name in record.values]
+        if isinstance(record, LoggedFile) and record.model:
+            return [keys.asset_name(record.name), *map(keys.alias, record.aliases)]
+        return []
 
     async def _prepare(self, log: Log, record: Record) -> tuple[str, Callable[[TransactionBuilder], Awaitable[None]]]:
         """Return the audit action of a record, and the function that adds it to a transaction."""
@@ -227,12 +319,11 @@ class Uploader:
                 case Params(values):
                     write_params(backend.db, txn, run, values)
                 case Tags(values):
-                    await txn.prefetch(backend.keys.tag(run, name) for name in values)
                     for name, value in values.items():
                         before = decode_tag(await txn.get(backend.keys.tag(run, name)))
                         backend.tags.write_tag(txn, run, name, before, value)
                 case Input(ref, role):
-                    used = ref if isinstance(ref, int) else (await backend.assets.resolve(ref)).id
+                    used = ref if isinstance(ref, int) else (await backend.assets.resolve(ref, at=txn.revision)).id
                     await backend.types.expect_kind(used, "artifact")
                     await backend.writer.link(txn, "input", used, run, role)
             txn.touched[run] = None
@@ -246,16 +337,16 @@ class Uploader:
         path = (log.path / record.copy).resolve()
         if not path.is_relative_to(log.path.resolve()):
             raise InvalidValue(f"its copy {record.copy!r} lies outside the spool")
-        return await asyncio.to_thread(store_files, record, path, self.header.key, self._storage_options)
+        header = msgspec.structs.replace(self.header, store=await self.backend.files.identity.ensure())
+        return await asyncio.to_thread(store_files, record, path, header, self._storage_options)
 
     async def _end(self, log: Log, batch: Batch, end: End) -> None:
         run = self.header.id
         try:
-            if end.outputs:
-                await staging.roll_back(self.backend.db, run)
             try:
                 await self._commit_end(log, batch, end, Publication(self.backend, run, end.outputs))
             except UnitTooLarge:
+                await staging.roll_back(self.backend.db, run)
                 publication = Publication(self.backend, run, end.outputs)
                 await publication.stage()
                 await self._commit_end(log, batch, end, publication)
@@ -289,23 +380,43 @@ class Uploader:
             await write_state(backend, txn, before, after, end.time_ms)
             return outputs
 
-        await self._commit(log, batch, "complete execution" if end.state == COMPLETE else "end execution", write)
+        action = "complete execution" if end.state == COMPLETE else "end execution"
+        await self._commit(log, batch, action, write, prefetch=[backend.keys.staging(header.id)] if end.outputs else [])
 
     async def artifact(self, external_id: str) -> Artifact | None:
         """Return the artifact that a `LoggedFile` record created, or None."""
-        item = await self.backend.db.get_key(self.backend.keys.external(external_id))
-        found = None if item is None else await self.backend.reader.get(int(item.value))
-        return found if isinstance(found, Artifact) else None
+        db, key = self.backend.db, self.backend.keys.external(external_id)
+        item = (await db.fetch_nearby([key]))[0] or await db.get_key(key)
+        self._answered_at = now()
+        created = None if item is None else await self.backend.reader.get(int(item.value), at=db.newest_revision)
+        return created if isinstance(created, Artifact) else None
 
-    async def result(self, cursor: Cursor) -> tuple[Execution | None, list[Artifact | None]]:
-        """Return the current state of the run and of the outputs that a cursor names."""
-        keys = [self.backend.keys.object(each) for each in (self.header.id, *cursor.outputs)]
-        run, *outputs = [
-            None if item is None else decode_object(item) for item in await self.backend.db.fetch_all(keys, 0)
-        ]
+    async def result(self, cursor: Cursor, *, nearby: bool = False) -> tuple[Execution | None, list[Artifact | None]]:
+        """Return the run and the outputs that a cursor names: current, or with ``nearby`` as of the last commit."""
+        db = self.backend.db
+        keys = [db.keys.object(identity) for identity in (self.header.id, *cursor.outputs)]
+        items = await (db.fetch_nearby(keys) if nearby else db.fetch_all(keys, 0))
+        run, *outputs = [None if item is None else decode_object(item) for item in items]
         return run if isinstance(run, Execution) else None, [
             each if isinstance(each, Artifact) else None for each in outputs
         ]
+
+
+async def unless_stalled(work: Coroutine[Any, Any, R], timeout_s: float, progress_at: Callable[[], float]) -> R:
+    """Await ``work``. Cancels it and raises `TimeoutError` once it has made no progress for ``timeout_s``."""
+    task, began = asyncio.create_task(work), now()
+    try:
+        while not task.done() and (left_s := max(began, progress_at()) + timeout_s - now()) > 0:
+            await asyncio.wait([task], timeout=left_s)
+        if not task.done():
+            raise TimeoutError
+        return task.result()
+    finally:
+        task.cancel()
+
+
+def _position(item: KeyValue | None) -> Position:
+    return Position(Cursor(), 0) if item is None else Position(_cursors.decode(item.value), item.mod_revision)
 
 
 def _cursor_after(batch: Batch) -> Cursor:

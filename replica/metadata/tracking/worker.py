@@ -82,9 +82,13 @@ class Worker:
         """Wait briefly until a logged file is in the store, and return its artifact."""
         if external_id is None:
             return None
+
+        async def publish(uploader: Uploader) -> Artifact | None:
+            await self._upload(uploader)
+            return await uploader.artifact(external_id)
+
         with suppress(SynodError, TimeoutError):
-            self.flush(ANSWER_TIMEOUT_S)
-            return self.call(lambda uploader: uploader.artifact(external_id), ANSWER_TIMEOUT_S)
+            return self.call(lambda uploader: uploader.while_answered(publish(uploader), ANSWER_TIMEOUT_S), None)
         return None
 
     def call(self, work: Callable[[Uploader], Awaitable[R]], timeout_s: float | None) -> R | None:

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any, Final
 
 from replica.metadata.model import LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Version
+from replica.metadata.storage.keys import NONCE_BIT, trailing_id
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.transfer.records import (
     AliasRecord,
@@ -27,7 +28,11 @@ POINTS_PER_RECORD: Final = 1000
 async def origin_of(metadata: AsyncMetadata, revision: int) -> str:
     """Return an identifier of a store: the hash of its first audit record."""
     async for page in metadata.scan_prefix(metadata.keys.audit, revision):
-        return hashlib.sha256(page[0].key + page[0].value).hexdigest()[:32]
+        # A later record may sort before the first. Earlier releases went by key, and their stores keep that identifier.
+        first = min(page, key=lambda item: item.create_revision)
+        if trailing_id(first.key) < NONCE_BIT:
+            first = next(item for item in page if trailing_id(item.key) < NONCE_BIT)
+        return hashlib.sha256(first.key + first.value).hexdigest()[:32]
     return "empty"
 
 

@@ -10,6 +10,7 @@ from typing import BinaryIO, Final
 
 import msgspec
 
+from replica.atomic_files import flush_directory, flush_path
 from replica.metadata.transfer.records import FORMAT, VERSION, End, Header, Record
 from replica.textfiles import TextFileError, text_lines
 
@@ -38,10 +39,13 @@ def exported_to(path: Path) -> Iterator[Path]:
     except OSError as error:
         raise TransferFileError(f"{path}: {error.strerror or error}") from None
     with scratch as directory:
-        yield Path(directory) / path.name
+        staged = Path(directory) / path.name
+        yield staged
+        flush_path(staged)
         if path.exists():
             raise TransferFileError(f"{path}: it was created during the export, and is not overwritten")
-        (Path(directory) / path.name).rename(path)
+        staged.rename(path)
+        flush_directory(path.parent)
 
 
 async def write_lines(records: AsyncIterator[Record], file: BinaryIO) -> int:

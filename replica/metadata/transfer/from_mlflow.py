@@ -93,5 +93,6 @@ async def _import(job: ImportJob, source: MlflowSource) -> ImportReport:
     await runs.link_parents()
     await experiments.remove_former_datasets()
     await registry.import_versions()
+    await job.metadata.backend.merger.merge_idle(await job.metadata.revision())
     copier.finish()
     return job.finish()

@@ -89,7 +89,19 @@ async def import_records(
             await importer.import_batch(kind, batch)
             read += len(batch)
             progress(read)
+    await metadata.backend.merger.merge_idle(await metadata.revision())
     return importer.report
+
+
+async def find_imported(
+    metadata: AsyncMetadata, origin: str, sources: Sequence[str], *, same_store: bool
+) -> dict[str, AnyObject]:
+    """Return the objects that an import would skip, by their ids in the source. Deleted ones are imported again."""
+    items, revision = await metadata.backend.db.snapshot([metadata.keys.origin(origin, source) for source in sources])
+    ids = {source: int(source) for source in sources if same_store and source.isdecimal()}
+    ids |= {source: int(item.value) for source, item in zip(sources, items, strict=True) if item is not None}
+    objects = await metadata.objects_at(list(ids.values()), revision)
+    return {source: obj for source, obj in zip(ids, objects, strict=True) if obj is not None}
 
 
 class _Importer:
@@ -180,20 +192,6 @@ class _Importer:
     def _origin_key(self, source: str) -> bytes:
         return self._metadata.keys.origin(self._origin, source)
 
-    async def _existing_ids(self, sources: Sequence[str]) -> dict[str, int]:
-        """Return the local ids of those source objects that already exist."""
-        metadata = self._metadata
-        revision = await metadata.revision()
-        if self._same_store:
-            found = await metadata.objects_at([int(each) for each in sources], revision)
-            return {source: each.id for source, each in zip(sources, found, strict=True) if each is not None}
-        notes = await metadata.fetch_all([self._origin_key(each) for each in sources], revision)
-        return {
-            source: int(origin_key.value)
-            for source, origin_key in zip(sources, notes, strict=True)
-            if origin_key is not None
-        }
-
     async def _imported_formerly(self, batch: Sequence[ObjectRecord]) -> dict[str, int]:
         """Return the local ids of the objects that have a former origin, and were created at the same time."""
         metadata = self._metadata
@@ -211,7 +209,9 @@ class _Importer:
         }
 
     async def _objects(self, batch: Sequence[ObjectRecord]) -> None:
-        known = await self._existing_ids([each.id for each in batch])
+        sources = [record.id for record in batch]
+        existing = await find_imported(self._metadata, self._origin, sources, same_store=self._same_store)
+        known = {source: obj.id for source, obj in existing.items()}
         known |= await self._imported_formerly([each for each in batch if each.id not in known])
         self._ids |= known
         for record in batch:
@@ -287,9 +287,13 @@ class _Importer:
         async def build(txn: TransactionBuilder) -> dict[str, int]:
             created: dict[str, int] = {}
             assets: dict[str, Asset] = {}
+            if txn.reading:
+                await txn.prefetch(self._origin_key(record.id) for record in fresh)
             for record in fresh:
                 origin_key = self._origin_key(record.id)
-                await txn.require_absent(origin_key, _concurrent_import)
+                earlier = await txn.get(origin_key) if txn.reading else None
+                taken = origin_key if earlier is None else metadata.keys.object(int(earlier.value))
+                await txn.require_absent(taken, _concurrent_import)
                 created[record.id] = await self._create(txn, record, serials[record.id], assets)
                 txn.put(origin_key, b"%d" % created[record.id])
             for asset in assets.values():
@@ -345,7 +349,7 @@ class _Importer:
                 created = await self._version(txn, created, record, serials[1], assets)
         elif created.type == REGISTERED_MODEL_TYPE and created.name not in assets:  # it may have no versions
             await self._ensure_model(txn, created.name or "", serials[1], assets)
-        await metadata.backend.writer.create(txn, typedef, created)
+        await metadata.backend.writer.create(txn, typedef, created, imported=True)
         for tag, value in itertools.islice(record.tags.items(), _TAGS_WITH_OBJECT):
             metadata.backend.tags.write_tag(txn, created.id, tag, None, value)
         if isinstance(created, Artifact) and created.state == PURGED:

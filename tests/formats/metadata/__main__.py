@@ -12,8 +12,12 @@ from pathlib import Path
 RUNS = 5
 """The executions ``run 0`` and on, of the type ``Train``; each made the model of its number."""
 
+ARTIFACTS = "memory://synod-sample/"
+
 WRITER = f"""
-import sys
+import os, socket, sys
+os.environ.update(SYNOD_HOME=sys.argv[1] + "-home", SYNOD_ARTIFACTS="{ARTIFACTS}", LOGNAME="user")
+socket.gethostname = lambda: "host"
 from replica.client import connect
 from replica.metadata import Metadata
 from replica.metadata.storage.keys import LAYOUT
@@ -25,8 +29,12 @@ with connect("file:" + sys.argv[1]) as store:
         with md.execution("Train", name=f"run {{number}}", context="first", properties={{"epochs": 3}}) as run:
             for epoch in range(3):
                 run.log(epoch, {{"loss": (number + 1) / (epoch + 1), "acc": number / 10 + (epoch == 1)}})
+            if LAYOUT >= 3:
+                run.log_artifact(b"notes", "notes.txt")
             run.output("Model", name=f"model {{number}}", properties={{"acc": number / 10}})
         md.log_metrics(run.id, {{"loss": [(1, float("nan")), (2, 10.0 + number)]}})
+        if LAYOUT >= 3 and number == 2:  # the earlier runs have only columns, and the later ones rows too
+            store.call(lambda inner: md._inner(inner).backend.merger.merge_all())
 print(LAYOUT)
 """
 

@@ -14,7 +14,7 @@ def chromium():
     webdriver = pytest.importorskip("selenium.webdriver")
     program, driver = shutil.which("chromium"), shutil.which("chromedriver")
     if not (program and driver):
-        pytest.skip("chromium and chromedriver are not installed")
+        pytest.skip("needs chromium and chromedriver: run `make peers`")
     options = webdriver.ChromeOptions()
     options.binary_location = program
     for argument in (
@@ -24,7 +24,9 @@ def chromium():
         "--disable-dev-shm-usage",
         "--window-size=1280,900",
         "--no-proxy-server",
-        "--host-resolver-rules=MAP *.test 127.0.0.1",
+        "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+        "--disable-background-networking",
+        "--disable-component-update",
     ):
         options.add_argument(argument)
     options.page_load_strategy = "eager"  # tests wait for what they need, and a busy machine loads Plotly slowly

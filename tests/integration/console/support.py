@@ -30,9 +30,11 @@ async def served(endpoints, **settings):
     server = uvicorn.Server(config)
     task = asyncio.create_task(server.serve())
     await eventually(lambda: server.started or task.done(), "the console listens")
-    yield f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}"
-    server.should_exit = True
-    await task
+    try:
+        yield f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}"
+    finally:
+        server.should_exit = True
+        await task
 
 
 class Browser:
@@ -49,22 +51,35 @@ class Browser:
         return await asyncio.to_thread(self.driver.execute_script, f"return {script}")
 
     async def wait(self, script, what):
-        """Until a script's value is true."""
-        async with asyncio.timeout(TIMEOUT_S):
-            while not (found := await self.evaluate(script)):  # noqa: ASYNC110 - the browser can only be polled
-                await asyncio.sleep(0.05)
-        assert found, what
-        return found
+        """Wait until the page has loaded and a script's value is true, and return the value."""
+        from selenium.common import WebDriverException
+
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(TIMEOUT_S):
+                while True:
+                    with contextlib.suppress(WebDriverException):  # a navigation or a busy page aborts the script
+                        if value := await self.evaluate(f"document.readyState === 'complete' && ({script})"):
+                            return value
+                    await asyncio.sleep(0.05)
+        address, text = await self.evaluate("[location.href, document.body.innerText]")
+        raise AssertionError(f"timed out waiting for: {what}. {address} shows:\n{text}")
 
     async def click(self, selector):
-        await self.wait(f"!!document.querySelector({selector!r})", selector)
-        element = await asyncio.to_thread(self.driver.find_element, "css selector", selector)
-        await asyncio.to_thread(element.click)
+        """Click an element. If that navigates, wait for the new page before `open`: either could win."""
+        await self._interact(selector, lambda element: element.click())
 
     async def type(self, selector, text):
-        await self.wait(f"!!document.querySelector({selector!r})", selector)
-        element = await asyncio.to_thread(self.driver.find_element, "css selector", selector)
-        await asyncio.to_thread(element.send_keys, text)
+        await self._interact(selector, lambda element: element.send_keys(text))
+
+    async def _interact(self, selector, action):
+        from selenium.common import NoSuchElementException, StaleElementReferenceException
+
+        while True:
+            await self.wait(f"!!document.querySelector({selector!r})", selector)
+            # A live update may replace the element at any time.
+            with contextlib.suppress(NoSuchElementException, StaleElementReferenceException):
+                element = await asyncio.to_thread(self.driver.find_element, "css selector", selector)
+                return await asyncio.to_thread(action, element)
 
 
 async def populate(endpoints, token):

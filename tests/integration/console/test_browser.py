@@ -2,9 +2,11 @@
 
 import asyncio
 
+import pytest
+
 from tests.integration.console.support import BROWSER_MARKS, populate, served
 
-pytestmark = BROWSER_MARKS
+pytestmark = [*BROWSER_MARKS, pytest.mark.peers]
 
 
 async def test_a_visitor_signs_in_browses_and_changes_only_what_the_token_allows(secured, browser):
@@ -37,10 +39,11 @@ async def test_a_visitor_signs_in_browses_and_changes_only_what_the_token_allows
         model = f"/artifacts/{sample.models[0].id}"
         await page.open(model)
         await page.type("input[name=alias]", "production\n")
-        await page.wait("document.querySelector('h1').textContent === 'Not allowed'", "a reader moves no alias")
+        await page.wait("document.querySelector('h1')?.textContent === 'Not allowed'", "a reader moves no alias")
         assert await sample.md.aliases() == {}
 
         await page.click("header form button")
+        await page.wait("!!document.querySelector('input[name=token]')", "signed out")
         await page.open(model)
         await page.type("input[name=token]", "write-secret\n")
         await page.wait("document.querySelector('input[name=alias]') !== null", "signed in as a writer")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import time
@@ -15,6 +16,7 @@ from deploy.drivers.base import free_ports
 from deploy.image import SOURCES
 from deploy.members import Members
 from tests.support.containers import PROJECT, collect_wheels, engine, image_skip_reason
+from tests.support.docs import shell_blocks
 from tests.support.mlflow import mlflow_python, run_script
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(2400)]
@@ -66,6 +68,10 @@ class Project:
         )  # fmt: skip
         assert done.returncode == 0, done.stdout[-3000:]
         return done.stdout
+
+    def script(self, text):
+        command = ["sh", "-ec", text.replace("docker compose", shlex.join(self._command))]
+        subprocess.run(command, cwd=self._directory, env=self._environment, stdin=subprocess.DEVNULL, check=True)
 
     def wait_healthy(self, *services):
         containers = self("ps", "-q", *services).split()
@@ -146,3 +152,11 @@ def test_etcdctl_mlflow_and_a_browser_work_before_and_after_containers_are_kille
     project.wait_healthy()
     use("console-replaced")
     assert httpx.get(f"{project.url}/cluster", trust_env=False, timeout=TIMEOUT_S).is_success
+
+
+def test_a_backup_is_restored_with_the_manuals_commands(project):
+    project("exec", "-T", "replica-1", "synod", "put", "drill", "kept", "--timeout", "60")
+    project.script("docker compose exec -T replica-1 synod backup - > store.backup")
+    project("exec", "-T", "replica-1", "synod", "put", "drill", "lost", "--timeout", "60")
+    project.script(shell_blocks("how-to/backup.md", "Restore with Compose")[0])
+    assert "kept" in project("exec", "-T", "replica-2", "synod", "get", "drill", "--timeout", "60")

@@ -6,9 +6,11 @@ import httpx
 import pytest
 
 from replica.metadata.mlflow.mapping import is_deleted
+from replica.metadata.mlflow.store import MlflowStore
 from tests.integration.console.support import BROWSER_MARKS, populate, served
+from tests.support.space import contents, train
 
-pytestmark = [*BROWSER_MARKS, pytest.mark.slow]
+pytestmark = [*BROWSER_MARKS, pytest.mark.peers]
 
 END_KEY = "\ue010"
 
@@ -60,6 +62,23 @@ async def test_runs_are_selected_renamed_moved_deleted_and_restored(visit):
     await page.click(".dialog button")
     await page.wait("document.querySelector('#rows')?.innerText.includes('run-0')", "two are left")
     assert not is_deleted(await visit.md.get(visit.last))
+
+
+async def test_a_deleted_run_goes_permanently_after_a_preview_and_may_leave_its_model(visit, tmp_path):
+    page, run = visit.page, await train(visit.md, name="trial")
+    await MlflowStore(visit.md, str(tmp_path / "artifacts")).runs.delete(run.id)
+    await page.open("/runs?view=deleted")
+    await page.click("#rows input[name=runs]")
+    await page.wait("chosen.textContent === '1 selected'", "selected")
+    await page.click("[data-action=purge]")
+    await page.wait("document.querySelector('.dialog')?.innerText.includes('would remove 2 files')", "the preview")
+    await page.click("button[name=keep]")
+    await page.wait("document.querySelector('.dialog')?.innerText.includes('would remove 1 file')", "the model stays")
+    await page.click("button[name=confirmed]")
+    await page.wait("document.querySelector('.dialog')?.innerText.includes('removed 1 file')", "the result")
+    await page.click(".dialog a")
+    await page.wait("document.querySelector('#rows .empty') !== null", "no deleted run is left")
+    assert contents(tmp_path / "artifacts") == [b"weights"]
 
 
 async def test_groups_have_mean_curves_and_the_export_downloads(visit, tmp_path):

@@ -1,8 +1,12 @@
 """MLflow's API enforces the roles of the store's tokens, for metadata and for files."""
 
 import httpx
+import pytest
 
+from replica.client import connect_async
 from replica.console import Settings, create_app
+from tests.support.mlflow_routes import api_client, assert_budgets
+from tests.support.rounds import Meter
 
 CREATE = "/api/2.0/mlflow/experiments/create"
 SEARCH = "/api/2.0/mlflow/experiments/search"
@@ -33,3 +37,15 @@ async def test_each_call_needs_a_token_of_its_role(secured, tmp_path):
         for header in ("Bearer wrong", "Basic !!!", "Digest x", b"Bearer \xff"):
             assert await statuses("wrong", headers={"authorization": header}) == [401] * 6
     assert sorted(each.name for each in (tmp_path / "root").iterdir()) == ["basic", "bearer"]
+
+
+@pytest.mark.slow
+async def test_a_token_adds_one_request_and_no_round_to_any_route(secured, tmp_path):
+    meter = Meter()
+
+    def connect(*arguments, **options):
+        return meter.attach(connect_async(*arguments, **options))
+
+    async with api_client(tmp_path / "root", connect, secured) as client:
+        client.headers["authorization"] = "Bearer write-secret"
+        await assert_budgets(client, meter, extra_requests=1)

@@ -2,20 +2,19 @@
 
 import os
 import re
-import shutil
 import signal
 import stat
 import subprocess
 import sys
-from importlib.util import find_spec
 from pathlib import Path
-from urllib.request import Request, urlopen
+from urllib.request import urlopen
 
 import pytest
 
 import synod
 from deploy import Cluster
-from deploy.drivers.base import free_ports
+from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
+from tests.support.s3 import s3_server
 from tests.support.trainings import Workstation, local_replica_pid, stop_local_replica, wait_until
 
 EXAMPLE = """
@@ -70,7 +69,7 @@ def test_two_trainings_and_the_console_share_the_local_store(laptop, tmp_path):
             first, second = run_twice_at_once(laptop, SYNOD_ENDPOINTS="")
             for page, text in (
                 ("runs", "opt.lr"),
-                (f"runs/{first.id}", "confusion.png"),
+                (f"runs/{first.id}/files", "confusion.png"),
                 (f"compare?runs={first.id},{second.id}", "opt.lr"),
                 ("versions/classifier", "classifier@production"),
             ):
@@ -111,44 +110,21 @@ def test_the_local_replica_ends_when_idle_and_comes_back_after_kill_9(laptop, tm
     assert (laptop.md.get(run).state, laptop.steps(run)) == ("COMPLETE", [0, 1])
 
 
-@pytest.mark.slow
-def test_three_replicas_with_files_on_s3(tmp_path):
-    server = shutil.which("moto_server")
-    if server is None or find_spec("s3fs") is None:
-        pytest.skip("needs moto_server on the PATH, and s3fs")
-    (port,) = free_ports(1)
-    url = f"http://127.0.0.1:{port}"
-    variables = {
-        "SYNOD_ARTIFACTS": "s3://models/team",
-        "FSSPEC_S3_ENDPOINT_URL": url,
-        "AWS_ENDPOINT_URL": url,
-        "AWS_ACCESS_KEY_ID": "dummy",
-        "AWS_SECRET_ACCESS_KEY": "dummy",
-        "AWS_EC2_METADATA_DISABLED": "true",
-    }
-
-    def create_bucket():
-        try:
-            urlopen(Request(f"{url}/models", method="PUT")).close()
-        except OSError:
-            return False
-        return True
-
+@pytest.mark.peers
+@pytest.mark.timeout(600)
+def test_three_replicas_with_files_on_s3(tmp_path, tmp_path_factory):
     cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0)
-    command = [server, "-H", "127.0.0.1", "-p", str(port)]
-    with subprocess.Popen(command, env=os.environ | variables, stderr=subprocess.DEVNULL) as s3:
+    with s3_server(tmp_path_factory.mktemp("s3")) as url:
         try:
             cluster.up()
-            wait_until(create_bucket, "the S3 server")
             lab = Workstation(tmp_path, ",".join(cluster.endpoints))
             try:
-                run_twice_at_once(lab, **variables)
+                run_twice_at_once(lab, SYNOD_ARTIFACTS="s3://models/team", AWS_ENDPOINT_URL=url)
                 assert lab.md.resolve("classifier@production").uri.startswith("s3://models/team/")
                 assert not Path(tmp_path / "home/artifacts").exists()
             finally:
                 lab.close()
         finally:
-            s3.terminate()
             cluster.down(timeout_s=5.0)
 
 

@@ -36,5 +36,8 @@ class Flaky:
     def read(self, operation: Any, **options: Any) -> Any:
         return self._run(lambda: self._inner.read(operation, **options), Unavailable("the answer was lost"))
 
+    def read_nearby(self, operation: Any) -> Any:
+        return self._run(lambda: self._inner.read_nearby(operation), Unavailable("the answer was lost"))
+
     def add(self, key: bytes, delta: int) -> Any:
         return self._run(lambda: self._inner.add(key, delta), MaybeCommitted("the answer was lost"))

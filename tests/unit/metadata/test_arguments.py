@@ -25,6 +25,7 @@ from replica.metadata import (
     UnknownType,
 )
 from replica.metadata.errors import UnitTooLarge, WrongState
+from tests.support.sweeps import sweep
 
 # The tests check that an error inside a run's block does not end the run.
 # ruff: noqa: PT012
@@ -283,8 +284,8 @@ def calls(draw):
     method = draw(st.sampled_from(METHODS))
     parameters = [
         each
-        for each in inspect.signature(getattr(AsyncMetadata, method)).parameters.values()
-        if each.name != "self" and each.kind not in {each.VAR_KEYWORD, each.VAR_POSITIONAL}
+        for each in list(inspect.signature(getattr(Metadata, method)).parameters.values())[1:]
+        if each.kind not in {each.VAR_KEYWORD, each.VAR_POSITIONAL}
     ]
     odd = draw(st.sets(st.sampled_from([each.name for each in parameters]), max_size=2)) if parameters else set()
     return method, {
@@ -325,7 +326,7 @@ async def perform(md, method, arguments):
         await returned
 
 
-@settings(max_examples=150, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+@settings(max_examples=sweep(150), deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(call=calls())
 def test_any_argument_is_applied_or_rejected_without_affecting_other_objects(playground, call):
     method, arguments = call

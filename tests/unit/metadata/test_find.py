@@ -12,6 +12,7 @@ from replica.client import connect_async
 from replica.metadata import AsyncMetadata, Metadata
 from replica.metadata.query import candidates, index_cache, indexes, pages, range_cache
 from replica.metadata.query.index_cache import IndexCache
+from tests.support.sweeps import sweep
 
 VALUES = [*(number / 4 for number in range(-8, 9)), math.nextafter(0.5, 0), math.nextafter(0.5, 1), math.nan, math.inf,
           -math.inf]  # fmt: skip
@@ -114,7 +115,7 @@ def _compared(relation, constant, run, field, runs):
     return relation(constant, value) if relation is operator.contains else relation(value, constant)
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(sweep(5)))
 def test_pages_match_a_naive_evaluation_under_concurrent_writes(md, monkeypatch, seed):
     draw = random.Random(seed)
     for module, name, value in (

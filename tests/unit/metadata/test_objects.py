@@ -217,21 +217,20 @@ def test_an_oversized_transaction_is_rejected_before_it_is_sent(lab):
         lab.put_artifact("Data", contexts=contexts)
 
 
-def test_a_revision_that_was_compacted_is_stale(lab):
+def test_a_revision_that_was_compacted_is_stale_except_for_history_and_diff(lab):
     made = lab.put_artifact("Data", name="x")
     before = lab.revision()
-    lab.update(made, custom={"a": 1})
+    between = lab.update(made, custom={"a": 1})
     after = lab.update(made, custom={"a": 2})
     assert lab.get(made, at=before) == made
     lab.store.compact(after.revision)
     with pytest.raises(StaleRevision) as raised:
         lab.get(made, at=before)
     assert raised.value.revision
-    with pytest.raises(StaleRevision):
-        list(lab.diff(before, after.revision))
+    assert len(list(lab.diff(before, after.revision))) == 1
     history = lab.history(made)
-    assert history.states == (after,)
-    assert not history.complete
+    assert history.states == (after, between, made)
+    assert history.complete
 
 
 def test_history_and_diff_report_what_changed(lab):

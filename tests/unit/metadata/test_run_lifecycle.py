@@ -116,7 +116,7 @@ def test_an_interrupted_deletion_is_finished_by_reap(lab, monkeypatch):
     async def dies(*_arguments):
         raise SynodError("died")
 
-    monkeypatch.setattr(lab._async._deleter, "remove_related", dies)
+    monkeypatch.setattr(lab._async._deleter, "_remove_related", dies)
     with pytest.raises(SynodError, match="died"):
         lab.delete(run)
     monkeypatch.undo()

@@ -116,7 +116,7 @@ async def test_points_are_visible_during_the_run():
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)
         await md.define_type("Train", kind="execution")
-        async with md.execution("Train") as run, store.watch(md.keys.metrics) as points:
+        async with md.execution("Train") as run, store.watch(md.keys.rows) as points:
             await run.log(0, {"loss": 1.0})
             await points.next()  # without any further call on the run
             await run.log(1, {"loss": 0.5})

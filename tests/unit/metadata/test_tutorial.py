@@ -3,6 +3,7 @@
 import doctest
 
 from tests.support.docs import DOCS
+from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import stop_local_replica
 
 TUTORIAL = DOCS / "how-to/metadata.md"

@@ -22,6 +22,11 @@ def proxied_path(uri: str) -> str | None:
     return None if match is None else unquote(uri[match.end() :]).rstrip("/")
 
 
+def proxied_uri(path: str) -> str:
+    """The inverse of `proxied_path`. It escapes little, because MLflow's client lists a path without decoding it."""
+    return PROXY + re.sub(r"[%?#;\x00-\x1f]", lambda match: quote(match[0]), path)
+
+
 def has_relative_part(uri: str) -> bool:
     """Return True if a URI has a ``.`` or ``..`` component or a zero byte, however often it is decoded."""
     while (decoded := unquote_plus(uri)) != uri:
@@ -58,7 +63,7 @@ class Locations:
             return uri
         # A logged file is alone in its directory.
         path = uri.removeprefix(self._root).rpartition("/")[0]
-        return PROXY + (path if self._local else quote(path)) if path else uri
+        return proxied_uri(unquote(path) if self._local else path) if path else uri
 
     def escapes(self, uri: str) -> bool:
         """Return True if a proxied URI leaves the root through a symbolic link."""

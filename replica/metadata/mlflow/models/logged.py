@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from replica.metadata.backend import Backend
-from replica.metadata.errors import NotFound
+from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.mlflow.entities import Metric, Pair, json_number
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, require_active
@@ -28,11 +30,11 @@ from replica.metadata.mlflow.models.locations import Locations
 from replica.metadata.mlflow.models.mapping import LoggedDetails
 from replica.metadata.mlflow.models.tags import write_first_tags, write_other_tags
 from replica.metadata.mlflow.points import PointLog
-from replica.metadata.mlflow.tags import split_tags
+from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import validate_count, validate_length
-from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution, Point, now_ms
-from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, read_params, write_params
-from replica.metadata.objects.writer import new_object
+from replica.metadata.model import LIVE, LOGGED_MODEL_TYPE, Artifact, Context, Execution, Point, now_ms
+from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
+from replica.metadata.objects.writer import new_object, updated_object
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.keys import trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -68,17 +70,19 @@ class LoggedModelStore:
         for what, text in (("name", name), ("model_type", model_type), ("source_run_id", source_run_id)):
             validate_length(f"The parameter {what}", text, NAME_CHARACTERS_MAX)
         native_tags, texts = mapping.validate_tag_sizes(tags), _validate_params(params)
-        experiment = require_active(await self._experiments.ensure(experiment_id))
+        first_params, *other_params = split_tags(texts)
         model_id = f"m-{uuid.uuid4().hex}"
-        details = LoggedDetails(
-            artifact_uri=artifact_uri_in(experiment, f"models/{model_id}/artifacts"),
-            model_type=model_type,
-            source_run_id=source_run_id,
-        )
         await define_built_in(self._backend, LOGGED_MODEL_TYPE)
         serial = await self._db.serial()
 
-        async def build(txn: TransactionBuilder) -> Artifact:
+        async def write(txn: TransactionBuilder, experiment: Context) -> Artifact:
+            details = LoggedDetails(
+                artifact_uri=artifact_uri_in(
+                    require_active(experiment), f"models/{model_id}/artifacts", self._experiments.directory
+                ),
+                model_type=model_type,
+                source_run_id=source_run_id,
+            )
             typedef = await self._backend.types.type_in(txn, "artifact", LOGGED_MODEL_TYPE)
             created = new_object(
                 Artifact,
@@ -92,12 +96,14 @@ class LoggedModelStore:
             await self._backend.writer.create(txn, typedef, created)
             await self._backend.writer.link(txn, "member", created.id, experiment.id)
             await write_first_tags(self._backend, txn, created.id, native_tags)
+            await self._add_params(first_params, txn, created.id)
             return created
 
-        created = await self._db.transact("create logged model", build)
+        created = await self._experiments.transact("create logged model", experiment_id, write)
         await write_other_tags(self._backend, created.id, native_tags)
-        await self.write_params(created.id, texts)
-        return await self.get(model_id)
+        for batch in other_params:
+            await self.write_params(created.id, batch)
+        return (await self.describe([created], self._db.newest_revision))[0]
 
     async def resolve(self, model_id: str, *, allow_deleted: bool = True, at: int | None = None) -> Artifact:
         """Return the artifact of a logged model."""
@@ -110,7 +116,7 @@ class LoggedModelStore:
             or found.type != LOGGED_MODEL_TYPE
             or (not allow_deleted and await self._is_deleted(found, at))
         ):
-            raise not_found(f"Logged model with ID '{model_id}' not found.")
+            raise _missing_model(model_id)
         return found
 
     async def _is_deleted(self, model: Artifact, at: int | None) -> bool:
@@ -120,17 +126,17 @@ class LoggedModelStore:
         experiments = await self._experiments.among([trailing_id(item.key) for item in edges], revision)
         return is_deleted(model) or any(map(is_deleted, experiments.values()))
 
-    async def info(self, model_id: str) -> LoggedModelInfo:
+    async def info(self, model_id: str, at: int | None = None) -> LoggedModelInfo:
         """Return the attributes of a model that is not deleted, without its tags and experiment."""
-        return mapping.to_logged_info(await self.resolve(model_id, allow_deleted=False), {})
+        return mapping.to_logged_info(await self.resolve(model_id, allow_deleted=False, at=at), {})
 
-    async def output_uri(self, run: Execution, path: str) -> str | None:
+    async def output_uri(self, run: Execution, path: str, at: int | None = None) -> str | None:
         """Return the URI of the files at ``runs:/RUN/PATH`` if the path begins with the name of a model of the run.
 
         MLflow 3 keeps those outside the run's directory. Of several with one name, its client takes the newest.
         """
         name, slash, rest = path.partition("/")
-        outputs = await self._backend.reader.neighbours(run, b"do", None, Artifact)
+        outputs = await self._backend.reader.neighbours(run, b"do", at, Artifact)
         models = [
             each for each in outputs if (each.type, each.name) == (LOGGED_MODEL_TYPE, name) and not is_deleted(each)
         ]
@@ -146,8 +152,11 @@ class LoggedModelStore:
     async def describe(self, models: Sequence[Artifact], revision: int) -> list[LoggedModel]:
         """Return MLflow's view of logged models."""
         ids = [each.id for each in models]
-        tags, params = await self._backend.tags.tags_at(ids, revision), await read_params(self._db, ids, revision)
-        edges = await self._db.fetch_prefixes([self._db.keys.edges_of(each, b"mc") for each in ids], revision)
+        tags, params, edges = await asyncio.gather(
+            self._backend.tags.tags_at(ids, revision),
+            read_params(self._db, ids, revision),
+            self._db.fetch_prefixes([self._db.keys.edges_of(identity, b"mc") for identity in ids], revision),
+        )
         contexts = {each: [trailing_id(item.key) for item in items] for each, items in zip(ids, edges, strict=True)}
         experiments = await self._experiments.among([other for each in contexts.values() for other in each], revision)
         experiment_ids = {
@@ -182,68 +191,104 @@ class LoggedModelStore:
 
     async def finalize(self, model_id: str, status: ModelStatus) -> LoggedModel:
         """Set the status."""
-        found = await self.resolve(model_id)
-        details = msgspec.structs.replace(mapping.details_of(found, LoggedDetails) or LoggedDetails(), status=status)
-        await self._backend.writer.update(found, custom=mapping.details_property(details))
-        return await self.get(model_id, allow_deleted=True)
+
+        def with_status(model: Artifact) -> dict[str, Any]:
+            details = mapping.details_of(model, LoggedDetails) or LoggedDetails()
+            return mapping.details_property(msgspec.structs.replace(details, status=status))
+
+        updated = await self._update(model_id, with_status)
+        return (await self.describe([updated], self._db.newest_revision))[0]
 
     async def delete(self, model_id: str) -> None:
         """Soft-delete a model. Its files and the versions that were registered from it stay."""
-        await self._backend.writer.update(await self.resolve(model_id), custom={DELETED_TIME: now_ms()})
+        await self._update(model_id, lambda _: {DELETED_TIME: now_ms()})
 
     async def set_tags(self, model_id: str, tags: Sequence[Pair]) -> None:
         """Set tags."""
-        native_tags = mapping.validate_tag_sizes(tags)
-        found = await self.resolve(model_id)
-        for batch in split_tags(native_tags):
-            await self._backend.tags.tag(found, batch)
+        for batch in split_tags(mapping.validate_tag_sizes(tags)):
+            await self._transact("tag", model_id, partial(write_tags, self._backend, tags=batch))
 
     async def delete_tag(self, model_id: str, key: str) -> None:
         """Remove a tag that the model has."""
-        found = await self.resolve(model_id)
-        if mapping.is_reserved_tag(key) or await self._db.get_key(self._db.keys.tag(found.id, key)) is None:
+        if mapping.is_reserved_tag(key):
             raise not_found(f"No tag with key {key!r} found for model with ID {model_id!r}.")
-        await self._backend.tags.tag(found, {key: None})
+        await self._transact("tag", model_id, partial(write_tags, self._backend, tags={key: None}))
 
     async def log_params(self, model_id: str, params: Sequence[Pair]) -> None:
         """Add parameters. One that the model has must keep its value."""
-        texts = _validate_params(params)
-        await self.write_params((await self.resolve(model_id)).id, texts)
+        for batch in split_tags(_validate_params(params)):
+            await self._transact("log parameters", model_id, partial(self._add_params, batch))
 
     async def write_params(self, identity: int, texts: Mapping[str, str]) -> None:
-        """Like `log_params`, by native id. A value is stored as a number only if that preserves its spelling."""
-        values = {key: text if spelling_of(text) else parse_param(text) for key, text in texts.items()}
-        for batch in split_tags(values) if values else ():
-            await self._add_params(identity, batch)
+        """Like `log_params`, by native id."""
+        for batch in split_tags(texts) if texts else ():
+            await self._db.transact("log parameters", partial(self._add_params, batch, identity=identity))
 
-    async def _add_params(self, identity: int, values: dict[str, Any]) -> None:
+    async def log_metrics(self, model_id: str, run_id: str, metrics: Iterable[Metric]) -> None:
+        """Add any number of a run's points to a model. Idempotent."""
+        model = await self.resolve(model_id)
+        await self._points.append(model.id, to_series(metrics, run_id, mapping.to_logged_info(model, {}).source_run_id))
+
+    async def write_metrics(
+        self, txn: TransactionBuilder, model_id: str, run_id: str, metrics: Iterable[Metric]
+    ) -> None:
+        """Like `log_metrics`, within a transaction."""
+        model = await self._read_for_update(txn, model_id)
+        series = to_series(metrics, run_id, mapping.to_logged_info(model, {}).source_run_id)
+        await self._points.write(txn, model.id, series)
+
+    async def _read_for_update(self, txn: TransactionBuilder, model_id: str) -> Artifact:
+        external = await txn.get(self._db.keys.external(MODEL_PREFIX + model_id))
+        model = None if external is None else await self._backend.writer.read_for_update(txn, int(external.value))
+        if not isinstance(model, Artifact) or model.type != LOGGED_MODEL_TYPE:
+            raise _missing_model(model_id)
+        return model
+
+    async def _transact(
+        self, action: str, model_id: str, write: Callable[[TransactionBuilder, int], Awaitable[None]]
+    ) -> None:
         async def build(txn: TransactionBuilder) -> None:
-            await txn.require_object(self._db.keys, identity)
-            before = (await read_params(self._db, [identity], txn.revision, list(values)))[identity]
-            for key, value in before.items():
-                if str(value) != str(values[key]):
-                    raise MlflowError("BAD_REQUEST", f"The parameter {key!r} is {value!r} and cannot be changed.")
-            missing = {key: value for key, value in values.items() if key not in before}
-            for key in missing:
-                txn.require_unchanged(self._db.keys.param(identity, key), 0)
-            write_params(self._db, txn, identity, missing)
+            await write(txn, (await self._read_for_update(txn, model_id)).id)
 
-        await self._db.transact("log parameters", build, reading=True)
+        await self._db.transact(action, build)
 
-    async def log_metrics(self, run_id: str, metrics: Iterable[Metric]) -> None:
-        """Add the points that name a model to that model. Idempotent."""
-        by_model: dict[str, list[Metric]] = {}
-        for each in metrics:
-            if each.model_id:
-                by_model.setdefault(each.model_id, []).append(each)
-        for model_id, points in by_model.items():
-            model = await self.resolve(model_id)
-            source_run_id = mapping.to_logged_info(model, {}).source_run_id
-            series: dict[str, list[Point]] = {}
-            for each in points:
-                point = Point(each.step or 0, float(each.value), each.timestamp)
-                series.setdefault(mapping.series_name(each, run_id, source_run_id), []).append(point)
-            await self._points.append(model.id, series)
+    async def _update(self, model_id: str, custom: Callable[[Artifact], dict[str, Any]]) -> Artifact:
+        async def build(txn: TransactionBuilder) -> Artifact:
+            before = await self._read_for_update(txn, model_id)
+            if before.state != LIVE:
+                raise WrongState(f"{before.label} is {before.state} and cannot be changed")
+            typedef = await self._backend.types.type_in(txn, "artifact", LOGGED_MODEL_TYPE)
+            after = updated_object(typedef, before, {"custom": custom(before)})
+            self._backend.writer.write(txn, typedef, before, after)
+            return after
+
+        return await self._db.transact("update", build)
+
+    async def _add_params(self, texts: Mapping[str, str], txn: TransactionBuilder, identity: int) -> None:
+        """Write the missing parameters. A value is stored as a number only if that preserves its spelling."""
+        await txn.require_object(self._db.keys, identity)
+        values = {name: text if spelling_of(text) else parse_param(text) for name, text in texts.items()}
+        keys = [] if identity in txn.created else [self._db.keys.param(identity, name) for name in texts]
+        await txn.prefetch(keys)
+        for key in keys:
+            if (item := await txn.get(key)) is not None:
+                name, stored = decode_param(item.value)
+                if str(stored) != str(values.pop(name)):
+                    raise MlflowError("BAD_REQUEST", f"The parameter {name!r} is {stored!r} and cannot be changed.")
+        write_params(self._db, txn, identity, values)
+
+
+def to_series(metrics: Iterable[Metric], run_id: str, source_run_id: str | None) -> dict[str, list[Point]]:
+    """Group a run's points of one model by the native metrics that hold them."""
+    series: dict[str, list[Point]] = {}
+    for metric in metrics:
+        point = Point(metric.step or 0, float(metric.value), metric.timestamp)
+        series.setdefault(mapping.series_name(metric, run_id, source_run_id), []).append(point)
+    return series
+
+
+def _missing_model(model_id: str) -> MlflowError:
+    return not_found(f"Logged model with ID '{model_id}' not found.")
 
 
 def _validate_params(params: Sequence[Pair]) -> dict[str, str]:

@@ -24,12 +24,12 @@ from replica.metadata.mlflow.errors import MlflowError, invalid
 from replica.metadata.mlflow.mapping import MODEL_PREFIX, SPELLING
 from replica.metadata.mlflow.models.entities import LoggedModelInfo, ModelStatus, ModelVersion
 from replica.metadata.mlflow.validation import validate_length, validate_pairs
-from replica.metadata.model import ARCHIVED, NAME_BYTES_MAX, Artifact
+from replica.metadata.model import ARCHIVED, MODEL_STAGE_TAG, NAME_BYTES_MAX, Artifact
 from replica.metadata.objects.tags import TAG_BYTES_MAX
 
 DETAILS: Final = "mlflow"
 DESCRIPTION_TAG: Final = "synod.description"
-STAGE_TAG: Final = "synod.stage"
+STAGE_TAG: Final = MODEL_STAGE_TAG
 PROMPT_TAG: Final = "mlflow.prompt.is_prompt"
 VERSIONS_TAG: Final = "mlflow.modelVersions"
 """On a logged model: the versions that were registered from it, as JSON."""

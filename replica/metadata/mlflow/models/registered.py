@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TypeVar
 
 import msgspec
 
@@ -19,6 +20,8 @@ from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.tracking.lifecycle import define_built_in
 
+R = TypeVar("R")
+
 
 class RegisteredModelStore:
     """Creates, changes and deletes registered models. Every method raises `MlflowError` for an invalid request."""
@@ -33,7 +36,6 @@ class RegisteredModelStore:
         """Create a model without versions."""
         mapping.validate_new_model_name(name)
         native_tags = mapping.validate_model_tags(tags, description)
-        await self.prepare()
 
         async def build(txn: TransactionBuilder) -> Context:
             await self._require_free(txn, name)
@@ -42,14 +44,14 @@ class RegisteredModelStore:
             await write_first_tags(self._backend, txn, context.id, native_tags)
             return context
 
-        context = await self._db.transact("create registered model", build, reading=True)
+        context = await self.transact("create registered model", build)
         await write_other_tags(self._backend, context.id, native_tags)
-        return await self._reader.model(name)
+        return await self._reader.model(name, self._db.newest_revision)
 
     async def update(self, name: str, description: str) -> RegisteredModel:
         """Set the description."""
         await self._tag(name, mapping.validate_model_tags((), description), now_ms())
-        return await self._reader.model(name)
+        return await self._reader.model(name, self._db.newest_revision)
 
     async def set_tag(self, name: str, key: str, value: str) -> None:
         """Set a tag."""
@@ -62,7 +64,6 @@ class RegisteredModelStore:
     async def rename(self, name: str, new_name: str) -> RegisteredModel:
         """Rename a model with its versions and aliases."""
         mapping.validate_new_model_name(new_name)
-        await self.prepare()
 
         async def build(txn: TransactionBuilder) -> None:
             asset = await self.read_for_update(txn, name)
@@ -73,27 +74,25 @@ class RegisteredModelStore:
                 await self._backend.renamer.rename(txn, asset, new_name)
             await self.touch(txn, asset, now_ms(), new_name)
 
-        await self._db.transact("rename registered model", build, reading=True)
-        await self._backend.renamer.finish()
-        return await self._reader.model(new_name)
+        await self.transact("rename registered model", build)
+        await self._finish_own_rename()
+        return await self._reader.model(new_name, self._db.newest_revision)
 
     async def delete(self, name: str) -> None:
         """Delete a model. Its name becomes free; its versions are purged and stay in the lineage of their runs."""
-        await self.prepare()
 
         async def build(txn: TransactionBuilder) -> Context:
             asset = await self.read_for_update(txn, name)
             retired = await self._backend.renamer.retire(txn, asset)
             return await self.touch(txn, asset, now_ms(), retired.name)
 
-        context = await self._db.transact("delete registered model", build, reading=True)
-        await self._backend.renamer.finish()
+        context = await self.transact("delete registered model", build)
+        await self._finish_own_rename()
         await self._metadata.delete(context)
 
     async def set_alias(self, name: str, alias: str, number: str) -> None:
         """Point an alias at a version."""
         native = mapping.validate_alias(name, alias, new=True)
-        await self._backend.renamer.finish()
 
         async def build(txn: TransactionBuilder) -> None:
             asset, version = await self._reader.find_version(name, number, txn.revision)
@@ -101,24 +100,42 @@ class RegisteredModelStore:
             txn.require_unchanged(self._keys.object(version.id), version.revision)
             await self._backend.assets.write_alias(txn, native, version.id)
 
-        await self._db.transact("alias", build, reading=True)
+        await self.transact("alias", build)
 
     async def delete_alias(self, name: str, alias: str) -> None:
         """Remove an alias, if the model has it."""
         native = mapping.validate_alias(name, alias)
-        await self._backend.renamer.finish()
 
         async def build(txn: TransactionBuilder) -> None:
             await self.read_for_update(txn, name)
             await self._backend.assets.write_alias(txn, native, None)
 
-        await self._db.transact("alias", build, reading=True)
+        await self.transact("alias", build)
 
     async def prepare(self) -> None:
-        """Define the types, and finish any rename, whose old names would be in the way."""
+        """Define the types, and finish any rename, for a caller that does not use `transact`."""
+        await self._define_types()
+        await self._backend.renamer.finish()
+
+    async def transact(self, action: str, build: Callable[[TransactionBuilder], Awaitable[R]]) -> R:
+        """Commit a change of the registry. A pending rename is finished first, because its old names are in the way."""
+        await self._define_types()
+
+        async def build_unless_renaming(txn: TransactionBuilder) -> tuple[R] | None:
+            return None if await txn.get_prefix(self._keys.renamings) else (await build(txn),)
+
+        if (result := await self._db.transact(action, build_unless_renaming)) is not None:
+            return result[0]
+        await self._backend.renamer.finish()
+        return await self._db.transact(action, build, reading=True)
+
+    async def _define_types(self) -> None:
         await define_built_in(self._backend, REGISTERED_MODEL_TYPE)
         await self._backend.assets.version_type("model")
-        await self._backend.renamer.finish()
+
+    async def _finish_own_rename(self) -> None:
+        if await self._db.read_prefix(self._keys.renamings, self._db.newest_revision):
+            await self._backend.renamer.finish()
 
     async def read_for_update(self, txn: TransactionBuilder, name: str) -> Asset:
         """Read a model's asset, and require that it is unchanged at commit."""
@@ -151,13 +168,11 @@ class RegisteredModelStore:
         return context
 
     async def _tag(self, name: str, tags: Mapping[str, str | None], time_ms: int | None) -> None:
-        await self.prepare()
-
         async def build(txn: TransactionBuilder) -> None:
             context = await self.touch(txn, await self.read_for_update(txn, name), time_ms)
             await write_first_tags(self._backend, txn, context.id, tags)
 
-        await self._db.transact("tag", build, reading=True)
+        await self.transact("tag", build)
 
     async def _require_free(self, txn: TransactionBuilder, name: str) -> None:
         if await txn.get(self._keys.asset_name(name)) is not None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 from replica.metadata.backend import Backend
@@ -26,6 +27,10 @@ from replica.metadata.model import Artifact, Asset
 from replica.metadata.objects.tags import decode_tag
 
 T = TypeVar("T")
+R = TypeVar("R")
+
+CONCURRENT_MODELS: Final = 16
+"""Models that a search reads together."""
 
 MODELS_MAX: Final = 1000
 VERSIONS_MAX: Final = 200_000
@@ -91,7 +96,7 @@ class RegistrySearch:
                 test = compile_condition(condition)
                 heads = [each for each in heads if test(each.tags.get(condition.field.key))]
         page, following = paginate(heads, keys, max_results, token)
-        return [await self._reader.describe_model(each, revision) for each in page], following
+        return await _read_all(self._reader.describe_model, page, revision), following
 
     async def versions(
         self, filter: str = "", max_results: int = VERSIONS_MAX, order_by: Sequence[str] = (), token: str | None = None
@@ -102,10 +107,10 @@ class RegistrySearch:
         clauses = order_by or ["last_updated_timestamp DESC"]
         keys = _sort_keys(clauses, VERSIONS, _VERSION_KEYS, {"name": False, "version_number": True})
         revision = await self._db.revision()
+        assets = await self._assets(conditions, revision)
+        lists = await _read_all(self._reader.versions, assets, revision)
         rows = [
-            _Row(asset.name, version)
-            for asset in await self._assets(conditions, revision)
-            for version in await self._reader.versions(asset, revision)
+            _Row(asset.name, version) for asset, versions in zip(assets, lists, strict=True) for version in versions
         ]
         for condition in conditions:
             test, values = compile_condition(condition), await self._values(rows, condition.field, revision)
@@ -132,6 +137,13 @@ class RegistrySearch:
             return [_VERSION_KEYS[field.key](row) for row in rows]
         details = [await self._reader.details(row.version, revision) for row in rows]
         return [each.run_id if field.key == "run_id" else each.source for each in details]
+
+
+async def _read_all(read: Callable[[T, int], Awaitable[R]], models: Sequence[T], revision: int) -> list[R]:
+    results: list[R] = []
+    for at in range(0, len(models), CONCURRENT_MODELS):
+        results += await asyncio.gather(*(read(model, revision) for model in models[at : at + CONCURRENT_MODELS]))
+    return results
 
 
 def _without_prompts(conditions: list[Condition]) -> list[Condition]:

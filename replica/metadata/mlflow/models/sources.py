@@ -45,7 +45,7 @@ class SourceResolver:
         self._logged = logged
         self._reader = reader
 
-    async def resolve(self, uri: str, run_id: str | None, model_id: str) -> Source:
+    async def resolve(self, uri: str, run_id: str | None, model_id: str, revision: int) -> Source:
         """Check a source, and find its files. Raises `MlflowError`."""
         validate_length("A source", require("source", uri), LOCATION_CHARACTERS_MAX)
         try:
@@ -57,63 +57,66 @@ class SourceResolver:
         if scheme in HOST_SCHEMES or (host and scheme in {"mlflow-artifacts", "models", "runs", ""}) or "::" in uri:
             raise _refuse(uri, "it must not name a host; upload the files as artifacts, or use an object store")
         if scheme == "models" and ("/" in path.lstrip("/") or "@" in path):
-            return await self._copy(uri, path.lstrip("/"), run_id, model_id)
+            return await self._copy(uri, path.lstrip("/"), run_id, model_id, revision)
         run_id = run_id or ""
-        owner = await self._owner(uri, run_id, model_id) if scheme in {"", "file", "mlflow-artifacts"} else ""
+        owner = await self._owner(uri, run_id, model_id, revision) if scheme in {"", "file", "mlflow-artifacts"} else ""
         storage, files = uri, uri
         if scheme == "models":
             if not model_id or path.lstrip("/") != model_id:
                 raise _refuse(uri, "the parameter model_id must name that logged model")
-            storage = files = await self._owner(uri, run_id, model_id)
+            storage = files = await self._owner(uri, run_id, model_id, revision)
         elif scheme == "runs":
             named, _, inner = path.lstrip("/").partition("/")
             if model_id or not run_id or named != run_id:
                 raise _refuse(uri, "the parameter run_id must name that run")
-            files = f"{await self._artifacts_of(run_id, '')}/{inner}"
+            files = f"{await self._artifacts_of(run_id, '', revision)}/{inner}"
             with suppress(MlflowError):  # the run may be on another tracking server
-                files = await self._logged.output_uri(await self._runs.resolve(run_id), inner) or files
+                files = (
+                    await self._logged.output_uri(await self._runs.resolve(run_id, revision), inner, revision) or files
+                )
         elif owner and not _contains(owner, uri):
             raise _refuse(uri, "it must lie in the artifacts of the run or logged model that the request names")
         if self._locations.escapes(files):
             raise _refuse(uri, "a symbolic link leads out of the artifact root")
         if model_id and not run_id:
-            run_id = (await self._logged.info(model_id)).source_run_id
+            run_id = (await self._logged.info(model_id, revision)).source_run_id
         return Source(uri, storage, self._locations.to_native(files), run_id, model_id)
 
-    async def _copy(self, uri: str, path: str, run_id: str | None, model_id: str) -> Source:
+    async def _copy(self, uri: str, path: str, run_id: str | None, model_id: str, revision: int) -> Source:
         """Resolve ``models:/NAME/VERSION``, ``/STAGE``, ``/latest`` or ``@ALIAS``."""
-        original = await self._version(uri, path)
+        original = await self._version(uri, path, revision)
         if (run_id is not None and run_id != (original.run_id or "")) or model_id:
             raise _refuse(uri, "the parameters run_id and model_id must match that version")
-        storage = await self._reader.download_uri(original.name, original.version)
-        files = await self._reader.files_uri(original.name, original.version)
+        _, version = await self._reader.find_version(original.name, original.version, revision)
+        details = await self._reader.details(version, revision)
+        storage, files = details.storage_location or details.source, version.uri
         return Source(f"models:/{original.name}/{original.version}", storage, files, original.run_id, "")
 
-    async def _version(self, uri: str, path: str) -> ModelVersion:
+    async def _version(self, uri: str, path: str, revision: int) -> ModelVersion:
         name, slash, suffix = path.partition("/")
         if not slash:
             name, _, alias = path.rpartition("@")
-            return await self._reader.version_by_alias(name, alias)
+            return await self._reader.version_by_alias(name, alias, revision)
         if "/" in suffix or not suffix.strip():
             raise _refuse(uri, "expected models:/NAME/VERSION, models:/NAME/STAGE or models:/NAME@ALIAS")
         if suffix.isdecimal():
-            return await self._reader.version(name, suffix)
-        found = await self._reader.latest_versions(name, () if suffix.lower() == "latest" else [suffix])
+            return await self._reader.version(name, suffix, revision)
+        found = await self._reader.latest_versions(name, () if suffix.lower() == "latest" else [suffix], revision)
         if not found:
             raise _refuse(uri, "the model has no such version")
         return max(found, key=lambda each: int(each.version))
 
-    async def _owner(self, uri: str, run_id: str | None, model_id: str) -> str:
+    async def _owner(self, uri: str, run_id: str | None, model_id: str, revision: int) -> str:
         """Return the artifact URI of the request's logged model or run."""
-        if not (found := await self._artifacts_of(run_id, model_id)):
+        if not (found := await self._artifacts_of(run_id, model_id, revision)):
             raise _refuse(uri, "the parameter run_id or model_id must name the run or logged model that contains it")
         return found
 
-    async def _artifacts_of(self, run_id: str | None, model_id: str) -> str:
+    async def _artifacts_of(self, run_id: str | None, model_id: str, revision: int) -> str:
         try:
             if model_id:
-                return (await self._logged.info(model_id)).artifact_uri
-            return (await self._runs.info(run_id)).artifact_uri if run_id else ""
+                return (await self._logged.info(model_id, revision)).artifact_uri
+            return (await self._runs.info(run_id, revision)).artifact_uri if run_id else ""
         except MlflowError:
             return ""
 

@@ -23,6 +23,7 @@ from replica.metadata.mlflow.models.tags import write_first_tags, write_other_ta
 from replica.metadata.mlflow.runs import RunStore
 from replica.metadata.model import ARCHIVED, PUBLISHED, PURGED, Artifact, Asset, now_ms
 from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
+from replica.metadata.storage.database import reclaiming
 from replica.metadata.storage.keys import ALIAS
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -65,21 +66,20 @@ class ModelVersionStore:
     ) -> ModelVersion:
         """Create the next version of a model, as an output of its run and a dependant of its logged model."""
         native_tags = mapping.validate_model_tags(tags, description)
-        found = await self._sources.resolve(source, run_id, model_id)
-        details = mapping.VersionDetails(
-            source=found.uri,
-            storage_location="" if found.storage_location == found.uri else found.storage_location,
-            run_id=found.run_id,
-            run_link=run_link,
-        )
-        run = None
-        with suppress(MlflowError):  # the run may be on another tracking server
-            run = await self._runs.resolve(found.run_id or "")
-        logged = [(await self._logged.resolve(found.model_id)).id] if found.model_id else []
-        await self._models.prepare()
         assets = self._backend.assets
 
-        async def build(txn: TransactionBuilder) -> Artifact:
+        async def build(txn: TransactionBuilder) -> tuple[Artifact, mapping.VersionDetails]:
+            found = await self._sources.resolve(source, run_id, model_id, txn.revision)
+            details = mapping.VersionDetails(
+                source=found.uri,
+                storage_location="" if found.storage_location == found.uri else found.storage_location,
+                run_id=found.run_id,
+                run_link=run_link,
+            )
+            run = None
+            with suppress(MlflowError):  # the run may be on another tracking server
+                run = await self._runs.resolve(found.run_id or "", txn.revision)
+            logged = [(await self._logged.resolve(found.model_id, at=txn.revision)).id] if found.model_id else []
             asset = await self._models.read_for_update(txn, name)
             draft = await assets.write_draft(
                 txn,
@@ -97,10 +97,10 @@ class ModelVersionStore:
                 await self._backend.writer.link(txn, "output", run.id, created.id, "model")
             for identity in logged:
                 await self._list_version(txn, identity, name, int(created.version))
-            return created
+            return created, details
 
         async with self._numbering:
-            created = await self._db.transact("create model version", build, reading=True)
+            created, details = await self._models.transact("create model version", build)
         await write_other_tags(self._backend, created.id, native_tags)
         return mapping.to_version(name, created, details, native_tags)
 
@@ -108,7 +108,7 @@ class ModelVersionStore:
         """Set or remove the description."""
         mapping.validate_model_tags((), description)
         await self._tag(name, number, {mapping.DESCRIPTION_TAG: description}, now_ms())
-        return await self._reader.version(name, number)
+        return await self._reader.version(name, number, self._db.newest_revision)
 
     async def set_tag(self, name: str, number: str, key: str, value: str) -> None:
         """Set a tag."""
@@ -125,16 +125,15 @@ class ModelVersionStore:
             raise invalid(
                 f"Existing versions can be archived only in the stages {' and '.join(mapping.ACTIVE_STAGES)}."
             )
-        await self._models.prepare()
 
         async def build(txn: TransactionBuilder) -> bool:
             asset, version = await self._read_for_update(txn, name, number)
             time_ms, others = now_ms(), []
             if archive_others:
-                versions = await self._reader.versions(asset, txn.revision)
-                stages = await self._reader.stages(versions, txn.revision)
-                others = [each for each, now in zip(versions, stages, strict=True) if now == stage and each != version]
-            for other in others[:ARCHIVED_PER_TRANSACTION]:
+                stages = await self._reader.version_stages(asset, txn.revision)
+                others = [other for other, entry in stages.items() if entry.stage == stage and other != version.id]
+            for other in await self._backend.reader.read_stored(others[:ARCHIVED_PER_TRANSACTION], txn.revision):
+                assert isinstance(other, Artifact)
                 txn.require_unchanged(self._keys.object(other.id), other.revision)
                 await self._set_stage(txn, other, mapping.ARCHIVED_STAGE, time_ms)
             await self._set_stage(txn, version, stage, time_ms)
@@ -142,13 +141,12 @@ class ModelVersionStore:
             await self._models.touch(txn, asset, time_ms)
             return len(others) > ARCHIVED_PER_TRANSACTION
 
-        while await self._db.transact("transition model version", build, reading=True):
+        while await self._models.transact("transition model version", build):
             pass
-        return await self._reader.version(name, number)
+        return await self._reader.version(name, number, self._db.newest_revision)
 
     async def delete(self, name: str, number: str) -> None:
         """Remove a version's aliases and purge it. Its number is never used again."""
-        await self._models.prepare()
         assets = self._backend.assets
 
         async def build(txn: TransactionBuilder) -> bool:
@@ -165,8 +163,9 @@ class ModelVersionStore:
             await self._models.touch(txn, asset, now_ms())
             return False
 
-        while await self._db.transact("delete model version", build, reading=True):
-            pass
+        with reclaiming():
+            while await self._models.transact("delete model version", build):
+                pass
 
     async def _tag(self, name: str, number: str, tags: Mapping[str, str | None], time_ms: int | None) -> None:
         async def build(txn: TransactionBuilder) -> None:

@@ -14,10 +14,10 @@ import msgspec
 from replica.client import Put
 from replica.client.errors import Conflict, NotCommitted
 from replica.metadata.errors import AlreadyExists, Referenced
-from replica.metadata.metrics.points import STEP_MAX
+from replica.metadata.metrics.series import STEP_MAX
+from replica.metadata.metrics.summaries import point_order
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.models.mapping import is_reserved_tag
-from replica.metadata.mlflow.points import point_order
 from replica.metadata.mlflow.tags import split_tags
 from replica.metadata.model import NAME_BYTES_MAX, SERIAL_BITS, AnyObject, Artifact, Context, EdgeKind, Execution, Point
 from replica.metadata.objects.tags import TAG_BYTES_MAX
@@ -191,6 +191,7 @@ class ImportJob:
         async def build(txn: TransactionBuilder) -> None:
             for key in self.keys.edge(kind, source, target):
                 txn.delete(key)
+            txn.touched |= {source: None, target: None}  # a console sees a deleted edge only in the audit record
 
         await self.backend.db.transact("import", build)
 

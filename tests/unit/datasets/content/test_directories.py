@@ -160,7 +160,8 @@ def test_a_large_manifest_falls_back_to_the_default_location(md, web, tmp_path, 
         remote = md.draft("dataset", "d", data=web.root, uri=web.url(""))
     frame = md.draft("dataset", "d", data={"x": [1]})
     assert list(md.open(remote)) == list(md.open(frame)) == [{"x": 1}]
-    assert len(list(local_path(frame.uri).parent.glob(".synod-manifest-*"))) == 2
+    manifests = (tmp_path / "data").rglob(".synod-manifest-*")
+    assert sorted(path.parent for path in manifests) == [tmp_path / "data", local_path(frame.uri).parent]
 
 
 @pytest.mark.parametrize(

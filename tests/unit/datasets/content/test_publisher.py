@@ -19,17 +19,18 @@ def path_of(artifact):
 
 def test_a_frame_is_written_with_its_digest(md, tmp_path):
     artifact = md.draft("dataset", "näme/x", data=FRAME)
-    assert path_of(artifact).parent == tmp_path / "data"
+    assert path_of(artifact).is_relative_to(tmp_path / "data" / "stores")
     assert artifact.digest == f"sha256:{hashlib.sha256(path_of(artifact).read_bytes()).hexdigest()}"
     assert md.open(artifact).to_arrow().to_pylist() == [{"x": 1, "y": "a"}, {"x": 2, "y": None}]
-    assert [path.name for path in (tmp_path / "data").iterdir()] == [path_of(artifact).name]
+    assert [path.name for path in path_of(artifact).parent.iterdir()] == [path_of(artifact).name]
 
 
 def test_versions_never_overwrite_each_other(md):
     first = md.draft("dataset", "d", data=FRAME)
     second = md.draft("dataset", "d", data=FRAME.head(1))
     again = md.draft("dataset", "d", data=FRAME)
-    assert first.uri == again.uri != second.uri
+    assert len({first.uri, again.uri, second.uri}) == 3
+    assert first.digest == again.digest != second.digest
     assert len(md.open(first).to_arrow()) == 2
 
 

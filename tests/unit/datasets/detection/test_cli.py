@@ -4,6 +4,7 @@ import csv
 import hashlib
 import json
 import queue
+import re
 
 import pytest
 from click.testing import CliRunner
@@ -149,3 +150,19 @@ def test_a_long_step_is_reported_without_being_asked_for(monkeypatch):
         report("measuring cells", 2, 7)
         while "measuring cells (3 of 7)" not in lines.get():
             pass
+
+
+@pytest.mark.parametrize("option", ["--questions", "--rows"])
+@pytest.mark.parametrize("formula", [";=1+1", "a\t@A1", "\uff1d1"])
+def test_escaped_cells_and_column_names_are_read_back_as_they_were(tmp_path, option, formula):
+    table, labels = tmp_path / "table.csv", tmp_path / "labels.csv"
+    table.write_text("=name,b\n" + "-1,x\n" * 4 + f"{formula},x\n", encoding="utf-8")
+    run("check", table, option, labels)
+    content = labels.read_text(encoding="utf-8-sig")
+    assert "'=name" in content
+    assert re.sub("(?=[=@\uff1d])", "'", formula) in content
+    assert "'-1" not in content
+    labels.write_text(content.replace(",,\n", ",no,\n"), encoding="utf-8")
+    read_back = read_labels(labels, read_table(table))
+    assert 4 in read_back.rows
+    assert not read_back.wrong.any()

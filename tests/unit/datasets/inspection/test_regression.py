@@ -36,12 +36,14 @@ def test_coefficients_and_intercepts_are_those_of_scikit_learn(data, penalty):
     found = merged(data, penalty)
     assert found.converged.all()
     units, labels = data
+    has_penalty = "penalty" in linear.LogisticRegression().get_params()  # removed in scikit-learn 1.10
+    regularization = {"penalty": penalty} if has_penalty else {"l1_ratio": float(penalty == "l1")}
     for column in range(COLUMNS):
         with warnings.catch_warnings():
             # The way to specify the penalty differs between releases.
             warnings.simplefilter("ignore")
             regression = linear.LogisticRegression(
-                penalty=penalty, C=C, tol=1e-8, max_iter=5000, solver="lbfgs" if penalty == "l2" else "saga"
+                **regularization, C=C, tol=1e-8, max_iter=5000, solver="lbfgs" if penalty == "l2" else "saga"
             ).fit(units.astype(float), labels[:, column])
         np.testing.assert_allclose(found.coefficients[:, column], regression.coef_[0], atol=5e-3)
         np.testing.assert_allclose(found.intercepts[column], regression.intercept_[0], atol=5e-3)

@@ -16,7 +16,10 @@ from tests.unit.metadata.test_metrics import ARCHIVES
 
 
 @pytest.mark.parametrize("once", [True, False], ids=["a response is lost", "the server dies"])
-async def test_a_batch_that_fails_at_any_request_is_stored_once_by_its_retry(mlflow, monkeypatch, once):
+@pytest.mark.parametrize("whole", [True, False], ids=["one transaction", "several"])
+async def test_a_batch_that_fails_at_any_request_is_stored_once_by_its_retry(mlflow, monkeypatch, once, whole):
+    if not whole:
+        monkeypatch.setattr("replica.metadata.mlflow.run_logger.OPERATIONS_MAX", 0)
     monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0)
     points = [Metric("m", 1.0, 5, step) for step in (0, 1, 5000)]
     batch = points, [Pair("lr", "1e-3")], [Pair("team", "a")]
@@ -32,7 +35,7 @@ async def test_a_batch_that_fails_at_any_request_is_stored_once_by_its_retry(mlf
         assert (data.metrics, data.params, data.tags[0]) == (points[-1:], batch[1], batch[2][0])
         if flaky.steps < step:
             break
-    assert step > 10
+    assert step > (5 if whole else 10)
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))

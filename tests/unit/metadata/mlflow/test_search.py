@@ -159,3 +159,41 @@ async def test_a_run_whose_lease_expired_is_found_as_failed(mlflow, run_id):
     await mlflow.metadata.store.delete(mlflow.metadata.keys.run_markers(await mlflow.runs.identify(run_id))[1])
     (found,), _ = await mlflow.search.search(["0"], "status = 'FAILED'")
     assert (found.info.status, found.info.end_time) == ("FAILED", None)
+
+
+async def test_a_cached_run_follows_its_points_edges_and_neighbours(mlflow, other, run_id):
+    await other.runs.update(run_id, "FINISHED", 2000, None)
+    md, identity = other.metadata, await other.runs.identify(run_id)
+    await md.define_type("Data")
+    data = await md.put_artifact("Data", name="d")
+    for change in (
+        lambda: other.logger.log_batch(run_id, [Metric("m", 1.0, 1, 1)]),
+        lambda: other.logger.log_batch(run_id, params=[Pair("p", "1")]),
+        lambda: md.backend.db.transact("import", lambda txn: md.backend.writer.link(txn, "input", data.id, identity)),
+        lambda: md.update(data, digest="changed"),
+    ):
+        (before,), _ = await mlflow.search.search(["0"])
+        assert (await mlflow.search.search(["0"]))[0][0] is before
+        await change()
+        assert (await mlflow.search.search(["0"]))[0] == [await other.reader.get(run_id)] != [before]
+
+
+async def test_a_page_from_the_leading_rows_is_that_of_a_full_sort(mlflow, monkeypatch):
+    monkeypatch.setattr(run_search, "FIRST_BATCH", 2)
+    monkeypatch.setattr(run_search, "SAMPLE_RANK", 4)
+    rng = random.Random(1)
+    for number in range(60):
+        run_id = (await mlflow.runs.create("0", start_time=rng.randrange(5))).info.run_id
+        metrics = [Metric("m", rng.choice([*range(9), "NaN"]), 1, 0)] if number % 7 else []
+        await mlflow.logger.log_batch(run_id, metrics, [Pair("p", str(number % 20))])
+    runs, _ = await mlflow.search.search(["0"])
+    for source in ("", "params.p = '3'", "metrics.m > 1"):
+        for order_by in (["metrics.m"], ["metrics.m DESC", "params.p"], ["run_name"], ["metrics.absent"]):
+            page, _ = await mlflow.search.search(["0"], source, order_by=order_by, max_results=2)
+            assert page == expected(runs, source, order_by)[:2], (source, order_by)
+
+
+async def test_the_default_experiment_is_older_than_the_one_that_stores_it(mlflow):
+    await mlflow.experiments.create("first")
+    experiments, _ = await mlflow.experiments.search("", [], "ALL", 5, None)
+    assert [experiment.name for experiment in experiments] == ["first", "Default"]

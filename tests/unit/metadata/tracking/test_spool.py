@@ -122,6 +122,7 @@ class FlakyWrites(Flaky):
 
 @pytest.mark.parametrize("before", [pytest.param(True, marks=pytest.mark.slow), False], ids=["unsent", "answer lost"])
 @pytest.mark.parametrize("outputs", [2, pytest.param(60, marks=pytest.mark.slow)])
+@pytest.mark.heavy
 async def test_an_upload_that_dies_at_any_write_shows_all_outputs_or_none_and_is_finished_by_the_next(
     tmp_path, monkeypatch, before, outputs
 ):
@@ -188,15 +189,17 @@ async def test_a_copy_that_is_cut_within_a_half_committed_batch_is_reported_and_
     segment = tmp_path / "cut/k" / log.path.name / "00000000.log"
     segment.write_bytes(segment.read_bytes()[: segment.stat().st_size // 3 * kept + 5])
 
-    def interrupted(records, skip):
-        yield next(split(records, skip))
+    def interrupted(chunks):
+        yield next(split(chunks))
         raise OSError("interrupted")
 
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)
+        await store.put(md.keys.layout, b"2")
         with monkeypatch.context() as patch:
             patch.setattr("replica.metadata.tracking.points.split", interrupted)
             await upload_run(md.backend, *spooled_runs([tmp_path / "whole"]))
+        await md.upgrade()  # the rest of the batch becomes a row
         (cut,) = spooled_runs([tmp_path / "cut"])
         await upload_run(md.backend, cut)
         assert (cut.status, "incomplete" in cut.problems[0]) == ("failed", True)

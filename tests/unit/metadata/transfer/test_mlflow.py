@@ -1,5 +1,6 @@
 """Imports of MLflow's stores. ``written/`` holds a directory and the dump of a database that MLflow 3.18 wrote."""
 
+import asyncio
 import itertools
 import math
 import sqlite3
@@ -181,15 +182,16 @@ async def test_an_import_that_is_interrupted_anywhere_resumes(store, tmp_path, m
     place = database(tmp_path / "db")
     whole = AsyncMetadata(store.metadata.store, prefix="whole/")
     await import_records(whole, read_mlflow(place))
-    execute = store.metadata.backend.db.execute
+    execute, in_order = store.metadata.backend.db.execute, asyncio.Lock()
     for attempt in itertools.count():
         assert attempt < 200
         writes = itertools.count()
 
         async def fail_after_two(operation, writes=writes):
-            if next(writes) >= 2:
-                raise Unavailable("interrupted")
-            return await execute(operation)
+            async with in_order:  # else the third of concurrent writes cancels the others before they are sent
+                if next(writes) >= 2:
+                    raise Unavailable("interrupted")
+                return await execute(operation)
 
         monkeypatch.setattr(store.metadata.backend.db, "execute", fail_after_two)
         try:

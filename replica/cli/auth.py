@@ -1,0 +1,260 @@
+"""The access control commands: `synod user`, `synod role` and `synod auth`."""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from replica.cli.arguments import NumberRange
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
+from replica.output import json_text, printable
+
+if TYPE_CHECKING:
+    from replica.client import Auth
+    from replica.kv.auth.records import Access
+    from replica.kv.operations import AuthStatus
+
+Report = tuple[Any, Iterable[str]]
+"""A command's output, as JSON and as lines."""
+
+_CONNECTION = ("endpoints", "timeout_s", "tls_authority", "tls_certificate", "tls_key", "token")
+
+
+def _command(group: click.Group, name: str) -> Callable[[Callable[..., Report]], click.Command]:
+    """Register a function that takes the cluster's `Auth` and its own arguments, and print what it returns."""
+
+    def register(function: Callable[..., Report]) -> click.Command:
+        @functools.wraps(function)
+        def run(*, as_json: bool, **arguments: Any) -> None:
+            connection = {option: arguments.pop(option) for option in _CONNECTION}
+            with exit_on_error(as_json=as_json), open_store(**connection) as store:
+                facts, lines = function(store.auth, **arguments)
+            for line in [json_text(facts)] if as_json else map(printable, lines):
+                click.echo(line)
+
+        return group.command(name, epilog=EXIT_STATUS_HELP)(connection_options(run))
+
+    return register
+
+
+def _report(status: AuthStatus, line: str) -> Report:
+    return {"enabled": status.enabled, "auth_revision": status.auth_revision}, [line]
+
+
+def _read_password(name: str, *, password_stdin: bool, no_password: bool = False, new: bool = True) -> str | None:
+    if no_password and password_stdin:
+        raise click.UsageError("--no-password and --password-stdin exclude each other")
+    if no_password:
+        return None
+    if password_stdin:
+        return sys.stdin.readline().rstrip("\r\n")
+    return str(click.prompt(printable(f"Password of {name}"), hide_input=True, confirmation_prompt=new, err=True))
+
+
+_password_stdin = click.option("--password-stdin", is_flag=True, help="Read the password from standard input.")
+_no_password = click.option("--no-password", is_flag=True, help="Identify the user by certificate or token only.")
+_prefix = click.option("--prefix", is_flag=True, help="All keys that begin with KEY; '' means all keys.")
+
+# ---------------------------------------------------------------------------------------------------------------- users
+
+
+@click.group()
+def user() -> None:
+    """Manage the cluster's users."""
+
+
+@_command(user, "add")
+@click.argument("name")
+@_password_stdin
+@_no_password
+def add_user(cluster: Auth, name: str, **source: bool) -> Report:
+    """Create a user, and prompt for its password."""
+    return _report(cluster.add_user(name, _read_password(name, **source)), f"user {name} added")
+
+
+@_command(user, "passwd")
+@click.argument("name")
+@_password_stdin
+@_no_password
+def set_password(cluster: Auth, name: str, **source: bool) -> Report:
+    """Change a user's password, which ends its logins."""
+    return _report(cluster.set_password(name, _read_password(name, **source)), f"password of {name} changed")
+
+
+@_command(user, "delete")
+@click.argument("name")
+def delete_user(cluster: Auth, name: str) -> Report:
+    """Remove a user, and revoke its tokens."""
+    return _report(cluster.delete_user(name), f"user {name} deleted")
+
+
+@_command(user, "grant-role")
+@click.argument("name")
+@click.argument("role")
+def grant_role(cluster: Auth, name: str, role: str) -> Report:
+    """Give a user a role. The role root is built in, and may do everything."""
+    return _report(cluster.grant_role(name, role), f"role {role} granted to {name}")
+
+
+@_command(user, "revoke-role")
+@click.argument("name")
+@click.argument("role")
+def revoke_role(cluster: Auth, name: str, role: str) -> Report:
+    """Take a role from a user."""
+    return _report(cluster.revoke_role(name, role), f"role {role} revoked from {name}")
+
+
+@_command(user, "list")
+def list_users(cluster: Auth) -> Report:
+    """List the users with their roles."""
+    facts, lines = [], []
+    for record in cluster.describe().users:
+        has_password = record.password_revision > 0
+        facts.append({"name": record.name, "roles": record.roles, "has_password": has_password})
+        lines.append(
+            f"{record.name}: {', '.join(record.roles) or 'no roles'}{'' if has_password else ' (no password)'}"
+        )
+    return facts, lines
+
+
+# ---------------------------------------------------------------------------------------------------------------- roles
+
+
+@click.group()
+def role() -> None:
+    """Manage the cluster's roles."""
+
+
+@_command(role, "add")
+@click.argument("name")
+def add_role(cluster: Auth, name: str) -> Report:
+    """Create a role without permissions."""
+    return _report(cluster.add_role(name), f"role {name} added")
+
+
+@_command(role, "delete")
+@click.argument("name")
+def delete_role(cluster: Auth, name: str) -> Report:
+    """Remove a role, also from its users."""
+    return _report(cluster.delete_role(name), f"role {name} deleted")
+
+
+@_command(role, "grant-permission")
+@click.argument("name")
+@click.argument("access", type=click.Choice(["read", "write", "readwrite"]))
+@click.argument("key")
+@click.argument("end", required=False)
+@_prefix
+def grant_permission(cluster: Auth, name: str, access: Access, **keys: Any) -> Report:
+    """Give a role access to KEY, or to the keys from KEY up to but excluding END ('' for no end)."""
+    return _report(cluster.grant_permission(name, access, **_select_keys(**keys)), f"role {name} updated")
+
+
+@_command(role, "revoke-permission")
+@click.argument("name")
+@click.argument("key")
+@click.argument("end", required=False)
+@_prefix
+def revoke_permission(cluster: Auth, name: str, **keys: Any) -> Report:
+    """Remove the permission that was granted with the same KEY, END and --prefix."""
+    return _report(cluster.revoke_permission(name, **_select_keys(**keys)), f"role {name} updated")
+
+
+@_command(role, "list")
+def list_roles(cluster: Auth) -> Report:
+    """List the roles with their permissions."""
+    facts, lines = [], []
+    for record in cluster.describe().roles:
+        permissions, shown = _report_ranges((granted.access, *granted.interval) for granted in record.permissions)
+        facts.append({"name": record.name, "permissions": permissions})
+        lines += [record.name, *shown]
+    return facts, lines
+
+
+def _select_keys(key: str, end: str | None, *, prefix: bool) -> dict[str, bytes | None]:
+    if end is None:
+        return {"prefix" if prefix else "key": os.fsencode(key)}
+    if prefix:
+        raise click.UsageError("END and --prefix exclude each other")
+    return {"first": os.fsencode(key), "last": os.fsencode(end) or None}
+
+
+def _report_ranges(ranges: Iterable[tuple[str, bytes, bytes]]) -> Report:
+    from replica.cli.encoding import escape_bytes, jsonable
+    from replica.kv.operations import prefix_end
+
+    facts, lines = [], []
+    for access, first, last in ranges:
+        if first <= b"\x00" and not last:
+            keys = "all keys"
+        elif last == first + b"\x00":
+            keys = f"key {escape_bytes(first)}"
+        elif last == prefix_end(first):
+            keys = f"prefix {escape_bytes(first)}"
+        else:
+            keys = f"from {escape_bytes(first)}" + (f" to {escape_bytes(last)}" if last else "")
+        facts.append({"access": access, "first": jsonable(first), "last": jsonable(last)})
+        lines.append(f"  {access} {keys}")
+    return facts, lines
+
+
+# ------------------------------------------------------------------------------------------------------- authentication
+
+
+@click.group()
+def auth() -> None:
+    """Enable or disable authentication, log in, and show your rights."""
+
+
+@_command(auth, "enable")
+def enable(cluster: Auth) -> Report:
+    """Deny anonymous clients on every replica. The user root must have the role root."""
+    return _report(cluster.enable(), "authentication enabled")
+
+
+@_command(auth, "disable")
+def disable(cluster: Auth) -> Report:
+    """Admit anonymous clients. Users and roles are kept."""
+    return _report(cluster.disable(), "authentication disabled: replicas without a token file admit every client")
+
+
+@_command(auth, "status")
+def status(cluster: Auth) -> Report:
+    """Show whether authentication is enabled."""
+    current = cluster.status()
+    by_file = ", but this replica's token file requires it" if not current.enabled and cluster.whoami().required else ""
+    state = "enabled" if current.enabled else "disabled"
+    return _report(current, f"authentication is {state}{by_file} (auth revision {current.auth_revision})")
+
+
+@_command(auth, "whoami")
+def whoami(cluster: Auth) -> Report:
+    """Show this client's identity and rights."""
+    identity = cluster.whoami()
+    rights = identity.rights
+    by_access = {"read": rights.readable, "write": rights.writable}
+    ranges, lines = _report_ranges((access, *ends) for access, keys in by_access.items() for ends in keys.intervals)
+    facts = {"name": identity.name, "user": identity.user, "required": identity.required, "admin": rights.admin}
+    holder = rights.subject if identity.required else "anonymous (authentication is not required)"
+    return {**facts, "permissions": ranges}, [holder, *(["  admin"] if rights.admin else []), *lines]
+
+
+@auth.command(epilog=EXIT_STATUS_HELP)
+@click.argument("name")
+@click.option("--hours", type=NumberRange(min=0, min_open=True), default=12, show_default=True, help="Validity.")
+@_password_stdin
+@connection_options
+def login(name: str, hours: float, password_stdin: bool, as_json: bool, **connection: Any) -> None:
+    """Prompt for a user's password, and print a login token for SYNOD_TOKEN."""
+    from replica.passwords import password_token
+
+    connection["token"] = password_token(name, _read_password(name, password_stdin=password_stdin, new=False) or "")
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
+        token = store.auth.login(ttl_s=3600 * hours)
+    click.echo(json_text({"token": token}) if as_json else token)

@@ -1,0 +1,210 @@
+"""`synod md check`, `relocate`, `backup`, `restore` and `upgrade`: the commands that work on a whole store."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+import click
+
+from replica.cli.connection import open_store
+from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
+from replica.cli.local_store import with_local_default
+from replica.cli.md.common import at_option, open_metadata, store_options, to_builtins
+from replica.cli.md.import_export import print_import_report
+from replica.output import json_text, printable
+
+FAULTS: Final = 1
+"""The exit status if an invariant is violated, or a file is missing or damaged."""
+
+EPILOG: Final = f"A fault, such as a missing or damaged file, gives exit status {FAULTS}.\n\n{EXIT_STATUS_HELP}"
+
+artifacts_option = click.option(
+    "--artifacts",
+    metavar="DIRECTORY|URL",
+    help="The store's artifact root.  [default: SYNOD_ARTIFACTS, or a local directory]",
+)
+dry_run_option = click.option("--dry-run", is_flag=True, help="Print what there is to do, and change nothing.")
+
+
+@click.command(epilog=EPILOG)
+@click.option("--files", "with_files", is_flag=True, help="Also read every file, and verify its size and digest.")
+@artifacts_option
+@at_option
+@store_options
+def check(*, with_files: bool, artifacts: str | None, at: int | None, as_json: bool, **connection: Any) -> None:
+    """Check the store's consistency: dangling edges, stale index entries, duplicate names, version gaps and more.
+
+    Without --files, files that are missing on this machine give a warning, and object stores are not contacted.
+    """
+    from replica.metadata.check import check as check_keys
+    from replica.metadata.file_check import check_files
+    from replica.metadata.storage.database import Database
+
+    prefix = connection["prefix"]
+    with _file_access(artifacts), open_metadata(as_json=as_json, **connection) as metadata:
+        report = metadata.store.call(lambda store: check_keys(store, prefix=prefix, at=at))
+        files = metadata.store.call(
+            lambda store: check_files(Database(store, prefix=prefix), at=at, quick=not with_files)
+        )
+    if with_files:
+        report.faults += files.faults
+        report.count += files.count
+    if as_json:
+        click.echo(json_text(to_builtins(report) | {"files": to_builtins(files)}))
+    else:
+        checked = f"checked {files.files} files of {files.artifacts} artifacts; {files.external} others are external"
+        _echo([*report.faults, *([checked] if with_files else []), str(report)])
+        for root, count in files.roots.items():
+            warning = f"Warning: {count} artifacts have missing or damaged files in {root}"
+            advice = f"If they have moved: synod md relocate {shlex.quote(root)} NEW"
+            click.echo(printable(f"{warning}{'' if with_files else ' (--files lists them)'}. {advice}"), err=True)
+    if report.count:
+        sys.exit(FAULTS)
+
+
+@click.command(epilog=EPILOG)
+@click.argument("old")
+@click.argument("new")
+@dry_run_option
+@click.option("--force", is_flag=True, help="Do not look whether the files are at NEW.")
+@store_options
+def relocate(*, old: str, new: str, dry_run: bool, force: bool, as_json: bool, **connection: Any) -> None:
+    """Record that the files below OLD are now below NEW. Each is a directory or a URL.
+
+    Move or copy the files first. An artifact whose files are not at NEW keeps its address. `synod md check --files`
+    prints the locations in which files are missing.
+    """
+    with _file_access(), open_metadata(as_json=as_json, **connection) as metadata:
+        report = metadata.relocate(old, new, dry_run=dry_run, force=force)
+    line = f"{report.relocated} objects {'would be ' if dry_run else ''}relocated"
+    if not report.relocated and not report.problems:
+        line += f": no address is below {old}"
+    _finish(report, [line], [f"not relocated: {problem}" for problem in report.problems], as_json=as_json)
+
+
+@click.command(epilog=EPILOG)
+@click.argument("destination")
+@artifacts_option
+@click.option(
+    "--include", multiple=True, metavar="DIRECTORY|URL", help="Also save what artifacts name in here; repeatable."
+)
+@click.option("--verify", is_flag=True, help="Read the copies that the backup has, and replace damaged ones.")
+@store_options
+def backup(
+    *, destination: str, artifacts: str | None, include: tuple[str, ...], verify: bool, as_json: bool, **connection: Any
+) -> None:
+    """Back up the metadata with its files to DESTINATION, a directory or a URL such as s3://bucket/backup.
+
+    Each call adds a snapshot, and copies only what DESTINATION lacks. The store stays in use.
+    """
+    from replica.datasets.content.listing import abbreviate
+    from replica.metadata.tracking.progress import progress_bar
+
+    with (
+        _file_access(artifacts),
+        open_metadata(as_json=as_json, **connection) as metadata,
+        progress_bar("backing up") as progress,
+    ):
+        report = metadata.backup(destination, include=include, verify=verify, progress=progress)
+    lines = [
+        f"snapshot {report.snapshot}: {report.records} records at revision {report.revision}, {report.files} files",
+        f"copied {report.copied_files} new files; the backup grew by {report.copied_bytes:,} bytes",
+    ]
+    if report.external:
+        lines.append(f"outside the artifact root, and not copied (see --include): {abbreviate(report.external)}")
+    _finish(report, lines, [f"not backed up: {problem}" for problem in report.problems], as_json=as_json)
+
+
+@click.command(epilog=EPILOG)
+@click.argument("source")
+@artifacts_option
+@click.option("--snapshot", metavar="NAME", help="By default, the newest.")
+@click.option("--list", "only_list", is_flag=True, help="Print the names of the snapshots, and restore nothing.")
+@store_options
+def restore(
+    *,
+    source: str,
+    artifacts: str | None,
+    snapshot: str | None,
+    only_list: bool,
+    prefix: str,
+    as_json: bool,
+    **connection: Any,
+) -> None:
+    """Restore the metadata and files that `synod md backup` wrote to SOURCE, into a local store or a cluster.
+
+    It adds what the store and its artifact root lack, so the store may have other runs, and an interrupted restore can
+    be repeated. Without endpoints, and with no cluster at the default ones, it creates the local store.
+    """
+    from replica.metadata import Metadata
+    from replica.metadata.backup.repository import Repository
+    from replica.metadata.tracking.progress import progress_bar
+
+    with _file_access(artifacts), exit_on_error(as_json=as_json):
+        repository = Repository(source)
+        if only_list and (names := repository.snapshots()):
+            _finish(names, names, [], as_json=as_json)
+            return
+        snapshot = repository.choose(snapshot)  # before a store is created
+        with open_store(**with_local_default(connection, create=True)) as store, progress_bar("restoring") as progress:
+            report = Metadata(store, prefix=prefix).restore(source, snapshot=snapshot, progress=progress)
+    if not as_json:
+        print_import_report(report.imported, as_json=False)
+    line = f"snapshot {snapshot}: copied {report.copied_files} of {report.files} files, {report.copied_bytes:,} bytes"
+    _finish(report, [line], report.problems, as_json=as_json)
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
+@dry_run_option
+@store_options
+def upgrade(*, dry_run: bool, as_json: bool, **connection: Any) -> None:
+    """Upgrade the store to the newest layout. This locks out the clients of earlier releases, and cannot be undone.
+
+    The store stays in use. Repeat the command to continue after an interruption. This release's `synod md sync` uploads
+    what earlier clients have left in their spools.
+    """
+
+    def progress(step: str, batches: int) -> None:
+        if not as_json and (batches == 1 or batches % 100 == 0):
+            click.echo(f"converting {step}: batch {batches}", err=True)
+
+    with open_metadata(as_json=as_json, **connection) as metadata:
+        report = metadata.upgrade(dry_run=dry_run, progress=progress)
+    if report.before == report.layout and not report.steps:
+        line = f"the store has layout {report.layout}, the newest"
+    elif dry_run:
+        line = f"the store has layout {report.before} of {report.layout}; to convert: {', '.join(report.steps)}"
+    else:
+        line = f"upgraded to layout {report.layout}; the clients of earlier releases are locked out"
+    _finish(report, [line], [], as_json=as_json)
+
+
+@contextmanager
+def _file_access(artifacts: str | None = None) -> Iterator[None]:
+    """Use an artifact root, and turn the errors of files into an exit status."""
+    from replica.datasets.content.errors import ContentError
+    from replica.metadata.storage.addresses import process_root
+
+    try:
+        with process_root(artifacts):
+            yield
+    except (ContentError, OSError) as error:
+        fail(error, FAILED)
+
+
+def _echo(lines: Iterable[str]) -> None:
+    for line in lines:
+        click.echo(printable(line))
+
+
+def _finish(report: object, lines: Sequence[str], problems: Sequence[str], *, as_json: bool) -> None:
+    if as_json:
+        click.echo(json_text(to_builtins(report)))
+    else:
+        _echo([*lines, *problems])
+    if problems:
+        sys.exit(FAULTS)

@@ -1,0 +1,191 @@
+"""The `synod md` commands that free space and account for it: delete, purge, prune, gc and usage."""
+
+from __future__ import annotations
+
+import re
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from replica.cli.datasets.progress import progress_reporter
+from replica.cli.exit_status import EXIT_STATUS_HELP
+from replica.cli.md.common import open_metadata, print_table, ref_argument, resolve, store_options, to_builtins
+from replica.output import json_text, printable
+
+if TYPE_CHECKING:
+    from replica.metadata import Deletion
+
+STORAGE_FAILED: Final = 1
+"""Exit status of `synod md gc` when files could not be listed or removed."""
+
+_UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+
+dry_run_option = click.option("--dry-run", is_flag=True, help="Change nothing, and print what would happen.")
+keep_files_option = click.option("--keep-files", is_flag=True, help="Leave the files to gc and its grace period.")
+pattern_option = click.option(
+    "--pattern", metavar="GLOB", help="The names of the files or models that are checkpoints, such as 'epoch-*.pt'."
+)
+artifacts_option = click.option(
+    "--artifacts", metavar="DIRECTORY|URL", help="The artifact root; by default SYNOD_ARTIFACTS, or the local one."
+)
+
+
+def _parse_grace(_context: click.Context, _parameter: click.Parameter, text: str) -> float:
+    if (match := re.fullmatch(r"0|([0-9]{1,9}(?:\.[0-9]+)?)([smhd])", text)) is None:
+        raise click.BadParameter("write 0, or a number and a unit, such as 90s, 30m, 12h or 7d")
+    return float(match[1]) * _UNITS_S[match[2]] if match[1] else 0.0
+
+
+def _print_report(report: Deletion, *, as_json: bool) -> None:
+    from replica.metadata.space.reports import describe_deletion
+
+    for line in [json_text(to_builtins(report))] if as_json else map(printable, describe_deletion(report)):
+        click.echo(line)
+    for error in report.errors:
+        click.echo(printable(f"warning: {error}"), err=True)
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
+@click.argument("ref", required=False)
+@click.option("--filter", "source", metavar="FILTER", help="Instead of REF: all runs that match, as for find.")
+@click.option("--type", "type_name", metavar="TYPE", help="With --filter: objects of this type instead of all runs.")
+@click.option("--cascade", is_flag=True, help="Also an experiment's runs, a run's child runs, and declared outputs.")
+@click.option(
+    "--keep", type=click.Choice(["nothing", "used", "models"]), default="nothing", show_default=True,
+    help="Spare the outputs with an alias, a stage or a consumer; or those and all models.",
+)  # fmt: skip
+@keep_files_option
+@dry_run_option
+@click.option("--yes", is_flag=True, help="With --filter: do not ask for confirmation.")
+@store_options
+def delete(
+    *,
+    ref: str | None,
+    source: str | None,
+    type_name: str | None,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Permanently delete a run, an experiment or an artifact, with its metrics and files.
+
+    A run takes the files and models that it logged with it. If one of those is in use, nothing is deleted.
+    """
+    if (ref is None) == (source is None) or (type_name is not None and source is None):
+        raise click.UsageError("name either a REF, or a --filter with an optional --type")
+    if source is not None and not (yes or dry_run or (sys.stdin.isatty() and not as_json)):
+        raise click.UsageError("--filter needs confirmation: try --dry-run, then add --yes")
+    scope = {
+        "cascade": options.pop("cascade"),
+        "keep": options.pop("keep"),
+        "remove_files": not options.pop("keep_files"),
+    }
+    with open_metadata(as_json=as_json, **options) as metadata:
+        if source is None:
+            target = resolve(metadata, ref or "", metadata.revision())
+            report = metadata.delete(target, dry_run=dry_run, **scope)
+            if as_json:
+                click.echo(json_text({"deleted": None if dry_run else target.id, "report": to_builtins(report)}))
+                return
+        else:
+            scope["kind"] = None if type_name else "execution"
+            if not (yes or dry_run):
+                scope["at"] = metadata.revision()
+                _print_report(preview := metadata.delete_all(type_name, source, dry_run=True, **scope), as_json=False)
+                if not (preview.deleted and click.confirm("Delete permanently?")):
+                    return
+            report = metadata.delete_all(type_name, source, dry_run=dry_run, **scope)
+    _print_report(report, as_json=as_json)
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
+@ref_argument
+@keep_files_option
+@store_options
+def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> None:
+    """Remove the files and properties of an archived version or a draft. Its number and lineage stay."""
+    from replica.metadata.backend import Backend
+    from replica.metadata.space.deleter import default_policy, purge_artifact
+
+    prefix, policy = connection["prefix"], None if keep_files else default_policy(None)
+    with open_metadata(as_json=as_json, **connection) as metadata:
+        target = resolve(metadata, ref, metadata.revision())
+        _, report = metadata.store.call(lambda store: purge_artifact(Backend(store, prefix=prefix), target, policy))
+    _print_report(report, as_json=as_json)
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
+@click.argument("run")
+@click.option("--keep", type=click.IntRange(min=1), required=True, metavar="N", help="Checkpoints to keep.")
+@pattern_option
+@dry_run_option
+@store_options
+def prune(*, run: str, keep: int, pattern: str | None, dry_run: bool, as_json: bool, **connection: Any) -> None:
+    """Delete all but the last N checkpoints of a run: of each file name, or of those that match --pattern."""
+    with open_metadata(as_json=as_json, **connection) as metadata:
+        report = metadata.prune(resolve(metadata, run, metadata.revision()), keep, pattern=pattern, dry_run=dry_run)
+    _print_report(report, as_json=as_json)
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
+@dry_run_option
+@click.option(
+    "--grace", "grace_s", default="7d", show_default=True, callback=_parse_grace, metavar="DURATION",
+    help="Leave what was deleted more recently.",
+)  # fmt: skip
+@click.option("--keep-checkpoints", type=click.IntRange(min=1), metavar="N", help="Also prune every run to N.")
+@pattern_option
+@click.option("--unregistered", is_flag=True, help="Also uploads that were never registered. Sync all spools first.")
+@click.option("--legacy", is_flag=True, help="Also deleted files of earlier releases, if no other store has this root.")
+@click.option("--adopt", multiple=True, metavar="ID", help="Also the files of this store id, whose store is gone.")
+@artifacts_option
+@click.option("--progress/--no-progress", default=None, help="Print each stage; by default one line every 5 s.")
+@store_options
+def gc(*, progress: bool | None, as_json: bool, **options: Any) -> None:
+    """Delete what is marked as deleted, and remove the files that nothing needs.
+
+    It is safe beside running trainings and backups, and may be interrupted. It exits with 1 if the storage failed.
+    """
+    names = ("dry_run", "grace_s", "keep_checkpoints", "pattern", "unregistered", "legacy", "adopt", "artifacts")
+    arguments = {name: options.pop(name) for name in names}
+    with open_metadata(as_json=as_json, **options) as metadata, progress_reporter(progress, quiet=as_json) as reporter:
+        report = metadata.gc(progress=reporter, **arguments)
+    _print_report(report, as_json=as_json)
+    if report.errors:
+        sys.exit(STORAGE_FAILED)
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
+@click.option(
+    "--limit", type=click.IntRange(min=1), default=10, show_default=True, metavar="N",
+    help="List the N largest runs and experiments.",
+)  # fmt: skip
+@artifacts_option
+@store_options
+def usage(*, limit: int, artifacts: str | None, as_json: bool, **connection: Any) -> None:
+    """Print where the space is, by category, experiment and run, and what gc would free."""
+    from replica.metadata.space.reports import format_bytes
+
+    with open_metadata(as_json=as_json, **connection) as metadata:
+        space = metadata.usage(limit=limit, artifacts=artifacts)
+    if as_json:
+        click.echo(json_text(to_builtins(space)))
+        return
+    click.echo(f"store {space.store or '(no id yet)'} at revision {space.revision}\n")
+    for heading, sizes in (("RECORDS", space.records), ("FILES", space.files)):
+        rows = sorted(((name, size.count, size.bytes) for name, size in sizes.items()), key=lambda row: -row[2])
+        rows.append(("total", sum(row[1] for row in rows), sum(row[2] for row in rows)))
+        print_table(
+            (heading, "COUNT", "SIZE"), [(name, f"{count:,}", format_bytes(size)) for name, count, size in rows]
+        )
+        click.echo()
+    for heading, objects in (("EXPERIMENT", space.experiments), ("RUN", space.runs)):
+        cells = [
+            (obj.label, str(obj.id), format_bytes(obj.record_bytes), format_bytes(obj.file_bytes)) for obj in objects
+        ]
+        print_table((heading, "ID", "RECORDS", "FILES"), cells)
+        click.echo()
+    click.echo("With synod md gc --grace 0:")
+    _print_report(space.garbage, as_json=False)

@@ -1,0 +1,84 @@
+"""Which paths of the artifact root a caller may use. Metadata stores under different key prefixes can share a root.
+
+A caller with rights to all keys may use all of it. Any other is confined to its store's files:
+
+- Under ``stores/``, the directories that are named after its key prefix. No metadata that it writes changes that.
+- Elsewhere, the directory of one of its runs or logged models and, for reading, an upload of an earlier release. Their
+  names cannot be guessed, and the directories above them cannot be listed. But only the caller's own metadata says
+  whose they are, so in a root that is declared shared it gets none of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from replica.client.errors import PermissionDenied
+from replica.console.artifacts.root import ArtifactRoot
+from replica.console.artifacts.tree import FileTree
+from replica.console.rights import request_rights
+from replica.kv.auth.records import ALL_KEYS
+from replica.kv.operations import prefix_end
+from replica.metadata.mlflow.errors import MlflowError
+from replica.metadata.mlflow.mapping import padded_native_id
+from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.storage.file_paths import STORES, parse_path, prefix_tag
+
+
+def confined_directory(prefix: str) -> str:
+    """Return the directory for the runs and models that a confined caller creates through MLflow's API."""
+    return f"{STORES}/{prefix_tag(prefix)}mlflow/"
+
+
+async def removable_locations(root: ArtifactRoot, prefix: str) -> Callable[[str], bool]:
+    """Return a test of the locations in which the current request may remove the files of deleted objects."""
+    start = "" if (await request_rights()).writable == ALL_KEYS else f"{STORES}/{prefix_tag(prefix)}"
+    return lambda location: (path := root.path_of(location)) is not None and path.startswith(start)
+
+
+class ArtifactScope:
+    """The part of the root that the current request may use, as of a revision. Paths must be in normal form."""
+
+    def __init__(self, root: ArtifactRoot, store: MlflowStore, revision: int) -> None:
+        self._root, self._store, self._revision = root, store, revision
+        self._prefix = store.metadata.keys.prefix.decode()
+        self._own = f"{STORES}/{prefix_tag(self._prefix)}"
+        self._directories: dict[str, str | None] = {}
+
+    async def require(self, path: str, *, write: bool = False) -> None:
+        """Raise `PermissionDenied` unless the caller may read, or write, everything at and below a path."""
+        rights, first = await request_rights(), self._prefix.encode()
+        keys = rights.writable if write else rights.readable
+        if keys != ALL_KEYS and not (keys.covers(first, prefix_end(first)) and await self._owns(path, write=write)):
+            verb = "write" if write else "read"
+            raise PermissionDenied(f"{path or '/'!r} is not among the artifacts that {rights.subject} may {verb}")
+
+    async def confine(self, tree: FileTree) -> FileTree:
+        """Return a tree without the locations that the caller may not read."""
+        if (await request_rights()).readable == ALL_KEYS:
+            return tree
+        return tree.without({path for path in tree.locations() if not await self._owns(path, write=False)})
+
+    async def _owns(self, path: str, *, write: bool) -> bool:
+        if self._root.shared or path.partition("/")[0].casefold() == STORES:  # some file systems ignore case
+            return path.startswith(self._own)
+        group = parse_path(f"/{path}")
+        if group is None or group.kind == "upload":
+            return False
+        if group.kind == "legacy":
+            return not write
+        if padded_native_id(group.name) is not None:
+            return False  # every store has the same native ids
+        if group.name not in self._directories:
+            self._directories[group.name] = await self._directory_of(group.name)
+        return self._directories[group.name] == group.root[1:] + group.directory
+
+    async def _directory_of(self, identity: str) -> str | None:
+        """Return the directory of the store's run or logged model with this id, if there is one."""
+        store = self._store
+        try:
+            if identity.startswith("m-"):
+                model = await store.logged_models.resolve(identity, allow_deleted=True, at=self._revision)
+                return self._root.path_of(model.uri)
+            return self._root.path_of((await store.runs.info(identity, self._revision)).artifact_uri)
+        except MlflowError:
+            return None

@@ -1,0 +1,168 @@
+"""The files that an artifact needs: which they are, whether they belong to the store, and whether they are intact."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from urllib.parse import quote
+
+from replica.datasets.content.cache import Cache
+from replica.datasets.content.digests import TRANSFERS
+from replica.datasets.content.errors import ContentError, NoData, UnsafeName
+from replica.datasets.content.fileset import FileSet, manifest_directory
+from replica.datasets.content.listing import check_name, list_files
+from replica.datasets.content.manifest import MANIFEST, Manifest
+from replica.datasets.content.sources import Source, is_web
+from replica.metadata.model import LOGGED_MODEL_TYPE, RESERVED, RUN_TYPE, Artifact
+from replica.metadata.storage.file_paths import parse_path, to_location
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+StorageOptions: TypeAlias = Mapping[str, Any] | None
+
+SHA256: Final = re.compile(r"\Asha256:[0-9a-f]{64}\Z")
+
+
+class StoredFile(NamedTuple):
+    """One file of an artifact."""
+
+    source: Source
+    name: str
+    """Its path in the artifact's directory; empty if the artifact is this file."""
+    size: int | None = None
+    digest: str = ""
+    """Empty if no SHA-256 was recorded."""
+    is_manifest: bool = False
+
+
+def path_in(root: str, uri: str) -> str | None:
+    """Return the decoded path of a URI in a root, without a final slash, or None if it lies outside."""
+    top, location = to_location(root), to_location(uri).removesuffix("/") + "/"
+    path = location.removeprefix(top).removesuffix("/")
+    return path if location.startswith(top) and ".." not in path.split("/") and "\0" not in path else None
+
+
+def uri_in(root: str, path: str) -> str:
+    """Return the URI of a path in a root: the inverse of `path_in`."""
+    return root + (quote(path) if root.startswith("file:") else path)
+
+
+def find_root(artifact: Artifact, roots: Iterable[str]) -> str | None:
+    """Return the root that holds an artifact's files: one of ``roots``, or any that Synod has written them to."""
+    for root in roots:
+        if path_in(root, artifact.uri):
+            return root
+    path = parse_path(artifact.uri) if artifact.type.startswith(RESERVED) and not is_web(artifact.uri) else None
+    if path is None or not re.match(r"/|\w+://", path.root) or "::" in artifact.uri:
+        return None
+    return f"file://{quote(path.root)}" if path.root.startswith("/") else path.root
+
+
+def require_inside(root: str, file: Source) -> Source:
+    """Return a file that is named by its path in a root. Raises `UnsafeName` if it is really somewhere else."""
+    if file.path is None:
+        if "::" in file.uri.removeprefix(root):
+            raise UnsafeName(f"{file.uri} contains '::', which fsspec takes for a second location")
+    elif not os.path.realpath(file.path).startswith(os.path.join(os.path.realpath(to_location(root)), "")):
+        raise UnsafeName(f"a symbolic link leads from {file.path} out of {to_location(root)}")
+    return file
+
+
+def list_stored_files(artifact: Artifact, options: StorageOptions) -> list[StoredFile]:
+    """Return the files in an artifact's manifest, or else those at its URI. Blocks, and raises `ContentError`."""
+    top = Source(artifact.uri.removesuffix("/"), options)
+    if top.path is None:
+        top.filesystem()[0].invalidate_cache()
+    if MANIFEST in artifact.custom:
+        return _list_manifest(artifact, top, options)
+    try:
+        if stat(top)["type"] == "file":
+            return [StoredFile(top, "", digest=_if_sha256(artifact.digest))]
+        return [StoredFile(top.child(name), name) for name in list_files(top, hidden=True).names]
+    except NoData:
+        details = artifact.custom.get("mlflow")
+        is_ready = isinstance(details, dict) and details.get("status") == "LOGGED_MODEL_READY"
+        if artifact.type == RUN_TYPE or (artifact.type == LOGGED_MODEL_TYPE and not is_ready):
+            return []  # MLflow names these directories before anything is uploaded
+        raise
+
+
+def _list_manifest(artifact: Artifact, top: Source, options: StorageOptions) -> list[StoredFile]:
+    uri, label = artifact.uri, artifact.label
+    contents = FileSet(uri, artifact.digest, artifact.custom, label=label, cache=Cache(), storage_options=options)
+    files = []
+    for file in contents.manifest.files:
+        name = file.name if contents.is_directory else ""
+        files.append(StoredFile(top.child(name) if name else top, name, file.size, _if_sha256(file.digest)))
+    stub = Manifest.of_property(artifact.custom[MANIFEST], label)
+    if (external := stub.external) is not None:
+        source = Source(manifest_directory(uri, stub), options).child(check_name(external.name))
+        files.append(StoredFile(source, external.name, external.size, _if_sha256(external.digest), is_manifest=True))
+    return files
+
+
+def _if_sha256(digest: str) -> str:
+    return digest if SHA256.match(digest) else ""
+
+
+def stat(source: Source) -> dict[str, Any]:
+    """Return the type, size and times of a file or directory, as fsspec names them. Blocks, and raises `NoData`."""
+    if (local := source.path) is None:
+        system, path = source.filesystem()
+        return dict(source.retry(lambda: system.info(path)))
+    status = source.retry(lambda: os.stat(local))
+    kind = "file" if os.path.isfile(local) else "directory"
+    return {"type": kind, "size": status.st_size, "mtime": (status.st_mtime_ns, status.st_ctime_ns)}
+
+
+def hash_file(source: Source) -> str:
+    """Read a file, and return its digest."""
+    digest = hashlib.sha256()
+    for chunk in source.stream():
+        digest.update(chunk)
+    return f"sha256:{digest.hexdigest()}"
+
+
+def verify_files(artifact: Artifact, options: StorageOptions, *, digests: bool) -> tuple[int, list[str]]:
+    """Return the number of an artifact's files, and what is wrong with them. Blocks, and bypasses the cache."""
+    try:
+        files = list_stored_files(artifact, options)
+    except (ContentError, OSError) as error:
+        return 0, [f"{artifact.label}: {error}"]
+    faults = []
+    for file in files:
+        try:
+            status = stat(file.source)
+            if status["type"] != "file":
+                faults.append(f"{file.source.uri} is not a file")
+            elif file.size not in {None, status["size"]}:
+                faults.append(f"{file.source.uri} has {status['size']} bytes instead of {file.size}")
+            elif digests and file.digest and hash_file(file.source) != file.digest:
+                faults.append(f"{file.source.uri} does not match its digest")
+        except (ContentError, OSError) as error:
+            faults.append(str(error))
+    return len(files), [f"{artifact.label}: {fault}" for fault in faults]
+
+
+async def map_in_threads(function: Callable[[T], R], items: Sequence[T]) -> list[R]:
+    """Apply a blocking function to `TRANSFERS` items at a time. After an error or a cancellation, no call starts."""
+    results: dict[int, R] = {}
+    errors: list[Exception] = []
+    pending = enumerate(items)
+
+    async def work() -> None:
+        while not errors and (numbered := next(pending, None)):
+            try:
+                results[numbered[0]] = await asyncio.to_thread(function, numbered[1])
+            except Exception as error:  # noqa: BLE001 - raised below, when the other calls have ended
+                errors.append(error)
+
+    await asyncio.gather(*(work() for _ in range(min(TRANSFERS, len(items)))))
+    if errors:
+        raise errors[0]
+    return [results[index] for index in range(len(items))]

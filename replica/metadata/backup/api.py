@@ -1,0 +1,74 @@
+"""Backup and restore, built on `AsyncMetadata` as export and import are. Each loads its implementation when called.
+
+`Metadata` offers both as methods with these signatures, hence the name of the first parameter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from replica.metadata.arguments import as_tuple
+from replica.metadata.maintenance import Location, to_root
+from replica.metadata.store import AsyncMetadata
+
+if TYPE_CHECKING:
+    from replica.metadata.backup.creation import BackupReport
+    from replica.metadata.backup.restoration import RestoreReport
+
+
+async def backup(
+    self: AsyncMetadata,
+    destination: Location,
+    *,
+    artifacts: Location | None = None,
+    include: Iterable[Location] = (),
+    verify: bool = False,
+    storage_options: Mapping[str, Any] | None = None,
+    progress: Callable[[int, int], None] | None = None,
+) -> BackupReport:
+    """Add a snapshot of the metadata and its files to a directory or URL. Only what is new there is copied.
+
+    A file that cannot be read stops nothing, so look at the result's ``problems``.
+
+    Args:
+        artifacts: the artifact root; by default ``SYNOD_ARTIFACTS``, or a local directory.
+        include: further directories or URLs. The files that artifacts name in them are saved too.
+        verify: read the copies that the backup already has, and replace damaged ones.
+        storage_options: passed to fsspec, for the backup and the root.
+        progress: called with the bytes done and the total.
+
+    Raises:
+        ContentError: the backup cannot be written. Its earlier snapshots are unchanged.
+    """
+    from replica.metadata.backup.creation import SnapshotWriter
+    from replica.metadata.backup.repository import Repository
+
+    roots = [to_root(location) for location in (artifacts, *as_tuple(include, "include"))]
+    repository = Repository(destination, storage_options)
+    return await SnapshotWriter(self, repository, roots, storage_options, verify=verify).run(progress)
+
+
+async def restore(
+    self: AsyncMetadata,
+    source: Location,
+    *,
+    snapshot: str | None = None,
+    artifacts: Location | None = None,
+    storage_options: Mapping[str, Any] | None = None,
+    progress: Callable[[int, int], None] | None = None,
+) -> RestoreReport:
+    """Add the objects and files of a `backup` that this store and its artifact root lack.
+
+    Existing objects are merged as by an import. Repeat the call to continue after an interruption. ``snapshot`` is
+    by default the newest, and the other arguments are those of `backup`.
+
+    Raises:
+        ContentError: the backup's metadata is missing or damaged, or the root cannot be written. Nothing was added.
+    """
+    from replica.metadata.backup.repository import Repository
+    from replica.metadata.backup.restoration import SnapshotRestorer
+
+    repository = Repository(source, storage_options)
+    restorer = SnapshotRestorer(self, repository, to_root(artifacts), storage_options)
+    return await restorer.run(snapshot, progress)

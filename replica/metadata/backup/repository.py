@@ -1,0 +1,240 @@
+"""The backup format: a directory or URL prefix of blobs and snapshots. All functions block.
+
+- ``blobs/XX/SHA256`` is a file, or a gzipped part of a stream of JSON lines. Streams are cut at lines that their
+  content selects, so consecutive snapshots share most parts.
+- ``snapshots/NUMBER-TIME-ORIGIN.json`` is a `Snapshot`. It is written last, so an interrupted backup leaves only blobs.
+"""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import io
+import os
+import re
+import tempfile
+import time
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, suppress
+from typing import Annotated, Final, TypeAlias, TypeVar
+
+import msgspec
+
+from replica.atomic_files import flush_path
+from replica.datasets.content.digests import ProgressMeter
+from replica.datasets.content.errors import Changed, ContentError, NoData
+from replica.datasets.content.file_store import store_file, write_errors
+from replica.datasets.content.listing import list_files
+from replica.datasets.content.manifest import File
+from replica.datasets.content.sources import Source, is_web
+from replica.metadata.arguments import as_text, path_to_text
+from replica.metadata.assets.stored_files import SHA256, StorageOptions, hash_file
+from replica.metadata.errors import InvalidValue
+from replica.metadata.storage.addresses import root_uri
+
+T = TypeVar("T")
+
+FORMAT: Final = "synod-metadata-backup"
+VERSION: Final = 1
+
+PART_BYTES: Final = 256 << 10
+"""The mean size of a part before compression."""
+
+PART_BYTES_MAX: Final = 128 << 20
+
+Digest: TypeAlias = Annotated[str, msgspec.Meta(pattern=SHA256.pattern)]
+
+_SNAPSHOT_FILE: Final = re.compile(r"[0-9]{8}-\w+-\w+\.json")
+
+
+class BackupError(ContentError, ValueError):
+    """A backup is missing, damaged, or of a later format."""
+
+
+class SavedFile(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A file in a backup. The fields are those of `StoredFile`."""
+
+    name: str
+    size: int
+    digest: Digest
+    is_manifest: bool = False
+    stamp: str = ""
+    """For a file whose digest the store lacks: changes with its content, so the next backup need not read it."""
+
+
+class CatalogEntry(msgspec.Struct, frozen=True):
+    """The files of an artifact, or of a run's MLflow directory, and where they were."""
+
+    object: str
+    root: str
+    path: str
+    files: list[SavedFile]
+
+
+class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
+    """One backup of a store."""
+
+    format: str = FORMAT
+    version: int = VERSION
+    origin: str
+    revision: int
+    root: str
+    """The artifact root of the store."""
+    records: list[Digest]
+    """The parts of the export."""
+    catalog: list[Digest]
+    """The parts of the stream of `CatalogEntry`."""
+    problems: list[str]
+    """The files that could not be saved."""
+
+
+class _Format(msgspec.Struct):
+    format: str
+    version: int
+
+
+class Repository:
+    """The backups at one location. Methods raise `ContentError`."""
+
+    def __init__(self, location: str | os.PathLike[str], options: StorageOptions = None) -> None:
+        text = as_text("the location of a backup", path_to_text(location))
+        if not text or "\0" in text or is_web(text):
+            raise InvalidValue(f"a backup is in a directory or an object store, not at {text!r}")
+        self.uri = root_uri(text)
+        self._top = Source(self.uri, options)
+        self.written: dict[str, int] = {}
+        """The sizes of the blobs that this instance has added."""
+
+    def blob(self, digest: str) -> Source:
+        """Return the file with a digest."""
+        digits = digest.removeprefix("sha256:")
+        return self._top.child(f"blobs/{digits[:2]}/{digits}")
+
+    def save(self, origin: Source, size: int, digest: str, *, verify: bool) -> None:
+        """Add a file, unless it is there. With ``verify``, an existing blob is read, and replaced if it is damaged."""
+        if digest not in self.written and not has_content(self.blob(digest), size, digest if verify else ""):
+            copy_file(origin, self.blob(digest), size, digest)
+            self.written[digest] = size
+
+    def save_lines(self, lines: Iterable[bytes], *, verify: bool) -> Iterator[str]:
+        """Add a stream of lines, and yield the digests of its parts."""
+        for part in _split(lines):
+            with tempfile.NamedTemporaryFile() as scratch:
+                size = scratch.write(gzip.compress(part, compresslevel=3, mtime=0))
+                scratch.flush()
+                self.save(Source(scratch.name), size, digest := hash_file(Source(scratch.name)), verify=verify)
+            yield digest
+
+    def read_lines(self, parts: Iterable[str], decoder: msgspec.json.Decoder[T]) -> Iterator[T]:
+        """Yield the verified and decoded lines of a stream."""
+        for digest in parts:
+            blob = self.blob(digest)
+            compressed = _read(blob)
+            if f"sha256:{hashlib.sha256(compressed).hexdigest()}" != digest:
+                raise BackupError(f"the backup is damaged: {blob.uri} does not match its digest")
+            try:
+                with gzip.open(io.BytesIO(compressed)) as file:
+                    lines = file.read(PART_BYTES_MAX)
+                    if file.read(1):
+                        raise ValueError(f"it expands to more than {PART_BYTES_MAX} bytes")
+                yield from decoder.decode_lines(lines)
+            except (OSError, EOFError, zlib.error, ValueError, msgspec.DecodeError, RecursionError) as error:
+                raise BackupError(f"the backup is damaged: {blob.uri}: {error}") from None
+
+    def snapshots(self) -> list[str]:
+        """Return the names of the snapshots, oldest first."""
+        if self._top.path is None:
+            self._top.filesystem()[0].invalidate_cache()
+        with suppress(NoData, FileNotFoundError, NotADirectoryError):
+            names = list_files(self._top.child("snapshots"), hidden=False).names
+            return [name.removesuffix(".json") for name in names if _SNAPSHOT_FILE.fullmatch(name)]
+        return []
+
+    def choose(self, name: str | None) -> str:
+        """Return the name of an existing snapshot; by default the newest, if all are of one store."""
+        if not (names := self.snapshots()):
+            raise BackupError(f"there is no finished backup of `synod md backup` at {self.uri}")
+        newest = sorted({snapshot.rpartition("-")[2]: snapshot for snapshot in names}.values())
+        if name is None and len(newest) > 1:
+            raise BackupError(f"{self.uri} has backups of several stores; name a snapshot: {', '.join(newest)}")
+        if name is not None and name not in names:
+            raise BackupError(f"{self.uri} has no snapshot {name!r}; the newest is {names[-1]}")
+        return name or names[-1]
+
+    def read_snapshot(self, name: str) -> Snapshot:
+        """Read a snapshot."""
+        content = _read(self._top.child(f"snapshots/{name}.json"))
+        try:
+            header = msgspec.json.decode(content, type=_Format)
+            if header.format == FORMAT and header.version <= VERSION:
+                return msgspec.json.decode(content, type=Snapshot)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise BackupError(f"the snapshot {name} is damaged: {error}") from None
+        raise BackupError(f"{name} has the format {header.format} {header.version}; this release reads up to {VERSION}")
+
+    def add_snapshot(self, snapshot: Snapshot) -> str:
+        """Write a snapshot whose blobs are all there, and return its name."""
+        number = max((int(name[:8]) for name in self.snapshots()), default=0) + 1
+        name = f"{number:08}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{snapshot.origin[:8]}"
+        with tempfile.NamedTemporaryFile() as scratch:
+            size = scratch.write(msgspec.json.format(msgspec.json.encode(snapshot)))
+            scratch.flush()
+            origin = Source(scratch.name)
+            copy_file(origin, self._top.child(f"snapshots/{name}.json"), size, hash_file(origin))
+        return name
+
+
+def has_content(file: Source, size: int, digest: str) -> bool | None:
+    """Return whether a file has a size and, if one is given, a digest. None means that there is no file."""
+    try:
+        return file.size() == size and (not digest or hash_file(file) == digest)
+    except NoData:
+        return None
+
+
+def copy_file(origin: Source, target: Source, size: int, digest: str) -> None:
+    """Copy a file atomically and durably. Raises `Changed`, and keeps the target, if it does not have the digest."""
+    mismatch = Changed(f"{origin.uri} does not match its digest")
+    with ExitStack() as stack, write_errors(target.uri):
+        if target.path is not None:
+            _make_directories(os.path.dirname(target.path))
+        else:
+            if origin.path is None:
+                scratch = stack.enter_context(tempfile.NamedTemporaryFile())
+                scratch.writelines(origin.stream())
+                scratch.flush()
+                origin = Source(scratch.name)
+            if hash_file(origin) != digest:
+                raise mismatch
+            if has_content(target, size, digest) is False:  # `store_file` would compare only its size
+                system, path = target.filesystem()
+                system.rm_file(path)
+        try:
+            store_file(origin, target, File("", size, digest), ProgressMeter(None, 0), owned=True)
+        except Changed:
+            raise mismatch from None
+
+
+def _make_directories(path: str) -> None:
+    if not os.path.isdir(path):
+        _make_directories(parent := os.path.dirname(path))
+        os.makedirs(path, exist_ok=True)
+        flush_path(parent)
+
+
+def _read(file: Source) -> bytes:
+    if file.size() > PART_BYTES_MAX:
+        raise BackupError(f"the backup is damaged: {file.uri} has more than {PART_BYTES_MAX} bytes")
+    return b"".join(file.stream())
+
+
+def _split(lines: Iterable[bytes]) -> Iterator[bytes]:
+    part = bytearray()
+    for line in lines:
+        part += line
+        if zlib.crc32(line) % PART_BYTES < len(line) or len(part) > 8 * PART_BYTES:
+            yield bytes(part)
+            part.clear()
+    if part:
+        yield bytes(part)

@@ -1,0 +1,69 @@
+"""Verification of the files that a store's artifacts point at."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+
+import msgspec
+
+from replica.datasets.content.manifest import MANIFEST
+from replica.datasets.content.sources import is_web
+from replica.metadata.assets.stored_files import StorageOptions, find_root, map_in_threads, verify_files
+from replica.metadata.check import FAULTS_MAX
+from replica.metadata.model import Artifact
+from replica.metadata.storage.addresses import root_uri
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.database import Database
+
+
+class FileReport(msgspec.Struct, kw_only=True):
+    """The result of `Metadata.check_files`."""
+
+    artifacts: int = 0
+    files: int = 0
+    external: int = 0
+    """Artifacts that were not checked, because they only name a location outside the store."""
+    count: int = 0
+    """The number of faults, including those without a description."""
+    faults: list[str] = []
+    roots: Counter[str] = msgspec.field(default_factory=Counter)
+    """The number of faulty artifacts in each artifact root."""
+
+
+async def check_files(
+    db: Database,
+    *,
+    at: int | None = None,
+    artifacts: str | os.PathLike[str] | None = None,
+    storage_options: StorageOptions = None,
+    quick: bool = False,
+) -> FileReport:
+    """Verify the files of all artifacts. A ``quick`` check compares only sizes, and only on this machine."""
+    report, roots = FileReport(), [root_uri(artifacts)]
+    stored: list[Artifact] = []  # all are read first: the revision may be compacted before the last file is hashed
+    async for page in db.scan_prefix(db.keys.objects, await db.at(at)):
+        for item in page:
+            try:
+                artifact = decode_object(item)
+            except (msgspec.MsgspecError, ValueError):  # the check of the keys reports it
+                continue
+            if isinstance(artifact, Artifact) and artifact.uri:
+                is_known = find_root(artifact, roots) or (MANIFEST in artifact.custom and not is_web(artifact.uri))
+                if is_known and (not quick or artifact.uri.startswith(("/", "file:"))):
+                    stored.append(artifact)
+                else:
+                    report.external += 1
+    results = await map_in_threads(lambda artifact: verify_files(artifact, storage_options, digests=not quick), stored)
+    for artifact, (files, faults) in zip(stored, results, strict=True):
+        if faults and at is None:
+            current = await db.get_key(db.keys.object(artifact.id))
+            if current is None or current.mod_revision != artifact.revision:
+                continue  # deleted, replaced or relocated during the check
+        report.artifacts += 1
+        report.files += files
+        report.count += len(faults)
+        report.faults += faults[: FAULTS_MAX - len(report.faults)]
+        if faults and (root := find_root(artifact, roots)):
+            report.roots[root] += 1
+    return report

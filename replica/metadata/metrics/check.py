@@ -1,0 +1,170 @@
+"""The consistency checker's part for metric points. It takes the objects in batches, and keeps no points."""
+
+from __future__ import annotations
+
+import math
+import zlib
+from collections import Counter, defaultdict
+from collections.abc import Callable, Container, Sequence
+
+import msgspec
+
+from replica.client import KeyValue, Range
+from replica.client.ranges import PAGE_KEYS_MAX
+from replica.kv.operations import prefix_end
+from replica.metadata.metrics.columns import decode_column, parse_column
+from replica.metadata.metrics.envelopes import decode_envelope
+from replica.metadata.metrics.name_lists import DIGEST_BYTES
+from replica.metadata.metrics.rows import decode_row, row_weight
+from replica.metadata.metrics.summaries import combine_writers, decode_summary
+from replica.metadata.model import Point
+from replica.metadata.storage.codec import decode_points
+from replica.metadata.storage.database import Database
+from replica.metadata.storage.keys import CONVERTED
+
+
+class _Statistics:
+    """What a metric's summary must say, computed independently of the writers."""
+
+    def __init__(self) -> None:
+        self._last: list[tuple[int, tuple[int, int], int, float]] = []
+        self._low: list[tuple[float, int]] = []
+        self._high: list[tuple[float, int]] = []
+        self._seen = 0
+
+    def add(self, rank: tuple[int, int], points: Sequence[Point]) -> None:
+        """Add points that have this place in commit order."""
+        ordered = [(point.step, rank, at, point.value) for at, point in enumerate(points, self._seen)]
+        self._last, self._seen = [max(self._last + ordered)], self._seen + len(points)
+        if numbers := [point for point in points if not math.isnan(point.value)]:
+            self._low = [min(self._low + [(point.value, point.step) for point in numbers])]
+            self._high = [max(self._high + [(point.value, -point.step) for point in numbers])]
+
+    def fields(self) -> tuple[float | None, ...]:
+        if not self._last:
+            return ()
+        step, _, _, last = self._last[0]
+        return last, step, *((*self._low[0], self._high[0][0], -self._high[0][1]) if self._low else (None, 0, None, 0))
+
+
+class PointChecker:
+    """Checks that records have an owner and can be read, and that summaries, envelopes and counters match them.
+
+    Args:
+        unfinished: the objects whose points are being removed, which are skipped.
+    """
+
+    def __init__(
+        self,
+        db: Database,
+        revision: int,
+        objects: Container[int],
+        unfinished: Container[int],
+        fault: Callable[[str], None],
+    ) -> None:
+        self._db, self._keys, self._revision = db, db.keys, revision
+        self._objects, self._unfinished, self._fault = objects, unfinished, fault
+        self._statistics: defaultdict[bytes, _Statistics] = defaultdict(_Statistics)
+        self._summaries: defaultdict[bytes, list[KeyValue]] = defaultdict(list)
+        self._name_lists: defaultdict[int, dict[bytes, bytes]] = defaultdict(dict)
+        self._envelope_ends: dict[bytes, int] = {}
+        self._balances: Counter[bytes] = Counter()
+        """By the key of an envelope or a tail counter: what it counts, less what is stored."""
+        self.records = 0
+        self.metrics = 0
+
+    async def run(self) -> None:
+        keys = self._keys
+        summarized = await self._db.get_key(keys.summarised, self._revision) is not None
+        visitors = {
+            keys.tails: self._counter,
+            keys.name_lists: self._name_list,
+            keys.rows: self._row,
+            keys.envelopes: self._envelope,
+            keys.columns: self._column,
+            keys.metrics: self._chunk,
+            keys.summaries: self._summary,
+        }
+        first = b""
+        while first != b"g":  # after all hexadecimal ids
+            last = await self._end_of_batch(first)
+            for prefix, visit in visitors.items():
+                async for page in self._db.scan(prefix + first, prefix + last, self._revision):
+                    for item in page:
+                        self._visit(visit, item)
+            if summarized:
+                self._compare_summaries()
+            self._statistics.clear()
+            self._summaries.clear()
+            self._name_lists.clear()
+            first = last
+        for key, balance in self._balances.items():
+            if balance:
+                self._fault(f"{key!r} differs by {balance} from the records that it counts")
+
+    async def _end_of_batch(self, first: bytes) -> bytes:
+        """Return the bound of the ids that own the next page of summaries."""
+        prefix = self._keys.summaries
+        listing = Range(prefix + first, prefix_end(prefix), PAGE_KEYS_MAX, keys_only=True, revision=self._revision)
+        (page,) = await self._db.fetch_pages([listing])
+        return page.items[-1].key[len(prefix) :][:16] + b"0" if page.more else b"g"
+
+    def _visit(self, visit: Callable[[KeyValue], None], item: KeyValue) -> None:
+        try:
+            if (owner := self._owner(item)) not in self._unfinished:
+                if owner not in self._objects:
+                    self._fault(f"metrics {item.key!r} have no owner")
+                visit(item)
+        except (ValueError, msgspec.MsgspecError, zlib.error) as error:
+            self._fault(f"{item.key!r} cannot be read: {error}")
+
+    def _owner(self, item: KeyValue) -> int:
+        return int(self._metric(item)[:16], 16)
+
+    def _metric(self, item: KeyValue) -> bytes:
+        return item.key[len(self._keys.metrics) :].partition(b"\x00")[0]
+
+    def _counter(self, item: KeyValue) -> None:
+        self._balances[item.key] += int(item.value)
+
+    def _name_list(self, item: KeyValue) -> None:
+        self._name_lists[self._owner(item)][item.key[-DIGEST_BYTES:]] = item.value
+
+    def _row(self, item: KeyValue) -> None:
+        self.records += 1
+        owner = self._owner(item)
+        row = decode_row(self._keys, item, self._name_lists[owner])
+        self._balances[self._keys.tail(owner)] -= row_weight(row.metrics)
+
+    def _envelope(self, item: KeyValue) -> None:
+        envelope = decode_envelope(item)
+        self._envelope_ends[item.key] = envelope.end
+        self._balances[item.key] += sum(bucket.size for bucket in envelope.buckets)
+
+    def _column(self, item: KeyValue) -> None:
+        self.records += 1
+        column, points = parse_column(item.key), decode_column(item.value)
+        steps = [point.step for point in points]
+        if steps != sorted(steps) or (min(steps), max(steps), len(steps)) != column[2:]:
+            self._fault(f"the column {item.key!r} is not sorted, or does not match its key")
+        envelope = self._keys.envelope(column.sequence)
+        if column.number < self._envelope_ends.get(envelope, 0):
+            self._balances[envelope] -= len(points)
+        origin = 0 if column.sequence.endswith(CONVERTED) else 2
+        self._statistics[self._metric(item)].add((origin, column.number), points)
+
+    def _chunk(self, item: KeyValue) -> None:
+        self.records += 1
+        points = decode_points(item.value)
+        self._statistics[self._metric(item)].add((1, item.create_revision), points)
+
+    def _summary(self, item: KeyValue) -> None:
+        decode_summary(item.value)
+        self._summaries[self._metric(item)].append(item)
+
+    def _compare_summaries(self) -> None:
+        for metric in sorted(self._statistics.keys() | self._summaries.keys()):
+            self.metrics += 1
+            summaries, actual = [*combine_writers(self._summaries[metric]).values()], self._statistics[metric].fields()
+            if len(summaries) != 1 or str(msgspec.structs.astuple(summaries[0])) != str(actual):
+                self._fault(f"the summary of {metric!r} says {summaries}, but its points give {actual}")

@@ -1,0 +1,156 @@
+"""Columns: compressed blocks of one metric's points.
+
+The columns under one prefix form a *sequence*, numbered in commit order; each is sorted by step. Appending therefore
+rewrites only the last few, whatever the steps. A key holds its column's size and range of steps, so the keys alone say
+which columns a read needs.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import AsyncIterator, Sequence
+from itertools import accumulate, takewhile
+from operator import attrgetter, sub
+from typing import Final, NamedTuple
+
+from replica.client import Delete, Put, Range
+from replica.kv.operations import Simple, prefix_end
+from replica.metadata.model import Point
+from replica.metadata.storage.database import Database
+
+COLUMN_POINTS: Final = 4096
+"""The size of a full column. Only truncation changes a full column, or one before it."""
+
+SMALL_COLUMN_POINTS: Final = 384
+"""Larger columns are rewritten only to fill one, since every rewrite takes space until the next compaction."""
+
+PARTIAL_COLUMNS_MAX: Final = 20
+"""More than can follow the last full column, since each small one is at most half as large as the one before."""
+
+COLUMNS_AT_ONCE: Final = 8
+
+by_step: Final = attrgetter("step")
+
+_STEP_BIAS: Final = 1 << 48
+_SUFFIX_BYTES: Final = 38
+_DELTA_TIMES: Final = b"\x01"
+_PLAIN_TIMES: Final = b"\x02"
+_BLOCK_PER_PLANE_POINTS: Final = 256
+
+
+class Column(NamedTuple):
+    """What a column's key says."""
+
+    key: bytes
+    number: int
+    first_step: int
+    last_step: int
+    size: int
+
+    @property
+    def sequence(self) -> bytes:
+        return self.key[:-_SUFFIX_BYTES]
+
+
+def parse_column(key: bytes) -> Column:
+    suffix = key[-_SUFFIX_BYTES:]
+    first, last = int(suffix[8:21], 16) - _STEP_BIAS, int(suffix[21:34], 16) - _STEP_BIAS
+    return Column(key, int(suffix[:8], 16), first, last, int(suffix[34:], 16))
+
+
+def column_bound(sequence: bytes, number: int) -> bytes:
+    """Return the prefix of a column's key."""
+    return sequence + b"%08x" % number
+
+
+def put_column(sequence: bytes, number: int, points: Sequence[Point]) -> Put:
+    """Return the write of a column, given its points in step order."""
+    extent = b"%013x%013x%04x" % (points[0].step + _STEP_BIAS, points[-1].step + _STEP_BIAS, len(points))
+    return Put(column_bound(sequence, number) + extent, encode_column(points))
+
+
+def encode_column(points: Sequence[Point]) -> bytes:
+    """Encode points exactly: a format byte, then the byte planes of step deltas, values and time deltas, deflated."""
+    count = len(points)
+    steps, times = [point.step for point in points], [point.time_ms for point in points]
+    try:
+        form, packed_times = _DELTA_TIMES, struct.pack(f"<{count}q", *map(sub, times, [0, *times]))
+    except struct.error:  # a delta exceeds 64 bits
+        form, packed_times = _PLAIN_TIMES, struct.pack(f"<{count}q", *times)
+    packed_steps = struct.pack(f"<{count}q", *map(sub, steps, [0, *steps]))
+    packed_values = struct.pack(f"<{count}d", *[point.value for point in points])
+    deflate, parts = zlib.compressobj(), [form]
+    for packed in (packed_steps, packed_values, packed_times):
+        for plane in range(8):
+            parts.append(deflate.compress(packed[plane::8]))
+            if count >= _BLOCK_PER_PLANE_POINTS:  # each plane gets its own Huffman code
+                parts.append(deflate.flush(zlib.Z_BLOCK))
+    return b"".join([*parts, deflate.flush()])
+
+
+def decode_column(content: bytes) -> list[Point]:
+    """Decode the result of `encode_column`. Raises `ValueError`."""
+    try:
+        form, planes = content[:1], zlib.decompress(content[1:])
+    except zlib.error as error:
+        raise ValueError(f"a column of points is damaged: {error}") from None
+    count, excess = divmod(len(planes), 24)
+    if excess or form not in {_DELTA_TIMES, _PLAIN_TIMES}:
+        raise ValueError("a column of points has an unknown format")
+    fields = []
+    for field, code in enumerate("qdq"):
+        packed = bytearray(8 * count)
+        for plane in range(8):
+            begin = (8 * field + plane) * count
+            packed[plane::8] = planes[begin : begin + count]
+        fields.append(struct.unpack(f"<{count}{code}", packed))
+    steps, values, times = fields
+    return list(map(Point, accumulate(steps), values, accumulate(times) if form == _DELTA_TIMES else times))
+
+
+async def list_columns(db: Database, prefix: bytes, revision: int) -> list[Column]:
+    """Return the columns of a sequence or a metric, in commit order."""
+    return [parse_column(item.key) async for page in db.scan_prefix(prefix, revision, keys_only=True) for item in page]
+
+
+async def read_columns(
+    db: Database, columns: Sequence[Column], revision: int
+) -> AsyncIterator[tuple[Column, list[Point]]]:
+    """Yield columns that were listed at this revision, with their points."""
+    for at in range(0, len(columns), COLUMNS_AT_ONCE):
+        batch = columns[at : at + COLUMNS_AT_ONCE]
+        for column, item in zip(batch, await db.fetch_all([column.key for column in batch], revision), strict=True):
+            assert item is not None
+            yield column, decode_column(item.value)
+
+
+async def append_writes(
+    db: Database, sequence: bytes, points: Sequence[Point], revision: int, *, empty: bool = False
+) -> tuple[list[Simple], range]:
+    """Return the writes that append points to a sequence, and the numbers of the columns that they fill.
+
+    Small columns are absorbed by size tier, so a point is rewritten a logarithmic number of times. With ``empty``,
+    the caller knows that there are no columns.
+    """
+    newest: list[Column] = []
+    if not empty:
+        last = Range(sequence, prefix_end(sequence), PARTIAL_COLUMNS_MAX, True, True, revision=revision)
+        newest = [parse_column(item.key) for item in (await db.fetch_pages([last]))[0].items]
+    absorbed: list[Column] = []
+    size = len(points)
+    partial = list(takewhile(lambda column: column.size < COLUMN_POINTS, newest))
+    fills = size + sum(column.size for column in partial) >= COLUMN_POINTS
+    for column in partial:
+        if not fills and column.size >= min(2 * size, SMALL_COLUMN_POINTS):
+            break
+        absorbed.insert(0, column)
+        size += column.size
+    first = absorbed[0].number if absorbed else newest[0].number + 1 if newest else 0
+    combined = [point async for _, stored in read_columns(db, absorbed, revision) for point in stored]
+    combined += points
+    writes: dict[bytes, Simple] = {column.key: Delete(column.key) for column in absorbed}
+    for number, at in enumerate(range(0, size, COLUMN_POINTS), first):
+        put = put_column(sequence, number, sorted(combined[at : at + COLUMN_POINTS], key=by_step))
+        writes[put.key] = put
+    return list(writes.values()), range(first, first + size // COLUMN_POINTS)

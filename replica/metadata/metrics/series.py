@@ -1,0 +1,149 @@
+"""Reads of one metric at a revision, in any layout.
+
+In commit order, its points are in converted columns, in chunks, in merged columns and in the object's tail. A read
+looks in all four, because the store may be upgraded at any time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left
+from collections import deque
+from collections.abc import AsyncIterator
+from operator import attrgetter, itemgetter
+from typing import Final, NamedTuple
+
+from replica.client import KeyValue
+from replica.client.ranges import FEW_KEYS
+from replica.kv.operations import prefix_end
+from replica.metadata.metrics.columns import by_step, column_bound, decode_column, list_columns, read_columns
+from replica.metadata.metrics.envelopes import Bucket, decode_envelope, to_buckets
+from replica.metadata.metrics.rows import TailReader
+from replica.metadata.metrics.summaries import watermark_of
+from replica.metadata.model import Point
+from replica.metadata.storage.codec import decode_points
+from replica.metadata.storage.database import Database
+from replica.metadata.storage.keys import CONVERTED, MERGED, MERGED_WRITER, WINDOW_STEPS
+
+STEP_MAX: Final = (1 << 48) - 1
+
+CHUNK_PAGE_KEYS: Final = 256
+
+
+class Outline(NamedTuple):
+    """A metric for a plot, in step order: all its ``points`` if it is short, or else ``buckets`` of them."""
+
+    points: list[Point]
+    buckets: list[Bucket]
+
+
+class SeriesReader:
+    """Reads the points of a metric."""
+
+    def __init__(self, db: Database, tails: TailReader) -> None:
+        self._db, self._keys = db, db.keys
+        self._tails = tails
+
+    async def batches(
+        self, owner: int, name: str, revision: int, first: int = -STEP_MAX, last: int = STEP_MAX + 1
+    ) -> AsyncIterator[list[Point]]:
+        """Yield the points from step ``first`` to before ``last``, by step and then in commit order.
+
+        No batch is empty, and all points of a step are in one. Only columns whose steps overlap are in memory together.
+        """
+        if first >= last:
+            return
+        pending: list[tuple[bytes, list[Point]]] = []
+
+        def take(bound: int) -> list[Point]:
+            batch: list[Point] = []
+            for _, points in sorted(pending, key=itemgetter(0)):
+                end = bisect_left(points, bound, key=by_step)
+                batch += points[bisect_left(points, first, key=by_step) : end]
+                del points[:end]
+            pending[:] = [source for source in pending if source[1]]
+            return sorted(batch, key=by_step)
+
+        async for rank, points in self._sources(owner, name, revision, first, last):
+            if batch := take(min(points[0].step, last)):
+                yield batch
+            pending.append((rank, points))
+        if batch := take(last):
+            yield batch
+
+    async def _sources(
+        self, owner: int, name: str, revision: int, first: int, last: int
+    ) -> AsyncIterator[tuple[bytes, list[Point]]]:
+        """Yield sorted lists of points in the order of their first steps, each with its rank in commit order."""
+        prefix = self._keys.columns_of(owner, name)
+        windows = self._chunk_points(owner, name, revision, first, last)
+        listed, unmerged, window = await asyncio.gather(
+            list_columns(self._db, prefix, revision), self._unmerged(owner, name, revision), _next(windows)
+        )
+        wanted = [column for column in listed if column.first_step < last and column.last_step >= first]
+        wanted.sort(key=attrgetter("first_step"))
+        starts, stored = deque(column.first_step for column in wanted), read_columns(self._db, wanted, revision)
+        while starts or window or unmerged:
+            step = min([points[0].step for points in (window, unmerged) if points], default=STEP_MAX)
+            if starts and starts[0] <= step:
+                starts.popleft()
+                column, points = await anext(stored)
+                yield column.key, points
+            elif window and window[0].step == step:
+                yield prefix + MERGED, window
+                window = await _next(windows)
+            else:
+                yield prefix_end(prefix), unmerged
+                unmerged = []
+
+    async def outline(self, owner: int, name: str, revision: int) -> Outline:
+        """Return a metric that has no chunks at the resolution of a plot, from a bounded number of records."""
+        sequences = [self._keys.columns_of(owner, name) + origin for origin in (CONVERTED, MERGED)]
+
+        async def read(sequence: bytes) -> Outline:
+            envelope = decode_envelope(await self._db.get_key(self._keys.envelope(sequence), revision))
+            pages = self._db.scan(column_bound(sequence, envelope.end), prefix_end(sequence), revision, page=FEW_KEYS)
+            uncovered = [point async for page in pages for item in page for point in decode_column(item.value)]
+            return Outline(uncovered, envelope.buckets)
+
+        converted, merged, unmerged = await asyncio.gather(
+            read(sequences[0]), read(sequences[1]), self._unmerged(owner, name, revision)
+        )
+        if not converted.buckets and not merged.buckets:
+            return Outline(sorted(converted.points + merged.points + unmerged, key=by_step), [])
+        size = max(bucket.size for bucket in converted.buckets + merged.buckets)
+        buckets = converted.buckets + to_buckets(sorted(converted.points, key=by_step), size)
+        buckets += merged.buckets + to_buckets(sorted(merged.points + unmerged, key=by_step), size)
+        return Outline([], sorted(buckets, key=lambda bucket: bucket.extremes[0].step))
+
+    async def _unmerged(self, owner: int, name: str, revision: int) -> list[Point]:
+        tail, summary = await asyncio.gather(
+            self._tails.read(owner, revision),
+            self._db.get_key(self._keys.summary(owner, name, MERGED_WRITER), revision),
+        )
+        return sorted(tail.points(name, watermark_of(summary)), key=by_step)
+
+    async def _chunk_points(
+        self, owner: int, name: str, revision: int, first: int, last: int
+    ) -> AsyncIterator[list[Point]]:
+        low = self._keys.metric(owner, name, first // WINDOW_STEPS)
+        high = self._keys.metric(owner, name, (last - 1) // WINDOW_STEPS + 1)
+        async for chunks in chunk_windows(self._db, low, high, revision):
+            yield sorted([point for chunk in chunks for point in decode_points(chunk.value)], key=by_step)
+
+
+async def chunk_windows(db: Database, first: bytes, last: bytes, revision: int) -> AsyncIterator[list[KeyValue]]:
+    """Yield the chunks of each window in a key range, in commit order."""
+    window: list[KeyValue] = []
+    async for page in db.scan(first, last, revision, page=CHUNK_PAGE_KEYS):
+        for chunk in page:
+            if window and chunk.key[:-16] != window[0].key[:-16]:
+                yield sorted(window, key=attrgetter("create_revision"))
+                window = []
+            window.append(chunk)
+    if window:
+        yield sorted(window, key=attrgetter("create_revision"))
+
+
+async def _next(windows: AsyncIterator[list[Point]]) -> list[Point]:
+    return await anext(windows, [])

@@ -1,0 +1,62 @@
+"""The stages of a model's versions, as a listing that can be cached."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from replica.client import KeyValue
+from replica.kv.operations import prefix_end
+from replica.metadata.backend import Backend
+from replica.metadata.mlflow.listing_cache import count_keys, written_keys, written_objects
+from replica.metadata.mlflow.models.mapping import ACTIVE_STAGES, STAGE_TAG, stage_of
+from replica.metadata.model import PURGED, Artifact, Asset
+from replica.metadata.objects.tags import decode_tag
+from replica.metadata.storage.keys import type_number
+
+
+class VersionStage(NamedTuple):
+    """The number and the stage of a version. A deleted version has an empty stage."""
+
+    number: int
+    stage: str
+
+
+class StageListing:
+    """The `Listing` of one model's versions."""
+
+    def __init__(self, backend: Backend, asset: Asset) -> None:
+        self.db, self._reader = backend.db, backend.reader
+        versions = backend.keys.version_list(asset.id)
+        self.bounds = versions, prefix_end(versions)
+        index = backend.keys.value_index(type_number(asset.last_id), f"tag:{STAGE_TAG}")
+        self._index = index, prefix_end(index)
+
+    def id_of(self, item: KeyValue) -> int:
+        return int(item.value)
+
+    async def load(self, ids: Sequence[int], revision: int) -> list[VersionStage]:
+        versions, tags = await asyncio.gather(
+            self._reader.read_stored(ids, revision),
+            self.db.fetch_all([self.db.keys.tag(identity, STAGE_TAG) for identity in ids], revision),
+        )
+        return [
+            VersionStage(int(version.version), stage_of(version, decode_tag(tag)))
+            if isinstance(version, Artifact) and version.state != PURGED
+            else VersionStage(0, "")
+            for version, tag in zip(versions, tags, strict=True)
+        ]
+
+    async def outdated(self, entries: Mapping[int, VersionStage], since: int, revision: int) -> set[int]:
+        # The native API can change the stage tag without writing the version. The tag's index shows that.
+        ids, tagged, count_before, count = await asyncio.gather(
+            written_objects(self.db, entries, since, revision),
+            written_keys(self.db, self._index, since, revision),
+            count_keys(self.db, self._index, since),
+            count_keys(self.db, self._index, revision),
+        )
+        ids.update(int(item.key[-32:-16], 16) for item in tagged)
+        if count != count_before + len(tagged):  # a tag was removed
+            ids.update(identity for identity, entry in entries.items() if entry.stage in ACTIVE_STAGES)
+        return ids

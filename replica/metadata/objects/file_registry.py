@@ -1,0 +1,145 @@
+"""The store's records about files: which ones it wrote, which artifacts need them, and which may be removed.
+
+All are keyed by file group, and change in the transaction that changes the artifact:
+
+- a *registration* lists files that this store has written;
+- a *reference* says that an artifact's URI points into the group, or at the directory of its run or store;
+- a *release* says when the artifact that brought some files was deleted or purged;
+- a *condemnation* says that files of the group are being removed, or were. Every new reference compares it.
+
+A *pin* suspends condemnations while a backup runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+import msgspec
+
+from replica.client import KeyValue
+from replica.client.errors import NotCommitted, Overloaded
+from replica.metadata.errors import WrongState
+from replica.metadata.model import FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, now_ms
+from replica.metadata.storage.codec import encode
+from replica.metadata.storage.database import Database
+from replica.metadata.storage.file_paths import FilePath, Reference, hash_path, parse_path, parse_reference
+from replica.metadata.storage.identity import StoreIdentity
+from replica.metadata.storage.keys import LAYOUT_3, hexadecimal
+from replica.metadata.storage.transaction import TransactionBuilder
+
+PIN_TTL_S: Final = 60.0
+
+MANIFEST: Final = "synod.content"
+"""The property that `replica.datasets.content.manifest` defines. That package is imported only to transfer files."""
+
+
+class Registration(msgspec.Struct, frozen=True, array_like=True):
+    """A file or directory that a store has written."""
+
+    uri: str
+    store: str
+    """Empty if another store may use the same path."""
+    time_ms: int
+    indexed: bool
+    """Every artifact that may point at it has a reference, because no client of an earlier layout has seen it."""
+    names: list[str] = []
+    """The files of a directory, unless `manifest` lists them."""
+    manifest: str = ""
+    """The name of an external manifest, in the directory or beside the file."""
+
+
+class Release(msgspec.Struct, frozen=True, array_like=True):
+    """The end of the artifact that brought a file or directory."""
+
+    uri: str
+    time_ms: int
+
+
+def path_of(obj: AnyObject | None) -> FilePath | None:
+    """Return the file group that an object points into, if any."""
+    return parse_path(obj.uri) if isinstance(obj, Artifact) else None
+
+
+def reference_of(obj: AnyObject | None) -> Reference | None:
+    """Return the files that an object keeps alive, if any."""
+    return parse_reference(obj.uri, literal=obj.type == FILE_TYPE) if isinstance(obj, Artifact) else None
+
+
+class FileRegistry:
+    """Writes the records about files."""
+
+    def __init__(self, db: Database) -> None:
+        self._db, self._keys = db, db.keys
+        self.identity = StoreIdentity(db)
+
+    def registration_key(self, path: FilePath) -> bytes:
+        """Return the key of a path's `Registration`."""
+        return self._keys.registrations + path.group + hash_path(path.inner)
+
+    def release_key(self, path: FilePath) -> bytes:
+        """Return the key of a path's `Release`."""
+        return self._keys.releases + path.group + hash_path(path.inner)
+
+    async def register(self, txn: TransactionBuilder, uri: str, properties: Mapping[str, Any]) -> None:
+        """Record that this store wrote a file, or a directory with the manifest in ``properties``."""
+        if (path := parse_path(uri)) is None or path.kind == "legacy":
+            return
+        manifest = properties.get(MANIFEST, {})
+        registration = Registration(
+            uri,
+            await self.identity.ensure(),
+            now_ms(),
+            self._db.layout >= LAYOUT_3,
+            [file["name"] for file in manifest.get("files", ())] if uri.endswith("/") else [],
+            manifest.get("external", {}).get("name", ""),
+        )
+        txn.put(self.registration_key(path), encode(registration))
+
+    async def require_available(self, txn: TransactionBuilder, uri: str) -> None:
+        """Require that the files at a URI are not condemned. Raises `WrongState`, or `Overloaded` if that will pass."""
+
+        def condemned(item: KeyValue | None) -> NotCommitted:
+            if item is not None and item.lease:
+                return Overloaded(f"deleted files are being removed from the directory of {uri}")
+            return WrongState(f"the files at {uri} were removed as garbage; log them again")
+
+        if (reference := parse_reference(uri, literal=False)) is not None:
+            await txn.require_absent(self._keys.condemnations + reference.group, condemned)
+
+    def track(self, txn: TransactionBuilder, before: AnyObject | None, after: AnyObject | None) -> None:
+        """Update the references and releases for an object that is created, changed or deleted."""
+        old, new = reference_of(before), reference_of(after)
+        if old == new:
+            return
+        if old is not None and isinstance(before, Artifact):
+            txn.delete(self._keys.references + old.group + hexadecimal(before.id))
+            if (path := path_of(before)) and has_brought(before, path):
+                txn.put(self.release_key(path), encode(Release(before.uri, now_ms())))
+        if new is not None and after is not None and self._db.layout >= LAYOUT_3:
+            txn.put(self._keys.references + new.group + hexadecimal(after.id), new.path.encode())
+
+    @asynccontextmanager
+    async def pin(self) -> AsyncIterator[int]:
+        """Yield a revision. No file that an artifact needs at that revision or later is removed during the block.
+
+        Raises:
+            LeaseLost: at the end of the block, if the pin may have expired meanwhile.
+        """
+        async with self._db.store.lease(PIN_TTL_S) as lease:
+
+            async def build(txn: TransactionBuilder) -> None:
+                txn.put(self._keys.pins + hexadecimal(lease.id), self._db.actor.encode(), lease=lease.id)
+
+            yield (await self._db.commit(None, build))[1]
+            lease.check()
+
+
+def has_brought(artifact: Artifact, path: FilePath) -> bool:
+    """Return False for an artifact that only points at files which something else has written."""
+    if artifact.type in {FILE_TYPE, LOGGED_MODEL_TYPE}:
+        return True
+    is_frame = path.name.startswith("d-") or path.name.endswith(".parquet")
+    is_logged = (artifact.external_id or "").startswith("m-")
+    return path.kind != "mlflow" and (is_frame or is_logged) and MANIFEST in artifact.custom

@@ -1,0 +1,49 @@
+"""Selection of the checkpoints of a run that later ones have superseded."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+
+from replica.metadata.model import FILE_TYPE, PURGED, Artifact
+from replica.metadata.space.planner import MODEL_TYPE
+from replica.metadata.storage.file_paths import enclosing_paths
+
+
+def superseded(outputs: Iterable[Artifact], keep: int, pattern: str | None) -> list[int]:
+    """Return the ids of all but the newest ``keep`` of each series among one run's outputs.
+
+    Without a pattern, the files of one name form a series. With one, all files that match form one series, and so do
+    the versions of each model that matches. The files of a directory that matches count as one checkpoint.
+    """
+    series: dict[str | int, list[Artifact]] = {}
+    for output in sorted(outputs, key=lambda output: (output.create_time_ms, output.created)):
+        name = output.name or ""
+        if output.state == PURGED:
+            continue
+        if output.type == FILE_TYPE and (pattern is None or fnmatchcase(name, pattern)):
+            series.setdefault(pattern or name, []).append(output)
+        elif output.type == MODEL_TYPE and output.version and fnmatchcase(name.rpartition("@")[0], pattern or ""):
+            series.setdefault(output.asset, []).append(output)
+    ids: list[int] = []
+    for by_time in series.values():
+        # The orders differ if a run was resumed under another clock, or MLflow's client has overwritten a file.
+        by_commit = sorted(by_time, key=lambda output: output.created if output.asset else output.revision)
+        kept = _last(by_time, keep, pattern) | _last(by_commit, keep, pattern)
+        ids += [output.id for output in by_time if output.id not in kept]
+    return ids
+
+
+def _last(series: list[Artifact], keep: int, pattern: str | None) -> set[int]:
+    """Return the ids of the last checkpoints of a series. In a directory, that is the last copy of each file."""
+    checkpoints: dict[str | int, dict[str | None, int]] = {}
+    for output in reversed(series):
+        directory = _directory(output.name or "", pattern) if pattern and not output.asset else ""
+        checkpoints.setdefault(directory or output.id, {}).setdefault(output.name, output.id)
+    return {identity for files in list(checkpoints.values())[:keep] for identity in files.values()}
+
+
+def _directory(name: str, pattern: str) -> str:
+    """Return the topmost directory of a name that a wildcard selects, as ``step-*`` and ``step-*/*.pt`` do."""
+    globs = [glob for glob in enclosing_paths(pattern) if glob == pattern or "*" in glob.replace("[*]", "")]
+    return next((path for path in enclosing_paths(name)[1:-1] if any(fnmatchcase(path, glob) for glob in globs)), "")

@@ -1,0 +1,197 @@
+"""The methods of `AsyncMetadata` that delete objects together with their files."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import Any, Protocol, get_args
+
+from replica.client.errors import SynodError
+from replica.metadata.arguments import as_int, as_text, id_of, one_of
+from replica.metadata.backend import Backend
+from replica.metadata.errors import InvalidValue, missing_object
+from replica.metadata.model import AnyObject, Artifact, Kind, Ref
+from replica.metadata.space.checkpoints import superseded
+from replica.metadata.space.collector import FileCollector, Policy
+from replica.metadata.space.executor import PlanExecutor, Selector
+from replica.metadata.space.planner import Keep, Scope
+from replica.metadata.space.reports import Deletion
+from replica.metadata.storage.addresses import root_uri
+from replica.metadata.storage.database import reclaiming
+from replica.metadata.storage.file_paths import to_location
+
+
+class Search(Protocol):
+    """`AsyncMetadata.find_all`."""
+
+    def __call__(self, type: str | None, filter: str, *, kind: Kind | None, at: int) -> AsyncIterator[AnyObject]: ...
+
+
+class Deleter:
+    """Deletes objects, and removes the files that only they needed."""
+
+    def __init__(self, backend: Backend, search: Search) -> None:
+        self._backend, self._search = backend, search
+
+    async def delete(
+        self,
+        ref: Ref,
+        *,
+        cascade: bool = False,
+        keep: Keep = "nothing",
+        dry_run: bool = False,
+        remove_files: bool = True,
+        storage_options: Mapping[str, Any] | None = None,
+    ) -> Deletion:
+        """Permanently delete a run, a context, or an artifact that is not a version, with its points and files.
+
+        A run takes the files and models that it logged with it; the versions of models are purged. Files that cannot
+        be removed now are reported, and left to `gc`. An interrupted call can be repeated.
+
+        Args:
+            cascade: also delete a context's runs and child contexts, or a run's child runs, and declared outputs.
+            keep: ``"used"`` spares the outputs that have an alias, a stage, or a consumer or dependant that stays.
+                ``"models"`` spares those and all models.
+            dry_run: change nothing, and return what would happen.
+            remove_files: if False, leave the files to `gc`, which waits for its grace period.
+            storage_options: passed to fsspec.
+
+        Raises:
+            NotFound: there is no such object.
+            WrongState: a run is running, or the object is a version; archive and purge versions instead.
+            Referenced: something that stays needs it or one of its outputs, or it has parts and ``cascade`` is False.
+            PartlyDeleted: another client caused one of these while a deletion of several transactions was under way.
+        """
+        identity, db = id_of(ref), self._backend.db
+
+        async def select(revision: int) -> list[int]:
+            if await db.get_key(db.keys.object(identity), revision) is None:
+                raise missing_object(identity)
+            return [identity]
+
+        policy = default_policy(storage_options) if remove_files else None
+        return await delete_selection(self._backend, select, _scope(cascade, keep), policy, dry_run=dry_run)
+
+    async def delete_all(
+        self,
+        type: str | None,
+        filter: str,
+        *,
+        kind: Kind | None = None,
+        at: int | None = None,
+        cascade: bool = False,
+        keep: Keep = "nothing",
+        dry_run: bool = False,
+        remove_files: bool = True,
+        storage_options: Mapping[str, Any] | None = None,
+    ) -> Deletion:
+        """Like `delete`, for all objects that `find_all` returns. If one of them is refused, none is deleted.
+
+        With ``at``, only objects that also matched at that revision are deleted, such as those that a user confirmed.
+        """
+        if not as_text("a filter", filter).strip():
+            raise InvalidValue("an empty filter would delete everything; if you mean that, use the filter 'id > 0'")
+
+        async def matches(revision: int) -> set[int]:
+            return {obj.id async for obj in self._search(type, filter, kind=kind, at=revision)}
+
+        confirmed = None if at is None else await matches(at)
+
+        async def select(revision: int) -> list[int]:
+            return [identity for identity in await matches(revision) if confirmed is None or identity in confirmed]
+
+        policy = default_policy(storage_options) if remove_files else None
+        return await delete_selection(self._backend, select, _scope(cascade, keep), policy, dry_run=dry_run)
+
+    async def prune(
+        self,
+        run: Ref,
+        keep: int = 1,
+        *,
+        pattern: str | None = None,
+        dry_run: bool = False,
+        storage_options: Mapping[str, Any] | None = None,
+    ) -> Deletion:
+        """Delete all but the last ``keep`` checkpoints of a run. One with an alias, a stage or a consumer stays too.
+
+        Args:
+            pattern: by default, each file name keeps its last copies. With a glob such as ``epoch-*.pt``, the last of
+                all matching files are kept, and the run's last versions of each matching model.
+
+        Raises:
+            NotFound: there is no such run.
+        """
+        count, backend = validate_retention(keep, pattern), self._backend
+        await backend.types.expect_kind(id_of(run), "execution")
+
+        async def select(revision: int) -> list[int]:
+            await backend.reader.get(run, at=revision)
+            return superseded(await backend.reader.neighbours(run, b"do", revision, Artifact), count, pattern)
+
+        return await delete_selection(
+            backend, select, Scope(sweep=True), default_policy(storage_options), dry_run=dry_run
+        )
+
+    async def purge(
+        self, ref: Ref, *, remove_files: bool = True, storage_options: Mapping[str, Any] | None = None
+    ) -> Artifact:
+        """Clear the URI and properties of an archived artifact or a draft. Its id, name, digest and edges remain.
+
+        Its files are removed as by `delete`.
+
+        Raises:
+            WrongState: it is neither archived nor a draft.
+            Referenced: an unpurged version depends on it, an alias points at it, or a running execution uses it.
+        """
+        return (await purge_artifact(self._backend, ref, default_policy(storage_options) if remove_files else None))[0]
+
+
+def default_policy(
+    storage_options: Mapping[str, Any] | None, artifacts: str | os.PathLike[str] | None = None
+) -> Policy:
+    """Return the policy for an artifact root, by default this process's, and the default location of data frames."""
+    from replica.datasets.content.sources import default_location
+
+    roots = to_location(root_uri(artifacts)), to_location(default_location())
+    return Policy(roots=roots, storage_options=storage_options)
+
+
+def validate_retention(keep: object, pattern: str | None) -> int:
+    """Return the number of checkpoints to keep. Raises `InvalidValue`."""
+    if pattern is not None and not as_text("a pattern", pattern):
+        raise InvalidValue("a pattern of checkpoints must not be empty")
+    return as_int(keep, "the number of checkpoints to keep", least=1)
+
+
+async def delete_selection(
+    backend: Backend, select: Selector, scope: Scope, policy: Policy | None, *, dry_run: bool = False
+) -> Deletion:
+    """Delete objects, and with a policy remove their files."""
+    report = Deletion(dry_run=dry_run)
+    executor = PlanExecutor(backend, report)
+    with reclaiming():
+        await executor.delete(select, scope)
+    await _remove_files(backend, policy, report, executor.artifacts)
+    return report
+
+
+async def purge_artifact(backend: Backend, ref: Ref, policy: Policy | None) -> tuple[Artifact, Deletion]:
+    """Purge an artifact, and with a policy remove its files."""
+    with reclaiming():
+        before, after = await backend.assets.purge_record(ref)
+    report = Deletion(purged={after.id: after.label})
+    await _remove_files(backend, policy, report, [before])
+    return after, report
+
+
+async def _remove_files(backend: Backend, policy: Policy | None, report: Deletion, deleted: Sequence[Artifact]) -> None:
+    try:
+        if policy is not None:
+            with reclaiming():
+                await FileCollector(backend, policy, report, deleted).collect()
+    except SynodError as error:  # raising it would say that the deletion had no effect
+        report.errors.append(f"the files are left to synod md gc: {error.reason}")
+
+
+def _scope(cascade: bool, keep: Keep) -> Scope:
+    return Scope(cascade, one_of(keep, "keep", get_args(Keep)))

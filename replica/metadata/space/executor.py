@@ -1,0 +1,160 @@
+"""Execution of a deletion plan, in transactions that each leave the store consistent.
+
+A transaction requires that its objects and their owners are unchanged since the plan, and have no new edge or alias.
+Owners go last, so an interrupted deletion can be repeated. A run with up to about ten files takes one transaction.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from itertools import groupby
+from typing import Final, NamedTuple, TypeAlias
+
+from replica.client.errors import Conflict
+from replica.metadata.backend import Backend
+from replica.metadata.errors import MetadataError, PartlyDeleted
+from replica.metadata.model import FILE_TYPE, RESERVED, Artifact
+from replica.metadata.objects.reader import decode_edge
+from replica.metadata.objects.staging import roll_back_dead
+from replica.metadata.space.planner import Planner, Scope, Step
+from replica.metadata.space.reports import Deletion, Progress, ignore_progress
+from replica.metadata.storage.keys import hexadecimal
+from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
+
+Selector: TypeAlias = Callable[[int], Awaitable[Sequence[int]]]
+"""Returns the ids of the targets at a revision."""
+
+PLANS_MAX: Final = 16
+"""Plans that other writers may outdate before a deletion gives up."""
+
+BATCH_OPERATIONS: Final = OPERATIONS_MAX - 16
+OBJECT_OPERATIONS: Final = 14
+"""Conditions and writes for one object, without its edges, owners and index entries."""
+
+EDGE_KEYS_MAX: Final = 120
+"""The edges of an object with more keys than this are removed in transactions of their own."""
+
+
+class _PlanOutdated(Exception):
+    """Another client has changed an object of the plan."""
+
+
+class _Write(NamedTuple):
+    step: Step
+    edge_keys: list[bytes]
+    final: bool
+    """It removes the object too."""
+    operations: int
+
+
+class PlanExecutor:
+    """Deletes objects, and adds them to a report."""
+
+    def __init__(self, backend: Backend, report: Deletion, progress: Progress = ignore_progress) -> None:
+        self._backend, self._keys = backend, backend.keys
+        self._report, self._progress = report, progress
+        self.artifacts: list[Artifact] = []
+        """The deleted and purged artifacts, as they were before."""
+
+    async def delete(self, select: Selector, scope: Scope) -> None:
+        """Plan and execute a deletion, and again if it races with a writer. Raises the planner's errors, `Conflict`."""
+        db, report = self._backend.db, self._report
+        for _ in range(PLANS_MAX):
+            # The edges that a dead run has staged would dangle.
+            revision = await (db.revision() if report.dry_run else roll_back_dead(db))
+            planner = Planner(self._backend, scope, revision)
+            try:
+                await self._execute(await planner.plan(await select(revision)))
+            except _PlanOutdated:
+                continue
+            except MetadataError as error:
+                if self._done:
+                    raise PartlyDeleted(f"{self._done} objects were deleted, and then: {error.reason}") from error
+                raise
+            kept = (report.kept | planner.kept).items()
+            report.kept = {key: why for key, why in kept if key not in report.deleted and key not in report.purged}
+            return
+        text = f"the deletion conflicted with other writers {PLANS_MAX} times"
+        raise PartlyDeleted(f"{self._done} objects were deleted, and then {text}") if self._done else Conflict(text)
+
+    @property
+    def _done(self) -> int:
+        return 0 if self._report.dry_run else len(self._report.deleted) + len(self._report.purged)
+
+    async def _execute(self, steps: list[Step]) -> None:
+        backend, report, done = self._backend, self._report, 0
+        for batch in self._batches(steps):
+            self._progress("deleting objects", done, len(steps))
+            nodes = [write.step.node for write in batch if write.final]
+            if report.dry_run:
+                owners = {node.obj.id for node in nodes if not node.is_version and node.obj.type != FILE_TYPE}
+                sizes = (backend.point_space.size(owner, backend.db.newest_revision) for owner in owners)
+                report.point_bytes += sum(await asyncio.gather(*sizes))
+            else:
+                inputs = [
+                    self._keys.object(obj.id) for write in batch for obj in (write.step.node.obj, *write.step.owners)
+                ]
+                await backend.db.transact("delete", partial(self._write, batch), prefetch=inputs)
+                await backend.deleter.finish([node.obj.id for node in nodes if not node.is_version])
+            for node in nodes:
+                (report.purged if node.is_version else report.deleted)[node.obj.id] = node.obj.label
+                if isinstance(node.obj, Artifact):
+                    self.artifacts.append(node.obj)
+            done += len(nodes)
+
+    def _batches(self, steps: list[Step]) -> Iterator[list[_Write]]:
+        """Split a plan into transactions, keeping a run and its artifacts together if they fit."""
+        batch: list[_Write] = []
+        used, removed = 0, set[int]()
+        for _, family in groupby(steps, _family):
+            writes = [write for step in family for write in self._writes(step, removed)]
+            needed = sum(write.operations for write in writes)
+            for write in writes:
+                if batch and used + max(needed, write.operations) > BATCH_OPERATIONS:
+                    yield batch
+                    batch, used = [], 0
+                batch.append(write)
+                used, needed = used + write.operations, 0
+        if batch:
+            yield batch
+
+    def _writes(self, step: Step, removed: set[int]) -> Iterator[_Write]:
+        obj, keys = step.node.obj, list[bytes]()
+        if not step.node.is_version:
+            for code, others in step.node.edges.items():
+                for other in others:
+                    if other not in removed and (edge := decode_edge(obj.id, code, other, b"")):
+                        keys += self._keys.edge(edge.kind, edge.source, edge.target)
+            removed.add(obj.id)
+        # Any property may have an index entry, and so may the URI and digest in a user's type.
+        fixed = OBJECT_OPERATIONS + len(step.owners) + len(obj.properties) + (0 if obj.type.startswith(RESERVED) else 2)
+        for begin in range(0, len(keys) or 1, EDGE_KEYS_MAX):
+            chunk = keys[begin : begin + EDGE_KEYS_MAX]
+            yield _Write(step, chunk, begin + EDGE_KEYS_MAX >= len(keys), fixed + len(chunk))
+
+    async def _write(self, batch: list[_Write], txn: TransactionBuilder) -> None:
+        keys = self._keys
+        for write in batch:
+            for obj in (write.step.node.obj, *write.step.owners):
+                if (item := await txn.get(keys.object(obj.id))) is None or item.mod_revision != obj.revision:
+                    raise _PlanOutdated
+            for key in write.edge_keys:
+                txn.delete(key)
+        nodes = [write.step.node for write in batch if write.final]
+        edges = await asyncio.gather(*(txn.get_prefix(keys.edges_of(node.obj.id)) for node in nodes))
+        for node, items in zip(nodes, edges, strict=True):
+            prefix = keys.edges_of(node.obj.id)
+            planned = {prefix + code + hexadecimal(other) for code, others in node.edges.items() for other in others}
+            if any(item.key not in planned for item in items):
+                raise _PlanOutdated
+            if isinstance(node.obj, Artifact) and node.is_version:
+                await self._backend.assets.write_purge(txn, node.obj)
+            else:
+                await self._backend.deleter.write_deletion(txn, node.obj)
+
+
+def _family(step: Step) -> int:
+    obj = step.node.obj
+    return step.owners[-1].id if isinstance(obj, Artifact) and step.owners else obj.id

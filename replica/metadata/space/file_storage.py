@@ -1,0 +1,109 @@
+"""Listing and removal of the files of one directory, local or in an object store. Everything here blocks."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from replica.datasets.content.digests import for_each
+from replica.datasets.content.errors import NoData
+from replica.datasets.content.manifest import Manifest
+from replica.datasets.content.sources import Source
+from replica.metadata.model import now_ms
+from replica.metadata.storage.file_paths import STORES
+
+
+class StoredFile(NamedTuple):
+    """The size of a file, and when it was written."""
+
+    size: int
+    time_ms: int
+
+
+class StoredDirectory:
+    """A directory in a root. Symbolic links in it are neither followed nor listed, since Synod writes none."""
+
+    def __init__(self, root: str, directory: str, storage_options: Mapping[str, Any] | None) -> None:
+        self._root, self._directory = Source(root, storage_options), directory
+        self.location = root + directory
+        # A store's own directory is never removed, so its absence shows that the root is another machine's.
+        self._fixed_depth = 2 if directory.startswith(f"{STORES}/") else 0
+
+    def is_mounted(self) -> bool:
+        """Return False if the root is a directory that this machine does not have."""
+        fixed = self._directory.split("/")[: self._fixed_depth]
+        return self._root.path is None or os.path.isdir(os.path.join(self._root.path, *fixed))
+
+    def files(self) -> dict[str, StoredFile]:
+        """Return all files by relative name. If the location is itself a file, its name is empty."""
+        if self._root.path is not None:
+            return dict(_walk(self.location))
+        system, top = self._remote()
+        system.invalidate_cache()
+        try:
+            listing = self._root.retry(lambda: system.find(top, detail=True))
+        except NoData:
+            return {}
+        return {
+            name[len(top) + 1 :]: StoredFile(int(info.get("size") or 0), _modified_ms(info))
+            for name, info in listing.items()
+            if info["type"] == "file" and f"{name}/".startswith(f"{top}/")
+        }
+
+    def manifest_names(self, manifest: str) -> list[str]:
+        """Return the names of the files in an external manifest."""
+        content = b"".join(self._root.child(f"{self._directory}/{manifest}").stream())
+        return [file.name for file in Manifest.of_compressed(content, self.location).files]
+
+    def remove(self, names: Iterable[str], check: Callable[[], object]) -> None:
+        """Remove files that `files` returned. ``check`` is called before each, and raises to stop."""
+
+        def remove_file(name: str) -> None:
+            check()
+            with suppress(FileNotFoundError, NoData):
+                if self._root.path is not None:
+                    os.unlink(f"{self.location}/{name}".removesuffix("/"))
+                else:
+                    system, top = self._remote()  # not `rm`, which expands wildcards in a name
+                    self._root.retry(lambda: system.rm_file(f"{top}/{name}".removesuffix("/")))
+
+        for_each(remove_file, list(names), remote=self._root.path is None)
+
+    def remove_empty_directories(self) -> None:
+        """Remove the local directories in and above this one that hold nothing."""
+        if self._root.path is None or os.path.islink(self.location):
+            return
+        names = self._directory.split("/")
+        inside = [parent for parent, _, _ in os.walk(self.location, topdown=False)]
+        above = [os.path.join(self._root.path, *names[:depth]) for depth in range(len(names), self._fixed_depth, -1)]
+        for directory in inside + above:
+            with suppress(OSError):
+                os.rmdir(directory)
+
+    def _remote(self) -> tuple[Any, str]:
+        system, root = self._root.filesystem()
+        return system, f"{root.rstrip('/')}/{self._directory}"
+
+
+def _walk(top: str) -> Iterator[tuple[str, StoredFile]]:
+    pending = [top]
+    while pending:
+        path = pending.pop()
+        with suppress(FileNotFoundError, NotADirectoryError):
+            status = os.lstat(path)
+            if stat.S_ISDIR(status.st_mode):
+                pending += [f"{path}/{name}" for name in os.listdir(path)]
+            elif stat.S_ISREG(status.st_mode):
+                yield path[len(top) + 1 :], StoredFile(status.st_size, status.st_mtime_ns // 1_000_000)
+
+
+def _modified_ms(info: Mapping[str, Any]) -> int:
+    """Return a file's time under any of the names that fsspec's drivers give it. Without one, the file is new."""
+    for field in ("LastModified", "last_modified", "mtime", "created"):
+        if isinstance(time := info.get(field), datetime | int | float):
+            return int(1000 * (time.timestamp() if isinstance(time, datetime) else time))
+    return now_ms()

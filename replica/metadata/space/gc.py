@@ -1,0 +1,215 @@
+"""`AsyncMetadata.gc`: finds the garbage of a whole store."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from replica.client.errors import StorageFull
+from replica.metadata.arguments import as_text, as_tuple
+from replica.metadata.assets.renaming import RETIRED
+from replica.metadata.backend import Backend
+from replica.metadata.errors import InvalidValue
+from replica.metadata.model import (
+    ARCHIVED,
+    DELETED_PROPERTY,
+    EXPERIMENT,
+    LOGGED_MODEL_TYPE,
+    RUNNING,
+    AnyObject,
+    Artifact,
+    Execution,
+    TypeDef,
+    now_ms,
+)
+from replica.metadata.objects.file_registry import path_of, reference_of
+from replica.metadata.space.checkpoints import superseded
+from replica.metadata.space.collector import GROUPS_IN_FLIGHT, FileCollector, Policy, Survey
+from replica.metadata.space.deleter import default_policy, validate_retention
+from replica.metadata.space.executor import PlanExecutor, Selector
+from replica.metadata.space.garbage import Garbage
+from replica.metadata.space.planner import MODEL_TYPE, Scope
+from replica.metadata.space.reports import Deletion, Progress, ignore_progress
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.database import reclaiming
+from replica.metadata.storage.file_paths import GROUP_BYTES, STORE_ID, STORES, parse_path
+
+GRACE_S: Final = 7 * 86_400.0
+
+_SWEEP: Final = Scope(cascade=True, keep="models", sweep=True)
+
+
+class GarbageCollector:
+    """Scans a store and its roots for what can be removed."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend, self._db, self._keys = backend, backend.db, backend.keys
+
+    async def gc(
+        self,
+        *,
+        dry_run: bool = False,
+        grace_s: float = GRACE_S,
+        keep_checkpoints: int | None = None,
+        pattern: str | None = None,
+        unregistered: bool = False,
+        legacy: bool = False,
+        adopt: str | Iterable[str] = (),
+        artifacts: str | os.PathLike[str] | None = None,
+        storage_options: Mapping[str, Any] | None = None,
+        progress: Progress | None = None,
+    ) -> Deletion:
+        """Delete what MLflow's API or the console has marked as deleted, and remove the files that nothing needs.
+
+        Registered model versions stay, with their files. It may run beside any other call, and be interrupted.
+
+        Args:
+            dry_run: change nothing, and return what would happen.
+            grace_s: leave what was deleted less than this long ago; by default a week.
+            keep_checkpoints, pattern: also `prune` every run.
+            unregistered: also remove uploads that no artifact ever had, except those of live runs. A spool that still
+                holds the record of one loses that file.
+            legacy: also remove the files of deleted artifacts that an earlier release or an import put in the root.
+                Other stores with the same root may need them.
+            adopt: ids of stores that no longer exist, such as the one that this store was restored from. Their files
+                count as this store's.
+            artifacts: the artifact root; by default ``SYNOD_ARTIFACTS``, or the local one.
+            storage_options: passed to fsspec.
+            progress: called on the event loop with the stage, its steps done, and its steps in all.
+        """
+        if pattern is not None and keep_checkpoints is None:
+            raise InvalidValue("a pattern selects checkpoints, so it needs the number of them to keep")
+        keep = 0 if keep_checkpoints is None else validate_retention(keep_checkpoints, pattern)
+        policy = msgspec.structs.replace(
+            default_policy(storage_options, artifacts),
+            before_ms=_grace_start_ms(grace_s),
+            unregistered=unregistered,
+            legacy=legacy,
+            adopt=_store_ids(adopt),
+        )
+        report, progress = Deletion(dry_run=dry_run), progress or ignore_progress
+        with reclaiming():
+            await self._collect(policy, partial(self._superseded, keep, pattern) if keep else None, report, progress)
+        if not dry_run:
+            progress("merging points", 0, 1)
+            with suppress(StorageFull):  # merging writes, and can wait for the compaction that frees the space
+                await self._backend.merger.merge_all()
+        return report
+
+    async def _collect(
+        self, policy: Policy, checkpoints: Selector | None, report: Deletion, progress: Progress
+    ) -> None:
+        backend = self._backend
+        if not report.dry_run:
+            await backend.deleter.finish_deletions()
+            await backend.renamer.finish()
+        executor = PlanExecutor(backend, report, progress)
+        progress("finding deleted objects", 0, 1)
+        await executor.delete(partial(self._soft_deleted, policy, report), _SWEEP)
+        if checkpoints is not None:
+            progress("finding checkpoints", 0, 1)
+            await executor.delete(checkpoints, _SWEEP)
+        progress("finding files", 0, 1)
+        survey, groups = await self._survey(policy, report)
+        await FileCollector(backend, policy, report, executor.artifacts, survey).collect(groups, progress)
+
+    async def _objects(self, wanted: Callable[[TypeDef], bool], revision: int) -> AsyncIterator[AnyObject]:
+        for typedef in filter(wanted, await self._backend.types.types(at=revision)):
+            async for page in self._db.scan(*self._keys.objects_of(typedef.number), revision):
+                for item in page:
+                    yield decode_object(item)
+
+    async def _soft_deleted(self, policy: Policy, report: Deletion, revision: int) -> list[int]:
+        names, due = {EXPERIMENT, LOGGED_MODEL_TYPE, MODEL_TYPE}, []
+        async for obj in self._objects(lambda typedef: typedef.kind == "execution" or typedef.name in names, revision):
+            if (deleted_ms := _deleted_ms(obj)) is None:
+                continue
+            if policy.before_ms is None or deleted_ms <= policy.before_ms:
+                due.append(obj.id)
+            else:
+                report.kept[obj.id] = f"{obj.label} was marked as deleted within the grace period"
+        return due
+
+    async def _superseded(self, keep: int, pattern: str | None, revision: int) -> list[int]:
+        runs = [run.id async for run in self._objects(lambda typedef: typedef.kind == "execution", revision)]
+        ids: list[int] = []
+        for begin in range(0, len(runs), GROUPS_IN_FLIGHT):
+            reads = (
+                self._backend.reader.neighbours(run, b"do", revision, Artifact)
+                for run in runs[begin : begin + GROUPS_IN_FLIGHT]
+            )
+            for outputs in await asyncio.gather(*reads):
+                ids += superseded(outputs, keep, pattern)
+        return ids
+
+    async def _survey(self, policy: Policy, report: Deletion) -> tuple[Survey, set[bytes]]:
+        """Return the survey, and the groups that may hold garbage."""
+        db, keys = self._db, self._keys
+        # Listed first, so that the run of every upload in the list is known at the revision.
+        uploads = await self._list_uploads(policy, report)
+        (layout,), revision = await db.snapshot([keys.layout])
+        db.check_layout(layout)
+        survey, needed = Survey(layout=db.layout), set()
+        async for artifact in self._objects(lambda typedef: typedef.kind == "artifact", revision):
+            if reference := reference_of(artifact):
+                survey.references.setdefault(reference.group, {})[artifact.id] = reference.path
+            if path := path_of(artifact):
+                needed.add(self._backend.files.registration_key(path))
+        for run in await self._backend.reader.objects_at(await db.read_ids(keys.running, revision), revision):
+            if isinstance(run, Execution) and run.state == RUNNING:
+                survey.live_runs |= {str(run.id), run.external_id or f"{run.id:032x}"}
+        survey.unregistered = {group: upload for group, upload in uploads.items() if group not in survey.references}
+        groups = set(survey.unregistered)
+        for prefix in (keys.registrations, keys.releases):
+            async for page in db.scan_prefix(prefix, revision, keys_only=True):
+                groups.update(item.key[len(prefix) :][:GROUP_BYTES] for item in page if item.key not in needed)
+        return survey, groups
+
+    async def _list_uploads(self, policy: Policy, report: Deletion) -> dict[bytes, Garbage]:
+        """Return every upload in this store's directories of the roots, as it would be if it were unregistered."""
+        from replica.metadata.space.file_storage import StoredDirectory
+
+        uploads: dict[bytes, Garbage] = {}
+        for store in filter(None, (await self._backend.files.identity.read(), *policy.adopt)):
+            for root in policy.roots:
+                directory = StoredDirectory(root, f"{STORES}/{store}", policy.storage_options)
+                try:
+                    files = await asyncio.to_thread(directory.files)
+                except Exception as error:  # noqa: BLE001 - a file system's driver may raise anything
+                    report.errors.append(f"{directory.location}: {error}")
+                    continue
+                for name, file in sorted(files.items(), key=lambda pair: pair[1].time_ms):
+                    if (path := parse_path(f"{directory.location}/{name}")) and path.store == store:
+                        uploads[path.group] = Garbage(path._replace(inner=""), file.time_ms, unregistered=True)
+        return uploads
+
+
+def _deleted_ms(obj: AnyObject) -> int | None:
+    """Return when an object was marked as deleted, if it was."""
+    if isinstance(obj, Artifact) and obj.asset:
+        # The versions of a deleted model that were in use at the time are only archived.
+        retired = obj.state == ARCHIVED and RETIRED.search((obj.name or "").rpartition("@")[0])
+        return obj.update_time_ms if retired else None
+    time_ms = obj.custom.get(DELETED_PROPERTY)
+    return time_ms if isinstance(time_ms, int) else None
+
+
+def _grace_start_ms(grace_s: object) -> int | None:
+    if not isinstance(grace_s, int | float) or not 0 <= grace_s < math.inf:
+        raise InvalidValue(f"the grace period must be 0 or more seconds, not {grace_s!r}")
+    return now_ms() - int(1000 * min(grace_s, now_ms())) if grace_s else None
+
+
+def _store_ids(adopt: str | Iterable[str]) -> tuple[str, ...]:
+    ids = (adopt,) if isinstance(adopt, str) else as_tuple(adopt, "the ids in adopt=")
+    for store in ids:
+        if not STORE_ID.fullmatch(as_text("a store id", store)):
+            raise InvalidValue(f"{store!r} is not a store id; those name the directories in {STORES}/ of the root")
+    return ids

@@ -1,0 +1,283 @@
+"""Deletion plans: which objects go with the ones that were named, and what forbids it. A plan reads one revision."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+from replica.metadata.backend import Backend
+from replica.metadata.errors import MetadataError, WrongState, referenced
+from replica.metadata.model import (
+    DATASET_REFERENCE_TYPE,
+    DELETED_PROPERTY,
+    FILE_TYPE,
+    LOGGED_MODEL_TYPE,
+    MODEL_STAGE_TAG,
+    PUBLISHED,
+    PURGED,
+    RESERVED,
+    RUNNING,
+    AnyObject,
+    Artifact,
+    Context,
+    Execution,
+)
+from replica.metadata.objects.file_registry import path_of
+from replica.metadata.objects.tags import decode_tag
+from replica.metadata.storage.file_paths import enclosing_paths
+from replica.metadata.storage.keys import ALIAS, trailing_id, type_number
+
+Keep: TypeAlias = Literal["nothing", "used", "models"]
+
+MODEL_TYPE: Final = RESERVED + "model"
+_LOGGED_TYPES: Final = frozenset({FILE_TYPE, MODEL_TYPE, LOGGED_MODEL_TYPE})
+_EXPERIMENT_TYPES: Final = frozenset({FILE_TYPE, LOGGED_MODEL_TYPE, DATASET_REFERENCE_TYPE})
+
+
+class Scope(NamedTuple):
+    """How far a deletion reaches; see `AsyncMetadata.delete`."""
+
+    cascade: bool = False
+    keep: Keep = "nothing"
+    sweep: bool = False
+    """For garbage collection: spare a target that cannot go, purge one that is a version, and leave child runs."""
+
+
+class Node(msgspec.Struct):
+    """An object with its edges."""
+
+    obj: AnyObject
+    edges: dict[bytes, list[int]] = {}
+    """The ids at the other ends, by edge code."""
+    aliases: list[str] = []
+    stage: str | None = None
+    live: bool = False
+
+    def neighbours(self, *codes: bytes) -> list[int]:
+        """Return the ids at the other ends of the edges with these codes."""
+        return [other for code in codes for other in self.edges.get(code, ())]
+
+    @property
+    def is_version(self) -> bool:
+        """True for a version, which is purged instead of deleted."""
+        return isinstance(self.obj, Artifact) and bool(self.obj.asset)
+
+    @property
+    def is_purged(self) -> bool:
+        """True for a purged artifact."""
+        return isinstance(self.obj, Artifact) and self.obj.state == PURGED
+
+
+class Step(NamedTuple):
+    """An object to delete or purge."""
+
+    node: Node
+    owners: tuple[AnyObject, ...]
+    """The objects that it goes with, starting with the target. Empty for a target."""
+
+
+class Planner:
+    """Makes one plan."""
+
+    def __init__(self, backend: Backend, scope: Scope, revision: int) -> None:
+        self._backend, self._scope, self._revision = backend, scope, revision
+        self._nodes: dict[int, Node] = {}
+        self._steps: dict[int, Step] = {}
+        self._mounted: dict[int, str] = {}
+        """The files and runs through which a version that stays is served, with its label."""
+        self.kept: dict[int, str] = {}
+        """The objects that the plan spares, with the reasons."""
+
+    async def plan(self, targets: Sequence[int]) -> list[Step]:
+        """Return the steps, each before those of its owners. Raises `Referenced` and `WrongState`."""
+        spared: dict[int, str] = {}
+        while True:
+            self._steps, self.kept = {}, dict(spared)
+            await self._expand([target for target in targets if target not in spared])
+            self._spare_used()
+            await self._find_mounts()
+            refusals = {
+                (*step.owners, step.node.obj)[0].id: error
+                for step in self._steps.values()
+                if (error := self._refusal(step))
+            }
+            if not refusals:
+                return sorted(self._steps.values(), key=_order)
+            if not self._scope.sweep:
+                raise next(iter(refusals.values()))
+            spared |= {target: error.reason for target, error in refusals.items()}
+
+    async def _expand(self, targets: list[int]) -> None:
+        """Add the targets and what they own, breadth first."""
+        await self._load(targets)
+        level = {target: Step(self._nodes[target], ()) for target in targets if target in self._nodes}
+        while level:
+            self._steps |= level
+            parents, level = list(level.values()), {}
+            await self._load(
+                other for step in parents for other in step.node.neighbours(b"dd", b"do", b"rp", b"mm", b"pc")
+            )
+            for parent in parents:
+                for child in self._owned(parent):
+                    if child.obj.id not in self._steps:
+                        level[child.obj.id] = Step(child, (*parent.owners, parent.node.obj))
+
+    def _owned(self, step: Step) -> Iterator[Node]:
+        node, scope = step.node, self._scope
+        for output in self._at(node, b"do"):
+            if output.is_version and output.is_purged:
+                continue
+            if output.obj.type in _LOGGED_TYPES:
+                if self._is_kept_model(output):
+                    self._keep(output, "is a model")
+                else:
+                    yield output
+            elif output.is_purged or (scope.cascade and not scope.sweep and not output.is_version):
+                yield output
+            else:
+                self._keep(output, "is a declared output")
+        if not scope.cascade:
+            return
+        if not scope.sweep and not any(isinstance(owner, Context) for owner in step.owners):
+            yield from self._at(node, b"rp")
+        for member in self._at(node, b"mm", b"pc"):
+            contexts = self._outside(member, b"mc", b"pp")
+            if isinstance(member.obj, Artifact):
+                if member.obj.type in _EXPERIMENT_TYPES and not contexts and not member.neighbours(b"uo"):
+                    yield member
+            elif any(type_number(context) == type_number(node.obj.id) for context in contexts):
+                self._keep(member, f"also belongs to another {node.obj.type}")
+            else:
+                yield member
+
+    def _is_kept_model(self, node: Node) -> bool:
+        if self._scope.keep != "models" or node.obj.type == FILE_TYPE:
+            return False
+        return node.is_version or (DELETED_PROPERTY not in node.obj.custom and bool(self._outside(node, b"mc")))
+
+    def _spare_used(self) -> None:
+        """Take the artifacts that stay out of the plan. Each may need others to stay."""
+        pending = list(self._steps)
+        while pending:
+            step = self._steps.get(pending.pop())
+            if step is None or not step.owners:
+                continue
+            node = step.node
+            # A reference to a data set is shared by the runs of an experiment, and some may have been moved.
+            may_stay = self._scope.keep != "nothing" or node.obj.type == DATASET_REFERENCE_TYPE
+            reasons = [f"{run}, which also produced it" for run in self._outside(node, b"uo")]
+            if reasons := reasons + (self._users(node) if may_stay else []):
+                del self._steps[node.obj.id]
+                self._keep(node, f"is referenced by {', '.join(reasons[:3])}")
+                pending += node.neighbours(b"ud")
+        self.kept = {identity: reason for identity, reason in self.kept.items() if identity not in self._steps}
+
+    async def _find_mounts(self) -> None:
+        """Find the versions whose source, such as ``runs:/RUN/model``, names natively logged files.
+
+        Those files are not at the version's URI: MLflow's API finds them by their names among the run's outputs.
+        """
+        runs = {identity for identity, step in self._steps.items() if isinstance(step.node.obj, Execution)}
+        files = [step.node for step in self._steps.values() if _is_native_file(step.node.obj)]
+        file_types = {type_number(file.obj.id) for file in files}
+        runs.update(run for file in files for run in file.neighbours(b"uo"))
+        await self._load(runs)
+        nodes = [self._nodes[run] for run in runs if run in self._nodes]
+        await self._load(
+            other for run in nodes for other in run.neighbours(b"do") if type_number(other) not in file_types
+        )
+        self._mounted = {}
+        for run in nodes:
+            for version in self._remaining(run, b"do"):
+                source = path_of(version.obj) if version.is_version else None
+                if source is None or source.kind != "mlflow" or source.name.startswith("m-"):
+                    continue
+                for file in self._at(run, b"do"):
+                    if _is_native_file(file.obj) and _overlap(source.inner, file.obj.name or ""):
+                        self._mounted[file.obj.id] = self._mounted[run.obj.id] = version.obj.label
+
+    def _users(self, node: Node) -> list[str]:
+        """Describe what needs an artifact and is not deleted with it."""
+        users = [f"the alias {alias!r}" for alias in node.aliases]
+        users += [f"the stage {node.stage}"] if node.stage else []
+        users += [f"{run}, which used it" for run in self._outside(node, b"di")]
+        return users + [f"{other.obj.label}, which used it" for other in self._remaining(node, b"dd")]
+
+    def _refusal(self, step: Step) -> MetadataError | None:
+        node, obj, scope = step.node, step.node.obj, self._scope
+        label = f"{obj.label} of {step.owners[-1].label}" if step.owners else obj.label
+        if node.live:
+            return WrongState(f"{label} is {RUNNING}: wait for its end, or cancel it")
+        if node.is_version and not step.owners and not scope.sweep:
+            return WrongState(f"{label} is a version: archive and purge it instead, which preserves lineage")
+        if scope.sweep and step.owners and not isinstance(obj, Artifact) and DELETED_PROPERTY not in obj.custom:
+            return WrongState(f"{label} is not marked as deleted")
+        if version := self._mounted.get(obj.id):
+            return referenced(label, [f"{version}, which was registered from it"], remedy="purge that version first")
+        if users := self._users(node):
+            return referenced(label, users, remedy='keep="used" (--keep used) deletes the rest' if step.owners else "")
+        if scope.cascade or (scope.keep != "nothing" and isinstance(obj, Execution)):
+            return None
+        outputs = [output for output in self._remaining(node, b"do") if output.obj.type not in _LOGGED_TYPES]
+        parts = [f"{output.obj.id}, which it produced" for output in outputs]
+        parts += [f"{part.obj.id}, which belongs to it" for part in self._remaining(node, b"rp", b"mm", b"pc")]
+        return referenced(label, parts, remedy="cascade=True (--cascade) deletes them too") if parts else None
+
+    def _keep(self, node: Node, reason: str) -> None:
+        self.kept[node.obj.id] = f"{node.obj.label} {reason}"
+
+    def _at(self, node: Node, *codes: bytes) -> list[Node]:
+        return [self._nodes[other] for other in node.neighbours(*codes) if other in self._nodes]
+
+    def _remaining(self, node: Node, *codes: bytes) -> list[Node]:
+        return [other for other in self._at(node, *codes) if other.obj.id not in self._steps and not other.is_purged]
+
+    def _outside(self, node: Node, *codes: bytes) -> list[int]:
+        return [other for other in node.neighbours(*codes) if other not in self._steps]
+
+    async def _load(self, ids: Iterable[int]) -> None:
+        db, keys, revision = self._backend.db, self._backend.keys, self._revision
+        wanted = [identity for identity in dict.fromkeys(ids) if identity not in self._nodes]
+        objects, edges = await asyncio.gather(
+            self._backend.reader.read_stored(wanted, revision),
+            db.fetch_prefixes([keys.edges_of(identity) for identity in wanted], revision),
+        )
+        begin, running, versions = len(keys.edges_of(0)), [], []
+        for obj, items in zip(objects, edges, strict=True):
+            if obj is None:
+                continue
+            node = self._nodes[obj.id] = Node(obj)
+            for item in items:
+                if (code := item.key[begin : begin + 2]) == ALIAS:
+                    node.aliases.append(item.value.decode())
+                else:
+                    node.edges.setdefault(code, []).append(trailing_id(item.key))
+            if isinstance(obj, Execution) and obj.state == RUNNING:
+                running.append(node)
+            elif isinstance(obj, Artifact) and (obj.type, obj.state) == (MODEL_TYPE, PUBLISHED):
+                versions.append(node)
+        markers = await db.fetch_all([keys.run_markers(node.obj.id)[1] for node in running], revision)
+        for node, marker in zip(running, markers, strict=True):
+            # MLflow's runs have no lease, and stay running for ever if their process dies.
+            node.live = marker is not None and bool(marker.lease or DELETED_PROPERTY not in node.obj.custom)
+        stages = await db.fetch_all([keys.tag(node.obj.id, MODEL_STAGE_TAG) for node in versions], revision)
+        for node, stage in zip(versions, stages, strict=True):
+            node.stage = decode_tag(stage)
+
+
+def _is_native_file(obj: AnyObject) -> bool:
+    return obj.type == FILE_TYPE and (path := path_of(obj)) is not None and path.kind != "mlflow"
+
+
+def _overlap(first: str, second: str) -> bool:
+    """Return True if one of two relative paths is, or holds, the other."""
+    return first in enclosing_paths(second) or second in enclosing_paths(first)
+
+
+def _order(step: Step) -> list[tuple[float, int]]:
+    """Sort in post-order, and oldest first, so that an interruption never uncovers an earlier checkpoint."""
+    return [*((obj.created, obj.id) for obj in (*step.owners, step.node.obj)), (math.inf, 0)]

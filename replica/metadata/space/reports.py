@@ -1,0 +1,126 @@
+"""The results of deletion, garbage collection and `AsyncMetadata.usage`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import islice
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+Progress: TypeAlias = Callable[[str, int, int], object]
+"""Called with the current stage, its steps done, and its steps in all."""
+
+Reason: TypeAlias = Literal["grace", "pinned", "layout", "deferred", "unregistered", "legacy", "foreign", "unreachable"]
+
+REASONS: Final[Mapping[Reason, str]] = {
+    "grace": "within the grace period; synod md gc --grace 0 removes them now",
+    "pinned": "a backup is running; run synod md gc after it",
+    "layout": "clients of an earlier release may still use them; run synod md upgrade, then synod md gc",
+    "deferred": "synod md gc removes them",
+    "unregistered": "never registered, so a spool may still hold their record; synod md gc --unregistered removes them",
+    "legacy": "from an earlier release or an import, so stores may share them; synod md gc --legacy removes them",
+    "foreign": "written under another store id; if that store is gone, synod md gc --adopt ID removes them",
+    "unreachable": "their storage is out of reach; run synod md gc --artifacts ROOT where it can be written",
+}
+"""Why files that no artifact needs were left, and what removes them."""
+
+
+class Size(msgspec.Struct):
+    """A number of files or records, and their total size."""
+
+    count: int = 0
+    bytes: int = 0
+
+    def add(self, sizes: Iterable[int]) -> None:
+        """Count items of the given sizes."""
+        for size in sizes:
+            self.count += 1
+            self.bytes += size
+
+
+class Deletion(msgspec.Struct, kw_only=True):
+    """What a deletion or a garbage collection removed, or in a dry run would remove."""
+
+    dry_run: bool = False
+    deleted: dict[int, str] = {}
+    """The labels of the deleted objects, by id."""
+    purged: dict[int, str] = {}
+    """The labels of the purged versions, by id. Their numbers stay taken."""
+    kept: dict[int, str] = {}
+    """The objects that were spared, each with the reason."""
+    point_bytes: int = 0
+    """In a dry run, the stored size of the points of the deleted objects."""
+    files: Size = msgspec.field(default_factory=Size)
+    """The removed files."""
+    files_left: dict[Reason, Size] = {}
+    """Files that no artifact needs and that were not removed, by reason."""
+    other_stores: list[str] = []
+    """The store ids of the ``foreign`` files."""
+    errors: list[str] = []
+    """Why files could not be listed or removed. The next garbage collection tries again."""
+
+
+class ObjectUsage(msgspec.Struct, kw_only=True):
+    """The space of a run with its outputs, or of an experiment with its runs."""
+
+    id: int
+    label: str
+    record_bytes: int = 0
+    file_bytes: int = 0
+
+
+class Usage(msgspec.Struct, kw_only=True):
+    """Where the space of a store is."""
+
+    store: str
+    """The store's id; empty until its first run or upload."""
+    revision: int
+    records: dict[str, Size] = {}
+    """The current keys and values by category, without earlier revisions and the storage engine's overhead."""
+    files: dict[str, Size] = {}
+    """The files that artifacts need, by category. Only those under names that Synod chose are counted."""
+    experiments: list[ObjectUsage] = []
+    runs: list[ObjectUsage] = []
+    """The largest ones, in descending order."""
+    garbage: Deletion = msgspec.field(default_factory=Deletion)
+    """What a garbage collection without a grace period would do."""
+
+
+def format_bytes(size: float) -> str:
+    """Format a size with a binary unit."""
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if size < 1024:
+            return f"{size:.{0 if unit == 'B' else 1}f} {unit}"
+        size /= 1024
+    return f"{size:,.1f} TiB"
+
+
+def ignore_progress(_stage: str, _done: int, _total: int) -> None:
+    """The default `Progress`."""
+
+
+def describe_deletion(report: Deletion, shown_max: int = 10) -> Iterator[str]:
+    """Yield the lines of a report, without its errors. Labels are users' text, and are not escaped."""
+    tense = "would be" if report.dry_run else "is"
+    for action, labels in (("deleted", report.deleted), ("purged", report.purged)):
+        yield from (f"{label} {tense} {action}" for label in islice(reversed(labels.values()), shown_max))
+        if len(labels) > shown_max:
+            yield f"and {len(labels) - shown_max:,} more: {len(labels):,} in all"
+    yield from (f"kept: {reason}" for reason in islice(report.kept.values(), shown_max))
+    if len(report.kept) > shown_max:
+        yield f"and {len(report.kept) - shown_max:,} more are kept"
+    if report.point_bytes:
+        yield f"would remove {format_bytes(report.point_bytes)} of points"
+    if report.files.count:
+        yield f"{'would remove' if report.dry_run else 'removed'} {_describe_files(report.files)}"
+    for reason, size in report.files_left.items():
+        stores = f" ({', '.join(report.other_stores)})" if reason == "foreign" else ""
+        yield f"left {_describe_files(size)}: {REASONS[reason]}{stores}"
+    if not (report.deleted or report.purged or report.files.count or report.files_left):
+        yield "nothing to remove"
+
+
+def _describe_files(size: Size) -> str:
+    files = f"{size.count:,} file{'' if size.count == 1 else 's'}"
+    return f"{files} ({format_bytes(size.bytes)})" if size.bytes else files

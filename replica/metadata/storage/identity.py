@@ -1,0 +1,60 @@
+"""The id of a metadata store, which names its directory in an artifact root.
+
+The id is derived from a random seed in the store, its key prefix, the cluster's identity and, for a store on this
+machine, its directory. A restored cluster or a copied local store therefore has another id, without being rewritten.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+
+from replica.client import Compare, Get, Put
+from replica.client.port import scheme_of
+from replica.kv.operations import Got, Transacted, Transaction
+from replica.metadata.storage.database import Database
+from replica.metadata.storage.file_paths import hash_path, prefix_tag
+from replica.platforms import home
+
+
+class StoreIdentity:
+    """Derives and caches the id of a store."""
+
+    def __init__(self, db: Database) -> None:
+        self._db = db
+        self.id = ""
+        """Empty until it has been read."""
+        self.original = ""
+        """The id that the store had first. It differs from `id` in a copy."""
+
+    async def read(self) -> str:
+        """Return the id, or an empty string if the store has not needed one yet. Takes no consensus round."""
+        if not self.id:
+            await self._db.open_nearby()
+            (item,) = await self._db.fetch_nearby([self._db.keys.store_seed])
+            if item is not None:
+                self._learn(item.value)
+        return self.id
+
+    async def ensure(self) -> str:
+        """Return the id. The first call on a store takes a round to choose it."""
+        if not await self.read():
+            key, seed = self._db.keys.store_seed, secrets.token_hex(16)
+            put = Put(key, f"{seed} {self._derive(seed)}".encode())
+            response = await self._db.execute(Transaction((Compare(key, "exists", "=", 0),), (put,), (Get(key),)))
+            assert isinstance(response, Transacted)
+            got = response.results[0]
+            self._learn(got.item.value if isinstance(got, Got) and got.item else put.value)
+        return self.id
+
+    def _learn(self, value: bytes) -> None:
+        seed, _, self.original = value.decode().partition(" ")
+        self.id = self._derive(seed)
+
+    def _derive(self, seed: str) -> str:
+        store, directory = self._db.store, ""
+        if scheme_of(store.url) in {"local", "file"}:  # these share one cluster identity, and users copy them
+            path = store.url.partition(":")[2].partition("?")[0].removeprefix("//")
+            directory = os.path.realpath(os.path.expanduser(path or home() / "store"))
+        digits = hash_path(f"{seed}\0{store.cluster}\0{directory}")[:16].decode()
+        return prefix_tag(self._db.keys.prefix.decode()) + digits

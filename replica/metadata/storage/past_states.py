@@ -1,0 +1,36 @@
+"""The past states of objects, which layout 3 keeps under keys of their own so that they survive compaction.
+
+The transaction that overwrites an object also records the state that it replaces, and the one that deletes an object
+deletes its records. The recorded states of an object are always its most recent ones, without a gap.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from replica.client import KeyValue, Put
+from replica.metadata.storage.keys import Keys, trailing_id
+from replica.metadata.storage.transaction import TransactionBuilder
+
+DELETED_STATES_MAX: Final = 1000
+"""Records in one range deletion. A longer history is deleted after its object, with its points."""
+
+
+async def record_past_states(keys: Keys, txn: TransactionBuilder) -> None:
+    """Add the records for the objects that a transaction overwrites or deletes."""
+    writes = [write for write in txn.writes_under(keys.objects) if trailing_id(write.key) not in txn.created]
+    await txn.prefetch(write.key for write in writes)
+    for write in writes:
+        if (item := await txn.get(write.key)) is None:
+            continue
+        if isinstance(write, Put):
+            txn.put(keys.past_state(trailing_id(item.key), item.mod_revision), item.value)
+        elif 1 < item.version <= DELETED_STATES_MAX:
+            txn.delete_prefix(keys.past_states_of(trailing_id(item.key)))
+
+
+def as_past_item(current: KeyValue, record: KeyValue) -> KeyValue:
+    """Return an object's item as it was in the recorded state."""
+    return msgspec.structs.replace(current, value=record.value, mod_revision=trailing_id(record.key))

@@ -1,0 +1,80 @@
+"""The commands that free space, and deletion and garbage collection on a real S3 server."""
+
+import json
+from contextlib import closing
+
+import pytest
+from click.testing import CliRunner
+
+import synod
+from replica.cli import main
+from replica.client import connect_async
+from replica.metadata import AsyncMetadata
+from replica.metadata.storage.file_paths import upload_directory
+from tests.support.s3 import BUCKET, s3_client, s3_server
+from tests.support.space import contents, create_delete_and_collect, train
+
+
+@pytest.fixture(autouse=True)
+def root(tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
+    monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path}/store")
+    return tmp_path / "artifacts"
+
+
+def command(*arguments, status=0):
+    result = CliRunner().invoke(main, list(map(str, arguments)))
+    assert result.exit_code == status, result.output
+    return result.output
+
+
+def fill(count):
+    with synod.connect() as store:
+        return [store.call(lambda inner, n=n: train(AsyncMetadata(inner), params={"lr": n})) for n in range(count)]
+
+
+def test_the_commands_preview_delete_and_collect(root):
+    runs = fill(3)
+    assert ["total", "6", "33", "B"] in [line.split() for line in command("md", "usage").splitlines()]
+    for arguments in (["delete"], ["delete", "--filter", "id > 0"], ["gc", "--grace", "7"]):
+        command("md", *arguments, status=2)
+    assert "would remove 4 files (22 B)" in command("md", "delete", "--filter", "params.lr > 0", "--dry-run")
+    assert "nothing to remove" in command("md", "prune", runs[0].id, "--keep", 1)
+    command("md", "archive", "net@1")
+    assert "removed 1 file (7 B)" in command("md", "purge", "net@1")
+    assert json.loads(command("md", "delete", runs[0].id, "--json"))["deleted"] == runs[0].id
+    command("md", "delete", "--filter", "params.lr = 1", "--yes")
+    command("md", "delete", "synod.experiment:exp", "--cascade", "--keep-files")
+    assert "left 2 files (11 B): within the grace period" in command("md", "gc", "--grace", "1h")
+    assert "collecting files" in command("md", "gc", "--grace", 0, "--progress")
+    assert contents(root) == []
+
+
+@pytest.mark.parametrize("group", [[], ["md"]], ids=["key-value", "with files"])
+def test_a_restored_store_never_collects_the_files_of_the_original(root, tmp_path, group):
+    fill(1)
+    command(*group, "backup", tmp_path / "backup")
+    (tmp_path / "store").rename(tmp_path / "original")  # the copy even gets the same directory
+    command(*group, "restore", tmp_path / "backup")
+    assert "net@1 is purged" in command("md", "delete", "--filter", "id > 0", "--yes")
+    command("md", "gc", "--grace", 0, "--unregistered", "--legacy")
+    assert contents(root) == [b"plot", b"weights"]
+
+
+@pytest.mark.peers
+@pytest.mark.timeout(600)
+async def test_ten_rounds_on_s3(tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_ARTIFACTS", root := f"s3://{BUCKET}/team")
+    with s3_server(tmp_path) as url, closing(s3_client(url)) as s3:
+        monkeypatch.setitem(pytest.importorskip("fsspec.config").conf, "s3", {"endpoint_url": url})
+
+        def list_root():
+            return [(item["Key"], item["Size"]) for item in s3.list_objects_v2(Bucket=BUCKET)["Contents"]]
+
+        async with connect_async("memory:") as store:
+            await create_delete_and_collect(md := AsyncMetadata(store), root, list_root)
+            stray = upload_directory((await md.usage()).store, 1, "f-" + "0" * 32)
+            s3.put_object(Bucket=BUCKET, Key=f"team/{stray}/file", Body=b"x")
+            assert list((await md.gc(unregistered=True)).files_left) == ["grace"]
+            assert (await md.gc(unregistered=True, grace_s=0)).files.bytes == 1
+            assert sorted(size for _, size in list_root()) == [4, 7]

@@ -1,0 +1,66 @@
+"""Every page of the console takes one consensus round, and a bounded number of requests."""
+
+import pytest
+
+from replica.console.app import ROUTES
+from tests.support.rounds import Meter
+
+PAGES = {
+    # route: requests at most, and the URL if it is not the route
+    "/runs": (30, "/runs?filter=metrics.loss<2"),
+    "/runs/{id:int}": (13, "/runs/{run}"),
+    "/runs/{id:int}/files": (13, "/runs/{run}/files"),
+    "/compare": (5, "/compare?runs={run}"),
+    "/curves.json": (9, "/curves.json?runs={run}&metric=loss"),
+    "/means.json": (35, "/means.json?group=params.lr&metric=loss"),
+    "/artifacts": (27, ""),
+    "/artifacts/{id:int}": (14, "/artifacts/{model}"),
+    "/artifacts/{id:int}/files": (4, "/artifacts/{model}/files"),
+    "/files/{id:int}": (10, "/files/{run}?path=notes.txt"),
+    "/experiments": (12, ""),
+    "/experiments/{id:int}": (19, "/experiments/{experiment}"),
+    "/runs.csv": (38, ""),
+    "/artifacts.csv": (58, ""),
+    "/experiments.csv": (16, ""),
+    "/models": (17, ""),
+    "/models/{name:path}": (28, "/models/m"),
+    "/versions": (5, ""),
+    "/versions/{name:path}": (19, "/versions/m"),
+    "/lineage/{id:int}": (6, "/lineage/{model}"),
+    "/mlflow-link": (3, "/mlflow-link?experiment={experiment}"),
+    "/audit": (12, ""),
+}
+
+UNMETERED = {"/cluster", "/live", "/live.json"}
+"""These show the replicas' status, or follow a watch."""
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
+
+
+def test_every_page_has_a_budget():
+    assert {route for route, _ in ROUTES} == PAGES.keys() | UNMETERED
+
+
+async def test_pages_keep_their_budgets(console, tmp_path):
+    md, path = console.md, tmp_path / "notes.txt"
+    path.write_text("notes")
+    for rate in (1, 2, 3):
+        async with md.execution("synod.run", context="e", params={"lr": rate}) as run:
+            await run.log(0, {"loss": 1.0})
+            await run.log_artifact(path)
+            model = await run.log_model(path, "m", aliases="best")
+    (experiment,) = await md.contexts_of(run.id)
+    meter = Meter()
+    meter.attach(md.store)
+    exceeded = {}
+    for route, (requests, template) in PAGES.items():
+        url = (template or route).format(run=run.id, model=model.id, experiment=experiment.id)
+        assert not (await console.get(url)).is_error, url
+        with meter.measure() as cost:
+            await console.get(url)
+        if cost.rounds != 1 or cost.requests > requests:
+            exceeded[route] = cost
+    assert not exceeded

@@ -1,0 +1,1 @@
+"""Tests of moving, backing up and verifying files, and of the upgrade of the layout."""

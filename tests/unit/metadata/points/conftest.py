@@ -1,0 +1,44 @@
+"""An asyncio client of a checked store, and limits that are small enough for a few points to reach."""
+
+import pytest
+
+from replica.client import connect_async
+from replica.metadata import AsyncMetadata
+from replica.metadata.check import check
+from replica.metadata.metrics import columns, conversion, envelopes, merger, rewrite
+from replica.metadata.mlflow import rows
+from replica.metadata.storage import database
+
+
+@pytest.fixture
+def layout():
+    return 3
+
+
+@pytest.fixture
+async def md(layout, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path / "home"))
+    async with connect_async("memory:") as store:
+        metadata = AsyncMetadata(store)
+        await store.put(metadata.keys.layout, b"%d" % layout)
+        await store.put(metadata.keys.summarised, b"")
+        await metadata.define_type("Train", kind="execution")
+        yield metadata
+        await metadata.backend.merger.wait()
+        report = await check(store)
+        assert not report.count, report.faults
+
+
+@pytest.fixture
+def small(monkeypatch):
+    for module, limits in {
+        columns: {"COLUMN_POINTS": 8},
+        envelopes: {"BUCKET_POINTS_MIN": 2, "BUCKETS_MAX": 16},
+        merger: {"TAIL_WEIGHT": 80, "MERGE_POINTS_MAX": 20, "WRITES_MAX": 4},
+        rows: {"TAIL_WEIGHT": 80},
+        rewrite: {"WRITES_MAX": 10, "PAUSE_MAX_S": 0},
+        conversion: {"BATCH_CHUNKS": 3},
+        database: {"PAUSE_MAX_S": 0.001},
+    }.items():
+        for name, limit in limits.items():
+            monkeypatch.setattr(module, name, limit)

@@ -1,0 +1,1 @@
+"""What metadata calls cost, and that they are correct although they prepare from stale data."""

@@ -1,0 +1,279 @@
+"""A typical use of every public call, with its budget."""
+
+import inspect
+from collections.abc import Callable
+from functools import cached_property, wraps
+from typing import NamedTuple
+
+from replica.client import Get
+from replica.metadata.storage.transaction import TransactionBuilder
+
+TTL_S = 3600
+"""So long that no heartbeat falls into a measurement."""
+
+
+def given(make):
+    """A part of a scene that is created on first use, unseen by the meter."""
+
+    @wraps(make)
+    def create(scene):
+        with scene.meter.elsewhere():
+            return make(scene)
+
+    return cached_property(create)
+
+
+class Scene:
+    """The objects that a call works on. ``md`` is the client under test; ``other`` creates them."""
+
+    def __init__(self, md, other, meter, name, path):
+        self.md, self.other, self.meter, self.name, self.path = md, other, meter, name, path
+
+    def close(self):
+        for name in ("run", "running"):
+            if name in vars(self):
+                getattr(self, name).finish(KeyboardInterrupt())
+
+    @given
+    def project(self):
+        return self.other.put_context("Project", f"project-{self.name}")
+
+    @given
+    def child(self):
+        return self.other.put_context("Project", f"child-{self.name}", parents=[self.project])
+
+    @given
+    def team(self):
+        return self.other.put_context("Project", f"team-{self.name}")
+
+    @given
+    def data(self):
+        return self.other.put_artifact("Data", name=self.name, external_id=self.name, properties={"rows": 1})
+
+    @given
+    def failed(self):
+        return self.other.put_execution("Train", state="FAILED")
+
+    @given
+    def trained(self):
+        run = self.other.put_execution("Train", contexts=[self.project])
+        self.other.put_input(run, self.data)
+        self.other.log_metrics(run, {"loss": [(0, 1.0)], "acc": [(0, 0.5)]})
+        return run
+
+    @given
+    def draft(self):
+        return self.other.draft("model", self.name, of=[self.data], uri=self.path.as_uri())
+
+    @given
+    def version(self):
+        return self.other.publish(self.draft)
+
+    @given
+    def asset(self):
+        return self.version.name.partition("@")[0]
+
+    @given
+    def alias(self):
+        self.other.alias(f"{self.name}@best", self.version)
+        return f"{self.name}@best"
+
+    @given
+    def archived(self):
+        return self.other.archive(self.data)
+
+    @given
+    def running(self):
+        return self.other.execution("Train", ttl_s=TTL_S).__enter__()
+
+    @cached_property
+    def run(self):
+        """A live run of the client under test."""
+        cost = self.meter.cost
+        with self.meter.measure():
+            run = self.md.execution("Train", context="experiment", ttl_s=TTL_S).__enter__()
+        self.meter.cost = cost
+        return run
+
+
+class Call(NamedTuple):
+    """The most that a warm, uncontended call may cost: see `tests.support.rounds.Cost`."""
+
+    rounds: int
+    trips: int
+    requests: int
+    make: Callable[[Scene], object]
+
+
+def enter_and_leave(block):
+    with block:
+        pass
+
+
+def load(s):
+    project = s.project
+    with s.md.load() as loading:
+        for _ in range(10):
+            loading.put_output(loading.put_execution("Train", contexts=[project]), loading.put_artifact("Model"))
+
+
+def on_loop(call):
+    """Adapt a call that takes an `AsyncMetadata` and an execution."""
+
+    async def finish(md, run):
+        result = call(md, run)
+        if inspect.isasyncgen(result):
+            return [page async for page in result]
+        return await result if inspect.isawaitable(result) else result
+
+    def make(s):
+        run = s.failed
+        return s.md.store.call(lambda store: finish(s.md._inner(store), run))
+
+    return make
+
+
+def blind(md):
+    return TransactionBuilder(md.backend.db, reading=False)
+
+
+READS = {
+    "revision": Call(1, 1, 1, lambda s: s.md.revision()),
+    "types": Call(1, 2, 2, lambda s: s.md.types()),
+    "type": Call(1, 2, 4, lambda s: s.md.type("Data")),
+    "get": Call(1, 1, 1, lambda s: s.md.get(s.data)),
+    "by_name": Call(1, 3, 5, lambda s: s.md.by_name("Data", s.data.name)),
+    "by_external_id": Call(1, 2, 2, lambda s: s.md.by_external_id(s.data.external_id)),
+    "edges": Call(1, 2, 3, lambda s: s.md.edges(s.trained)),
+    "contexts_of": Call(1, 3, 3, lambda s: s.md.contexts_of(s.trained)),
+    "parents_of": Call(1, 3, 3, lambda s: s.md.parents_of(s.child)),
+    "children_of": Call(1, 3, 3, lambda s: s.md.children_of(s.child and s.project)),
+    "members_of": Call(1, 3, 3, lambda s: list(s.md.members_of(s.trained and s.project))),
+    "tags": Call(1, 2, 2, lambda s: s.md.tags(s.data)),
+    "aliases": Call(1, 3, 4, lambda s: s.alias and s.md.aliases()),
+    "resolve": Call(1, 2, 2, lambda s: s.md.resolve(s.alias)),
+    "lookup": Call(1, 6, 6, lambda s: s.md.lookup(f"Data:{s.data.name}")),
+    "assets": Call(1, 2, 2, lambda s: s.asset and s.md.assets()),
+    "asset": Call(1, 2, 2, lambda s: s.md.asset(s.asset)),
+    "versions": Call(1, 3, 3, lambda s: s.md.versions(s.asset)),
+    "drafts": Call(1, 3, 3, lambda s: s.md.drafts(s.draft and s.name)),
+    "open": Call(1, 3, 3, lambda s: s.md.open(s.alias)),
+    "find": Call(1, 6, 11, lambda s: s.md.find(s.trained.type, "metrics.loss < 2")),
+    "find_all": Call(1, 3, 6, lambda s: list(s.md.find_all(s.data.type, "properties.rows = 1"))),
+    "usage": Call(2, 12, 12, lambda s: s.trained and s.md.usage()),
+    "lineage": Call(1, 6, 8, lambda s: s.md.lineage(s.version and s.trained and s.data)),
+    "history": Call(1, 2, 2, lambda s: s.md.history(s.archived)),
+    "diff": Call(0, 3, 5, lambda s: list(s.md.diff(s.data.revision, s.archived.revision, type="Data"))),
+    "audit": Call(1, 2, 2, lambda s: list(s.md.audit(s.data))),
+    "watch": Call(1, 1, 3, lambda s: s.md.watch("Data").close()),
+    "metric": Call(1, 3, 6, lambda s: list(s.md.metric(s.trained, "loss"))),
+    "metric_names": Call(1, 3, 5, lambda s: s.md.metric_names(s.trained)),
+    "curves": Call(1, 4, 16, lambda s: s.md.curves([s.trained, s.failed])),
+    "summaries": Call(1, 3, 5, lambda s: s.md.summaries([s.trained, s.failed])),
+    "params": Call(1, 2, 2, lambda s: s.md.params(s.trained)),
+    "files": Call(1, 2, 2, lambda s: s.md.files(s.trained)),
+    "child_runs": Call(1, 2, 2, lambda s: s.md.child_runs(s.trained)),
+    "parent_run": Call(1, 2, 2, lambda s: s.md.parent_run(s.trained)),
+}
+
+
+def back_up_empty_store(s):
+    """The cost of a backup grows with the store, so this measures the fixed part."""
+    empty = type(s.md)(s.md.store, prefix=f"empty-{s.md._prefix}")
+    empty.backup(s.path.with_name("backup"))
+    return empty
+
+
+WRITES = {
+    "upgrade": Call(1, 1, 4, lambda s: s.md.upgrade()),
+    "relocate": Call(1, 4, 4, lambda s: s.md.relocate("s3://old", s.path.parent)),
+    "check_files": Call(1, 2, 2, lambda s: s.md.check_files()),
+    "backup": Call(3, 13, 13, back_up_empty_store),
+    "restore": Call(8, 20, 20, lambda s: back_up_empty_store(s).restore(s.path.with_name("backup"))),
+    "define_type": Call(1, 3, 5, lambda s: s.md.define_type(s.name, properties={"size": int}, index=["size"])),
+    "put_artifact": Call(1, 1, 1, lambda s: s.md.put_artifact("Model", name=s.name, contexts=[s.project])),
+    "put_execution": Call(1, 1, 1, lambda s: s.md.put_execution("Train", contexts=[s.project])),
+    "put_context": Call(1, 1, 1, lambda s: s.md.put_context("Project", s.name, parents=[s.project])),
+    "put_input": Call(1, 1, 1, lambda s: s.md.put_input(s.failed, s.data)),
+    "put_output": Call(1, 1, 1, lambda s: s.md.put_output(s.failed, s.data)),
+    "attribute": Call(1, 1, 1, lambda s: s.md.attribute(s.data, s.project)),
+    "associate": Call(1, 1, 1, lambda s: s.md.associate(s.failed, s.project)),
+    "add_parent": Call(1, 4, 4, lambda s: s.md.add_parent(s.team, s.child)),
+    "update": Call(1, 2, 3, lambda s: s.md.update(s.data, properties={"rows": 2})),
+    "tag": Call(1, 2, 4, lambda s: s.md.tag(s.data, {"a": "1", "b": "2"})),
+    "delete": Call(3, 9, 21, lambda s: s.md.delete(s.trained)),
+    "delete_all": Call(3, 10, 24, lambda s: s.md.delete_all("Train", f"id = {s.trained.id}")),
+    "prune": Call(1, 4, 4, lambda s: s.md.prune(s.trained)),
+    "gc": Call(5, 19, 19, lambda s: s.data and s.md.gc()),
+    "draft": Call(1, 3, 4, lambda s: s.md.draft("model", s.asset, of=[s.data])),
+    "publish": Call(1, 4, 6, lambda s: s.md.publish(s.draft)),
+    "package": Call(1, 2, 5, lambda s: s.md.package(f"package-{s.name}", [s.version, s.data])),
+    "archive": Call(1, 2, 3, lambda s: s.md.archive(s.version)),
+    "unarchive": Call(1, 2, 3, lambda s: s.md.unarchive(s.archived)),
+    "purge": Call(1, 3, 6, lambda s: s.md.purge(s.archived)),
+    "alias": Call(1, 2, 4, lambda s: s.md.alias("production", s.version)),
+    "log_metrics": Call(1, 1, 1, lambda s: s.md.log_metrics(s.failed, {"loss": [(0, 1.0)]})),
+    "log_params": Call(1, 1, 1, lambda s: s.md.log_params(s.failed, {"lr": 0.1})),
+    "execution": Call(
+        4, 7, 11, lambda s: enter_and_leave(s.md.execution("Train", inputs=[s.data], context="e", ttl_s=TTL_S))
+    ),
+    "resume": Call(6, 10, 16, lambda s: enter_and_leave(s.md.resume(s.failed, ttl_s=TTL_S))),
+    "cancel": Call(1, 2, 5, lambda s: s.md.cancel(s.running.id)),
+    "reap": Call(1, 5, 8, lambda s: s.running and s.md.reap()),
+    "load": Call(1, 1, 1, load),
+}
+
+LOW_LEVEL = {
+    "at": Call(1, 1, 1, on_loop(lambda md, _: md.at(None))),
+    "serial": Call(0, 0, 0, on_loop(lambda md, _: md.serial())),
+    "fetch": Call(1, 1, 1, on_loop(lambda md, _: md.fetch(Get(md.keys.layout)))),
+    "fetch_all": Call(1, 1, 2, on_loop(lambda md, _: md.fetch_all([md.keys.layout, md.keys.serials], 0))),
+    "fetch_behind": Call(
+        0, 1, 2, on_loop(lambda md, run: md.fetch_behind([md.keys.types, md.keys.objects], run.revision))
+    ),
+    "scan": Call(0, 1, 1, on_loop(lambda md, run: md.scan(md.keys.types, md.keys.types + b"z", run.revision))),
+    "scan_prefix": Call(0, 1, 1, on_loop(lambda md, run: md.scan_prefix(md.keys.types, run.revision))),
+    "carry_out": Call(1, 3, 3, on_loop(lambda md, _: md.carry_out("nothing", lambda txn: txn.get(md.keys.serials)))),
+    "raise_layout": Call(1, 1, 1, on_loop(lambda md, _: md.raise_layout())),
+    "find_beside": Call(1, 3, 11, on_loop(lambda md, _: md.find_beside("Train"))),
+    "known_type": Call(0, 0, 0, on_loop(lambda md, _: md.known_type("artifact", "Data"))),
+    "learn_type": Call(1, 1, 1, on_loop(lambda md, _: md.learn_type("artifact", "Data"))),
+    "learn_types": Call(0, 0, 0, on_loop(lambda md, _: md.learn_types())),
+    "type_at": Call(0, 1, 3, on_loop(lambda md, run: md.type_at(run.revision, "Data"))),
+    "type_named": Call(0, 0, 0, on_loop(lambda md, run: md.type_named(1, run.revision))),
+    "type_now": Call(1, 1, 3, on_loop(lambda md, _: md.type_now("Data"))),
+    "type_in": Call(0, 0, 0, on_loop(lambda md, _: md.type_in(blind(md), "artifact", "Data"))),
+    "types_at": Call(0, 1, 1, on_loop(lambda md, run: md.types_at(run.revision))),
+    "objects_at": Call(0, 1, 1, on_loop(lambda md, run: md.objects_at([run.id], run.revision))),
+    "revived": Call(0, 0, 0, on_loop(lambda md, run: md.revived([run], run.revision))),
+    "tags_at": Call(0, 1, 1, on_loop(lambda md, run: md.tags_at([run.id], run.revision))),
+    "write_tag": Call(0, 0, 0, on_loop(lambda md, run: md.write_tag(blind(md), run.id, "a", None, "1"))),
+    "summaries_at": Call(0, 1, 2, on_loop(lambda md, run: md.summaries_at([run.id], None, run.revision))),
+    "with_summaries": Call(0, 0, 0, on_loop(lambda md, run: md.with_summaries(run.revision, None))),
+    "figures": Call(0, 0, 0, on_loop(lambda md, run: md.figures(run.id, 1, None))),
+    "forget_summaries": Call(0, 0, 0, on_loop(lambda md, run: md.forget_summaries(run.id))),
+    "finish_deletions": Call(1, 2, 2, on_loop(lambda md, _: md.finish_deletions())),
+    "remove_beside": Call(2, 3, 13, on_loop(lambda md, run: md.remove_beside(run.id))),
+    "take_over": Call(2, 4, 6, on_loop(lambda md, run: md.take_over(run.id, 0, None))),
+    "own_turn": Call(0, 0, 0, on_loop(lambda md, run: md.own_turn(blind(md), run.id, 0))),
+    "append_points": Call(1, 1, 1, on_loop(lambda md, run: md.append_points(run.id, {"loss": [(0, 1.0)]}, 0))),
+    "cut_points": Call(1, 4, 4, on_loop(lambda md, run: md.cut_points(run.id, 0, 0))),
+    "write_owned": Call(1, 1, 1, on_loop(lambda md, run: md.write_owned(run.id, [], 0))),
+}
+"""Methods that only `AsyncMetadata` has."""
+
+RUN_CALLS = {
+    "log": Call(1, 3, 3, lambda s: (s.run.log(0, {"loss": 1.0}), s.run.flush())),
+    "log_metrics": Call(1, 3, 4, lambda s: (s.run.log_metrics({"loss": 1.0, "acc": 0.5}), s.run.flush())),
+    "log_params": Call(1, 3, 6, lambda s: (s.run.log_params({"lr": 0.1}), s.run.flush())),
+    "set_tags": Call(1, 3, 8, lambda s: (s.run.set_tags({"a": "1", "b": "2"}), s.run.flush())),
+    "log_input": Call(1, 5, 8, lambda s: (s.run.log_input(s.alias), s.run.flush())),
+    "log_artifact": Call(1, 6, 9, lambda s: s.run.log_artifact(s.path).id),
+    "log_model": Call(1, 7, 13, lambda s: s.run.log_model(s.path, s.asset, aliases=["best", "new"]).id),
+    "output": Call(1, 1, 2, lambda s: s.run.output("Model", name=s.name, external_id=f"model-{s.name}")),
+    "set": Call(0, 0, 0, lambda s: s.run.set(properties={"epochs": 1})),
+    "flush": Call(1, 1, 1, lambda s: s.run.flush()),
+    "complete": Call(2, 5, 11, lambda s: (s.run.output("Model"), s.run.complete())),
+    "finish": Call(2, 4, 8, lambda s: s.run.finish()),
+}
+"""Methods of a live run. Those that only append to the spool are measured with their upload."""

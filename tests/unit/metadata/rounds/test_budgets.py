@@ -1,0 +1,68 @@
+"""Every public call stays within its budget of consensus rounds and requests."""
+
+import inspect
+
+import pytest
+
+from replica.metadata import AlreadyExists, AsyncMetadata, Metadata, NotFound, WrongState
+from replica.metadata.storage.serials import BLOCK_SERIALS
+from replica.metadata.tracking.sync_run import SyncRun
+
+from .calls import LOW_LEVEL, READS, RUN_CALLS, WRITES
+
+CALLS = READS | WRITES | LOW_LEVEL | {f"run.{name}": call for name, call in RUN_CALLS.items()}
+
+
+def public_methods(cls):
+    return {name for name, _ in inspect.getmembers(cls, inspect.isfunction) if not name.startswith("_")}
+
+
+def test_every_public_method_has_a_budget():
+    assert public_methods(Metadata) == READS.keys() | WRITES.keys()
+    assert public_methods(AsyncMetadata) - public_methods(Metadata) == LOW_LEVEL.keys()
+    assert public_methods(SyncRun) == RUN_CALLS.keys()
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_a_warm_call_keeps_its_budget(name, new_scene, meter):
+    call = CALLS[name]
+    call.make(new_scene())
+    with meter.measure() as cost:
+        call.make(new_scene())
+    # Exactly: a read with fewer rounds would not be linearizable.
+    assert cost.rounds == call.rounds, cost.log
+    assert cost.trips <= call.trips, cost.log
+    assert cost.requests <= call.requests, cost.log
+
+
+@pytest.mark.parametrize("name", ["resolve", "find", "lineage", "alias", "tag", "put_input", "publish"])
+def test_the_first_call_of_a_client_takes_one_round_too(name, new_scene, meter):
+    scene = new_scene()
+    scene.md = Metadata(scene.md.store, prefix=scene.md._prefix)
+    with meter.measure() as cost:
+        CALLS[name].make(scene)
+    assert cost.rounds == 1, cost.log
+
+
+def test_an_error_or_no_change_takes_one_round(new_scene, meter):
+    s = new_scene()
+    s.md.put_artifact("Data")
+    for error, call in [
+        (AlreadyExists, lambda: s.md.put_artifact("Data", name=s.data.name)),
+        (NotFound, lambda: s.md.update(s.data.id + 1000, uri="x")),
+        (WrongState, lambda: s.md.publish(s.version)),
+    ]:
+        with meter.measure() as cost, pytest.raises(error):
+            call()
+        assert cost.rounds == 1, cost.log
+    with meter.measure() as cost:
+        s.md.tag(s.data, {"absent": None})
+    assert cost.rounds == 1, cost.log
+
+
+def test_a_new_block_of_serial_numbers_adds_no_round(lab, meter):
+    first = lab.put_artifact("Data")
+    with meter.measure() as cost:
+        ids = [lab.put_artifact("Data").id for _ in range(BLOCK_SERIALS)]
+    assert (cost.rounds, cost.requests) == (BLOCK_SERIALS, BLOCK_SERIALS + 1)
+    assert ids == list(range(first.id + 1, first.id + 1 + BLOCK_SERIALS))
