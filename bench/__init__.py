@@ -5,4 +5,6 @@ It may import `replica` and `deploy`; neither imports it. Its additional depende
 Programs in `load/`, `micro/` and `runs/` also run without the subpackage name, as in ``python -m bench.micro_log``.
 """
 
+import replica  # noqa: F401 - its import hooks must be in place before any module of this package loads
+
 __path__ += [f"{__path__[0]}/{package}" for package in ("load", "micro", "runs")]

@@ -12,6 +12,7 @@ import signal
 import sys
 import time
 from collections.abc import Coroutine, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -23,10 +24,12 @@ from bench import results
 from bench.load.clients import ANONYMOUS, Credentials
 from bench.output import literal_text
 from bench.running_cli import reject_cluster_options, running_cluster, running_options
+from bench.runs import applicability
 from bench.runs.hosts import HostsUnavailable
 from bench.runs.progress import ProgressDisplay
 from bench.runs.runner import HostLost, Settings, SuiteInterrupted, default_command, run_suite
 from bench.suites.config import (
+    Load,
     Suite,
     SuiteError,
     TargetEntry,
@@ -36,13 +39,15 @@ from bench.suites.config import (
     scaled,
 )
 from bench.suites.faults import FaultError, parse_fault, parse_scalar
+from bench.suites.topologies import on_topology
 from bench.targets import known_targets
 from bench.verdicts.summary import UNCHECKED, WRONG, summarize
-from bench.workloads.config import available_workloads, load_workload
+from bench.workloads.config import WorkloadError, available_workloads, load_workload
 from deploy.drivers import DRIVERS
 from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.shaping import SHAPINGS
 from deploy.signals import detach_terminal, stop_signals
+from deploy.topology import TopologyError, load_topology
 from deploy.topology import available as available_topologies
 from replica.cli.arguments import NumberRange, OutputPath
 from replica.cli.lazy import LazyGroup
@@ -55,6 +60,8 @@ INTERRUPTED = 130
 
 PROTOCOL_HOSTS = ("synod", "simulated")
 """Targets that can run any protocol."""
+
+USERS_PER_GENERATOR = 2
 
 LINE_WIDTH = 130
 """Output width when writing to a file or a pipe."""
@@ -107,6 +114,11 @@ def _common_options(command: Any) -> Any:
             "--shaping", type=click.Choice(SHAPINGS), help="How links between replicas are shaped.  [default: auto]"
         ),
         click.option("--leader", metavar="REGION", help="Region in which to place the leader."),
+        click.option(
+            "--clients",
+            metavar="REGION=WEIGHT,…",
+            help="Where the clients are, such as ohio=3,california=1.  [default: equally in all regions]",
+        ),
         click.option("--image", help=f"Container image for --driver docker.  [default: {DEFAULT_IMAGE}]"),
         click.option(
             "--hosts",
@@ -124,6 +136,7 @@ def _common_options(command: Any) -> Any:
         click.option("--keep-data", is_flag=True, help="Keep the clusters' data directories."),
         click.option("--check-perf", is_flag=True, help="Also run `etcdctl check perf` against etcd (one minute)."),
         click.option("--no-ceilings", is_flag=True, help="Do not measure the load generator's maximum throughput."),
+        click.option("--brief", is_flag=True, help="Print only the headline figures; the report has the rest."),
         click.option("--report/--no-report", "wants_report", default=True, help="Write report.html at the end."),
     ):
         command = option(command)
@@ -165,6 +178,14 @@ def _apply_overrides(suite: Suite, options: dict[str, Any]) -> Suite:
             msgspec.structs.replace(each, load=msgspec.structs.replace(each.load, seconds=seconds))
             for each in experiments
         ]
+    if options.get("clients") is not None:
+        clients = _parse_clients(options["clients"])
+        experiments = [
+            msgspec.structs.replace(
+                experiment, load=msgspec.structs.replace(experiment.load, clients=clients, regions=0)
+            )
+            for experiment in experiments
+        ]
     names = ("driver", "shaping", "leader", "image", "etcd_image", "hosts")
     if options.get("hosts") and options.get("driver") not in {None, "docker"}:
         raise SuiteError(f"--hosts runs containers, so it cannot be combined with --driver {options['driver']}")
@@ -191,6 +212,7 @@ def _apply_overrides(suite: Suite, options: dict[str, Any]) -> Suite:
 @bench.command("suite")
 @click.argument("name")
 @_common_options
+@click.option("--topology", help="Run every experiment on this topology: a name or a .toml file.")
 @click.option("--only", multiple=True, help="Run only this experiment; may be repeated.")
 def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **options: Any) -> None:
     """Run the suite NAME (or a .toml file). Rerun with the same --into to resume."""
@@ -206,7 +228,15 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
             kept = [each for each in suite.experiments if each.name in only]
             entries = [each for each in suite.targets if not each.experiments or set(each.experiments) & set(only)]
             suite = msgspec.structs.replace(suite, experiments=kept, targets=entries)
+        declared = suite.targets
         suite = _apply_overrides(suite, options)
+        if options["topology"] is not None:
+            applicability.require_one_topology(suite)
+            moved = [
+                on_topology(experiment, options["topology"], options["leader"]) for experiment in suite.experiments
+            ]
+            suite = msgspec.structs.replace(suite, experiments=moved)
+        applicability.require_effect(suite, options, declared)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
     _run(suite, folder, options)
@@ -221,9 +251,8 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
 @click.option(
     "--in-flight",
     "in_flight",
-    default="64",
-    show_default=True,
-    help="Closed loop: operations in flight; a number or a list.",
+    help="Closed loop: operations in flight, or users of a metadata mix; a number or a list.  "
+    "[default: 64; for a mix, 2 per generator]",
 )
 @click.option("--rate", default="", help="Open loop: operations per second; a number or a list.")
 @click.option(
@@ -277,6 +306,7 @@ def run_command(folder: Path | None, **options: Any) -> None:
     reject_cluster_options(running=options["endpoints"] is not None)
     try:
         suite = _apply_overrides(_suite_from_options(options), options)
+        applicability.require_effect(suite, options)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
     if options["endpoints"] is None:
@@ -292,13 +322,14 @@ def _suite_from_options(options: dict[str, Any]) -> Suite:
         "processes": options["processes"],
         "arrivals": options["arrivals"],
     }
+    given = options["in_flight"]
+    counts = [_default_in_flight(options)] if given is None else _parse_numbers("--in-flight", given, int)
     sweep: dict[str, Any] | None = None
     if options["rate"]:
         rates = _parse_numbers("--rate", options["rate"], float)
-        load |= {"loop": "open", "rate": rates[0]}
+        load |= {"loop": "open", "rate": rates[0], "in_flight": max(counts)}
         sweep = {"axis": "load.rate", "values": rates}
     else:
-        counts = _parse_numbers("--in-flight", options["in_flight"], int)
         load |= {"in_flight": counts[0]}
         sweep = {"axis": "load.in_flight", "values": counts}
     if options["saturate"]:
@@ -327,6 +358,15 @@ def _suite_from_options(options: dict[str, Any]) -> Suite:
     return parse_suite({"name": "run", "repetitions": 1, "targets": [default], "experiments": [experiment]})
 
 
+def _default_in_flight(options: dict[str, Any]) -> int:
+    with suppress(WorkloadError, TopologyError):  # the suite's validation reports these
+        if load_workload(options["workload"]).calls and not options["hosts"]:
+            regions = load_topology(options["topology"]).regions.names if options["topology"] else ("",)
+            count = len(_parse_clients(options["clients"]) if options["clients"] else regions)
+            return USERS_PER_GENERATOR * count * int(options["processes"])
+    return Load().in_flight
+
+
 def _parse_numbers(option: str, text: str, kind: type[int | float]) -> list[int | float]:
     try:
         return [kind(part) for part in text.split(",")]
@@ -339,6 +379,16 @@ def _parse_assignment(option: str, text: str) -> tuple[str, Any]:
     if not equals or not name:
         raise SuiteError(f"{option}: {text!r} is not NAME=VALUE")
     return name, parse_scalar(value)
+
+
+def _parse_clients(text: str) -> dict[str, float]:
+    clients: dict[str, float] = {}
+    for part in text.split(","):
+        region, weight = _parse_assignment("--clients", part.strip() if "=" in part else f"{part.strip()}=1")
+        if isinstance(weight, str | bool) or region in clients:
+            raise SuiteError(f"--clients: {part!r} is not REGION=NUMBER, or repeats a region")
+        clients[region] = float(weight)
+    return clients
 
 
 def _parse_faults(texts: Sequence[str]) -> list[dict[str, Any]]:
@@ -386,10 +436,12 @@ def _run(
         check_perf=options["check_perf"],
         credentials=credentials,
     )
-    sys.exit(execute(suite, settings, wants_report=options["wants_report"]))
+    sys.exit(execute(suite, settings, wants_report=options["wants_report"], brief=options["brief"]))
 
 
-def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_tables: bool = True) -> int:
+def execute(
+    suite: Suite, settings: Settings, *, wants_report: bool, wants_tables: bool = True, brief: bool = False
+) -> int:
     """Run the suite, print the tables, write the report, and return the exit status."""
     require("bench")  # the report's libraries are imported only after the runs
     console = Console(highlight=False)
@@ -401,7 +453,7 @@ def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_table
 
     status = 0
     try:
-        with ProgressDisplay(console) as display:
+        with ProgressDisplay(console, brief=brief) as display:
             _run_interruptibly(run_suite(suite, settings, display))
     except (SuiteError, results.ResultsError) as error:
         raise click.UsageError(str(error)) from None
@@ -416,6 +468,7 @@ def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_table
         return status or WRONG
     from bench.model import ModelError
     from bench.report import print_tables, write_report  # slow to import
+    from bench.report.brief import print_brief
     from bench.report.predictions import model_of
 
     model = None
@@ -424,11 +477,14 @@ def execute(suite: Suite, settings: Settings, *, wants_report: bool, wants_table
             model = model_of(settings.directory)
         except ModelError as error:
             say(f"without predictions: {error}")
-    if wants_tables:
+    if brief:
+        print_brief(result, console)
+    elif wants_tables:
         print_tables(result, predictor=model)
     if wants_report:
         say(f"report: {write_report(result, model)}")
-    say(f"results: {settings.directory}")
+    if not (brief and wants_report):
+        say(f"results: {settings.directory}")
     sentence, wrong = summarize(result)
     say(sentence, {0: "bold green", UNCHECKED: "bold yellow"}.get(wrong, "bold red"))
     return status or wrong

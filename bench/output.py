@@ -30,7 +30,7 @@ def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]
     """Print a table whose columns, except the first, are right-aligned."""
     table = Table(title=literal_text(title), title_justify="left")
     for position, column in enumerate(columns):
-        table.add_column(column, justify="left" if position == 0 else "right")
+        table.add_column(literal_text(column), justify="left" if position == 0 else "right")
     for row in rows:
         table.add_row(*map(literal_text, row))
     Console(width=None if sys.stdout.isatty() else 120).print(table)

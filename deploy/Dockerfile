@@ -5,7 +5,7 @@
 #
 # If deploy/wheels exists, dependencies and the build backend come from there and no package index is used. BASE is any
 # image with Python 3.11 or later and pip. Dependencies have layers of their own, which a change to the source keeps.
-ARG BASE=python:3.11-slim-bookworm
+ARG BASE=python:3.14-slim-bookworm
 
 # Only the requirements of pyproject.toml, so that other edits to it do not install them again.
 FROM ${BASE} AS requirements

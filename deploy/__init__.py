@@ -4,6 +4,7 @@ A `Cluster` is a directory that describes a set of replicas. A *deployment drive
 pauses them in one kind of environment. This package may import `replica`, but never `bench`.
 """
 
+import replica  # noqa: F401 - its import hooks must be in place before any module of this package loads
 from deploy.cluster import Cluster, ClusterError
 from deploy.layout import ClusterLayout, ReplicaLayout
 

@@ -98,6 +98,11 @@ def status(address: str, *, timeout_s: float = TIMEOUT_S, access: Access = OPEN)
     return _call(address, lambda stub: stub.Status, request, timeout_s, access)
 
 
+def settings(address: str, *, access: Access = OPEN) -> admin_pb2.SettingsReply:
+    """Return the replica's settings that a new member should have too."""
+    return _call(address, lambda stub: stub.Settings, admin_pb2.SettingsRequest(), TIMEOUT_S, access)
+
+
 def digest(address: str, at_least: int, *, timeout_s: float = 30.0, access: Access = OPEN) -> admin_pb2.DigestReply:
     """Return the digest of the replica's state once it has applied position ``at_least``."""
     request = admin_pb2.DigestRequest(at_least=at_least, timeout_s=timeout_s)
@@ -120,6 +125,12 @@ def defragment(address: str, *, timeout_s: float = 600.0, access: Access = OPEN)
     return _call(
         address, lambda stub: stub.TakeSnapshot, admin_pb2.TakeSnapshotRequest(defragment=True), timeout_s, access
     )
+
+
+def set_retention(address: str, keep_s: float, keep_revisions: int, *, access: Access = OPEN) -> None:
+    """Make the leader record the policy of automatic compaction."""
+    request = admin_pb2.SetRetentionRequest(keep_s=keep_s, keep_revisions=keep_revisions)
+    _call(address, lambda stub: stub.SetRetention, request, DECIDE_TIMEOUT_S, access)
 
 
 def replace_member(
@@ -154,6 +165,14 @@ def drain(address: str, *, undo: bool = False, access: Access = OPEN) -> int:
     request = admin_pb2.DrainRequest(undo=undo)
     reply = _call(address, lambda stub: stub.Drain, request, 2 * TIMEOUT_S, access)
     return reply.leader
+
+
+def hold_feature_level(
+    address: str, *, release: bool = False, access: Access = OPEN
+) -> admin_pb2.HoldFeatureLevelReply:
+    """Keep the cluster's feature level from rising, or ``release`` it. Any upgraded member does this."""
+    request = admin_pb2.HoldFeatureLevelRequest(release=release)
+    return _call(address, lambda stub: stub.HoldFeatureLevel, request, 4 * TIMEOUT_S, access)
 
 
 def inject_faults(address: str, request: admin_pb2.InjectFaultsRequest, *, access: Access = OPEN) -> None:

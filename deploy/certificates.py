@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import datetime as dt
 import ipaddress
-import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
@@ -23,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from replica.atomic_files import write_atomically
 from replica.extras import install_command
 from replica.transport.security import replica_name
 
@@ -71,6 +71,8 @@ class CertificateAuthority:
         try:
             directory.mkdir(parents=True, exist_ok=True)
             if not self._path(AUTHORITY, "key").exists():
+                if self._path(AUTHORITY, "pem").exists():
+                    raise ValueError("authority.key is missing, and a new CA would invalidate every certificate")
                 self._create()
             self._key, self._certificate = self._load()
         except (OSError, ValueError) as error:
@@ -80,6 +82,25 @@ class CertificateAuthority:
         """Issue the certificate of a replica that clients reach at ``hosts`` (names or addresses)."""
         name = f"replica-{replica}"
         return self._issue(name, [replica_name(replica), *hosts], server=True, renew=renew)
+
+    def issued(self) -> tuple[list[int], list[str]]:
+        """Return the replicas and the clients that have a certificate and a key in the directory."""
+        names = sorted(path.stem for path in self.directory.glob("*.pem") if path.with_suffix(".key").exists())
+        own = [name for name in names if name != AUTHORITY and self._read(name).issuer == self._certificate.subject]
+        replicas = [int(match[1]) for name in own if (match := re.fullmatch(r"replica-(\d+)", name))]
+        return replicas, [name for name in own if not name.startswith("replica-")]
+
+    def hosts_of(self, replica: int) -> list[str]:
+        """Return the hosts in a replica's certificate; none if it has no certificate. Raises `CertificateError`."""
+        from cryptography import x509
+
+        if not self._path(f"replica-{replica}", "pem").exists():
+            return []
+        values = (extension.value for extension in self._read(f"replica-{replica}").extensions)
+        names = [
+            str(name.value) for value in values if isinstance(value, x509.SubjectAlternativeName) for name in value
+        ]
+        return [name for name in names if name != replica_name(replica)]
 
     def client(self, name: str, *, renew: bool = False) -> CertificateFiles:
         """Issue a client certificate. Raises `CertificateError` if ``name`` is invalid."""
@@ -95,6 +116,15 @@ class CertificateAuthority:
 
     def _path(self, name: str, kind: str) -> Path:
         return self.directory / f"{name}.{kind}"
+
+    def _read(self, name: str) -> x509.Certificate:
+        from cryptography import x509
+
+        path = self._path(name, "pem")
+        try:
+            return x509.load_pem_x509_certificate(path.read_bytes())
+        except (OSError, ValueError) as error:
+            raise CertificateError(f"{path}: cannot be read ({error}): remove it, and issue it again") from None
 
     def _create(self) -> None:
         from cryptography import x509
@@ -152,16 +182,8 @@ class CertificateAuthority:
 
         secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         # Write the certificate last, so that a process that reloads on its change finds the matching key.
-        _write_atomically(self._path(name, "key"), secret, 0o600)
-        _write_atomically(self._path(name, "pem"), certificate.public_bytes(Encoding.PEM), 0o644)
-
-
-def _write_atomically(path: Path, data: bytes, mode: int) -> None:
-    staged = path.with_name(path.name + ".tmp")
-    staged.unlink(missing_ok=True)
-    with os.fdopen(os.open(staged, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-        file.write(data)
-    staged.replace(path)
+        write_atomically(self._path(name, "key"), secret, mode=0o600)
+        write_atomically(self._path(name, "pem"), certificate.public_bytes(Encoding.PEM), mode=0o644)
 
 
 def _new_key() -> ec.EllipticCurvePrivateKey:
@@ -223,6 +245,11 @@ def _alternative_name(name: str) -> x509.GeneralName:
         return x509.IPAddress(ipaddress.ip_address(name.strip("[]")))
     except ValueError:
         return x509.DNSName(_ascii_host(name))
+
+
+def canonical_host(name: str) -> str:
+    """Return a host as a certificate spells it. Raises `CertificateError`."""
+    return str(_alternative_name(name).value)
 
 
 def _ascii_host(name: str) -> str:

@@ -18,6 +18,10 @@ from typing import BinaryIO, Final
 import msgspec
 
 from deploy.layout import ClusterLayout
+from replica.atomic_files import (
+    AtomicFile,
+    write_locked,
+)
 from replica.platforms import home
 
 __all__ = ["Claim", "ClaimRecord", "abandoned_claims", "drop_abandoned_claim"]
@@ -47,11 +51,7 @@ class Claim:
     def update(self, layout: ClusterLayout) -> None:
         """Record the current layout. The file is locked before it gets its name, so it never looks abandoned."""
         record = ClaimRecord(directory=str(self._directory), layout=layout, engine=_engine())
-        staged = self._path.with_suffix(".tmp")
-        staged.write_bytes(msgspec.json.encode(record))
-        descriptor = os.open(staged, os.O_RDWR)
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        staged.replace(self._path)
+        descriptor = write_locked(AtomicFile(self._path), msgspec.json.encode(record))
         previous, self._descriptor = self._descriptor, descriptor
         if previous >= 0:
             os.close(previous)

@@ -25,7 +25,8 @@ from deploy.member_cli import member
 from deploy.shaping import SHAPINGS
 from deploy.topology import available
 from replica.cli.recover import WARNING
-from replica.cli.status import table
+from replica.cli.status import describe_health, table
+from replica.consensus.interface import LEADER_REGION
 from replica.output import json_text, printable
 
 __all__ = ["cluster", "member", "parse_option"]
@@ -46,6 +47,7 @@ def cluster() -> None:
 @click.option("--protocol", default="multipaxos", show_default=True, help="Protocol name, or path.py:ATTRIBUTE.")
 @click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="Protocol option (repeatable).")
 @click.option("--topology", default="", help=f"Delays between replicas: {', '.join(available())}, or a TOML file.")
+@click.option("--leader-region", default="", metavar="REGION", help="Region to which the leadership returns.")
 @click.option(
     "--shaping", type=click.Choice(SHAPINGS), default="auto", show_default=True, help="How to apply the topology."
 )
@@ -64,6 +66,13 @@ def cluster() -> None:
 @click.option("--metrics", is_flag=True, help="Expose Prometheus metrics, at the client port plus 200.")
 @click.option("--tls", is_flag=True, help="Use mutual TLS, with a CA created in the cluster's directory.")
 @click.option("--fault-injection", is_flag=True, help="Let the replicas accept injected faults.")
+@click.option(
+    "--override-timeout",
+    "overrides",
+    multiple=True,
+    metavar="NAME=SECONDS",
+    help="Start replicas with this in place of a stored timeout, until the next `up` (repeatable).",
+)
 @click.option("--timeout", "timeout_s", type=float, default=READY_TIMEOUT_S, show_default=True, help="Seconds to wait.")
 @json_option
 @cli_errors()
@@ -76,6 +85,7 @@ def up(
     protocol: str,
     options: tuple[str, ...],
     topology: str,
+    leader_region: str,
     shaping: str,
     image: str,
     durability: str,
@@ -84,13 +94,14 @@ def up(
     metrics: bool,
     tls: bool,
     fault_injection: bool,
+    overrides: tuple[str, ...],
     timeout_s: float,
     as_json: bool,
 ) -> None:
     """Start a cluster and wait until it is ready.
 
-    If the directory already holds a cluster, start its stopped replicas and ignore the other options. A new cluster
-    that fails to start is deleted.
+    If the directory already holds a cluster, start its stopped replicas and ignore the options that describe one.
+    A new cluster that fails to start is deleted.
     """
     if hosts:
         _reject_with_hosts(driver)
@@ -107,7 +118,8 @@ def up(
             driver=driver,
             replicas=replicas,
             protocol=protocol,
-            options=dict(parse_option(text) for text in options),
+            options=dict(parse_option(text) for text in options)
+            | ({LEADER_REGION: leader_region} if leader_region else {}),
             topology=topology,
             base_port=base_port,
             node=node,
@@ -118,6 +130,7 @@ def up(
             hosts=hosts or "",
         )
     try:
+        found.override_timeouts(dict(map(parse_option, overrides)))
         if new and hosts:
             prepare(found.layout.hosts, [image], lambda text: click.echo(printable(text), err=True))
         found.up(timeout_s=timeout_s)
@@ -209,7 +222,9 @@ def _print_table(rows: list[ReplicaStatus]) -> None:
     for row in rows:
         state = "ready" if row.ready else "running" if row.running else "down"
         numbers = (str(row.epoch), row.ballot, str(row.applied), str(row.revision)) if row.epoch else ("", "", "", "")
-        lines.append((str(row.replica), row.client, state, row.role, *numbers, row.problem))
+        lines.append(
+            (str(row.replica), row.client, state, row.role, *numbers, describe_health(row.problem, row.warnings))
+        )
     for line in table(lines):
         click.echo(line)
 

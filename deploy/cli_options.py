@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import json
 import os
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,6 +18,8 @@ from deploy import admin
 from deploy.cluster import Cluster, ClusterError, default_directory
 from deploy.drivers import DriverError
 from deploy.members import Members
+from replica.output import printable
+from replica.passwords import environment_token
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -77,15 +80,23 @@ class ClusterTarget(msgspec.Struct, frozen=True, kw_only=True):
     folder: Path | None
     endpoints: tuple[str, ...] = ()
     access: admin.Access = admin.OPEN
+    store_url: str = ""
+    """A ``local:`` or ``file:`` URL that was given in place of endpoints."""
+    named: bool = False
+    """Whether an option names the target, rather than the environment or a default."""
+
+    def embedded_store(self) -> str:
+        """Return the URL of the store that is meant instead of a cluster; empty if none is."""
+        from replica.metadata.tracking.settings import LOCAL_URL, local_store
+
+        if self.store_url or self.endpoints or self.folder or os.environ.get("SYNOD_CLUSTER"):
+            return self.store_url
+        return LOCAL_URL if not Cluster.exists(default_directory()) and local_store().is_dir() else ""
 
     def cluster(self) -> Cluster:
         """Open the local cluster."""
-        elsewhere = os.environ.get("SYNOD_ENDPOINTS", "")
-        if elsewhere and not Cluster.exists(self.folder or default_directory()):
-            raise click.ClickException(
-                f"{self.folder or default_directory()} holds no cluster; SYNOD_ENDPOINTS applies only to client "
-                f"commands, so pass --endpoints {elsewhere} to use that cluster"
-            )
+        if self.store_url:
+            raise click.ClickException(f"{self.store_url} is a store without members: this command needs a cluster")
         return open_cluster(self.folder)
 
     def members(self) -> Members:
@@ -104,7 +115,8 @@ _ENDPOINT_OPTIONS = (
         "--endpoints",
         default="",
         metavar="HOST:PORT,...",
-        help="Client addresses, or @FILE, of a cluster not created by `synod cluster`. One live replica is enough.",
+        help="Client addresses, or @FILE, of a cluster not created by `synod cluster`. One live replica is enough."
+        "  [default: $SYNOD_ENDPOINTS, unless the default directory holds a cluster]",
     ),
     *(
         click.option(flag, envvar=variable, default="", metavar=metavar, help=f"With --endpoints: {text}.")
@@ -134,10 +146,17 @@ def target_options(function: F) -> F:
     ) -> Any:
         if folder is not None and endpoints:
             raise click.UsageError("--folder and --endpoints name two clusters: give one of them")
+        named = folder is not None or bool(endpoints)
+        endpoints = endpoints if named else _default_endpoints()
+        embedded = re.match(r"(local|file):(?!\d+(,|$))", endpoints) is not None
         target = ClusterTarget(
+            named=named,
+            store_url=endpoints if embedded else "",
             folder=folder,
-            endpoints=_addresses(endpoints) if endpoints else (),
-            access=admin.Access(authority=tls_authority, certificate=tls_certificate, key=tls_key, token=token),
+            access=admin.Access(
+                authority=tls_authority, certificate=tls_certificate, key=tls_key, token=token or environment_token()
+            ),
+            endpoints=_addresses(endpoints) if endpoints and not embedded else (),
         )
         return function(target=target, **rest)
 
@@ -146,6 +165,16 @@ def target_options(function: F) -> F:
         wrapped = option(wrapped)
     found: F = directory_option(wrapped)
     return found
+
+
+def _default_endpoints() -> str:
+    """Return ``SYNOD_ENDPOINTS``, unless there is a local cluster, whose replicas a command must start and stop."""
+    endpoints = os.environ.get("SYNOD_ENDPOINTS", "")
+    if endpoints and Cluster.exists(default_directory()):
+        note = f"Using the cluster in {default_directory()}; for that of SYNOD_ENDPOINTS, pass --endpoints"
+        click.echo(printable(note), err=True)
+        return ""
+    return endpoints
 
 
 def _addresses(text: str) -> tuple[str, ...]:

@@ -24,7 +24,8 @@ from deploy.directory import (
     default_directory,
     place_replicas,
 )
-from deploy.drivers import find_driver
+from deploy.disk_faults import HUNG
+from deploy.drivers import find_driver, start_script
 from deploy.etcd_reconfiguration import EtcdReconfigurer
 from deploy.hosts import load_hosts
 from deploy.layout import FILE_NAME, ClusterLayout, PlaceLayout, ReplicaLayout, load
@@ -34,6 +35,7 @@ from deploy.reconfiguration import Reconfigurer
 from deploy.shaping import LinkRoundTrip, parse_shaping
 from deploy.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Supervisor
 from deploy.topology import load_topology
+from replica.consensus.timing import require_overridable
 
 if TYPE_CHECKING:
     from replica.node.config import NodeConfig
@@ -85,6 +87,7 @@ class Cluster:
         system: Literal["synod", "etcd"] = "synod",
         etcd_image: str = "",
         hosts: str | Path = "",
+        disk_faults: bool = False,
     ) -> Self:
         """Create a cluster's directory and validate the configuration of every replica, without starting any.
 
@@ -97,6 +100,8 @@ class Cluster:
 
         With ``system="etcd"`` the replicas are etcd members, from ``etcd_image`` or else the ``PATH``, and ``options``
         are their flags. That is for benchmarks: there is no TLS, and only netem can shape the links.
+
+        ``disk_faults`` enables `hang_disk` and `slow_disk`. Each sync then passes through a supervisor process.
         """
         folder = Path(folder)
         if cls.exists(folder):
@@ -108,6 +113,8 @@ class Cluster:
                 "tls: not with --driver docker, whose replicas cannot read the cluster's certificates: create some "
                 "with `synod certs`, mount them, and name them in the configuration (security.peer, security.client)"
             )
+        if disk_faults and system == "etcd" and (hosts or driver == "docker"):
+            raise ClusterError("disk_faults: not for etcd in containers, whose image cannot intercept syncs")
         if tls and system == "etcd":
             raise ClusterError("tls: not supported for etcd")
         with cluster_errors():
@@ -125,6 +132,7 @@ class Cluster:
                 system=system,
                 etcd_image=etcd_image,
                 hosts=load_hosts(hosts, load_topology(topology) if topology else None) if hosts else [],
+                disk_faults=disk_faults,
             )
             place_replicas(layout, base_port=base_port, metrics=metrics)
         cluster = cls(folder, layout)
@@ -186,6 +194,7 @@ class Cluster:
         drop_abandoned_claim(self.layout.cluster)
         with cluster_errors():
             self._driver.check(self.layout)
+        self._network.choose_shaping()
         for replica in self.layout.replicas:
             self._supervisor.ensure_running(replica)
         if wait:
@@ -249,7 +258,10 @@ class Cluster:
         self._supervisor.start(entry)
         if self.layout.topology or self._directory.saved_partition():
             by_transport = self.layout.topology and self.layout.shaped_by not in {"netem", "none"}
-            if by_transport or not self._driver.device:
+            by_script = self._driver.shapes_at_start and start_script.is_needed(self.layout)
+            if by_script:  # the script must have ended before its shaping is verified, but a partition cannot wait
+                self._network.apply_partition([replica])
+            if by_transport or by_script or not self._driver.device:
                 self._supervisor.wait_responding(entry, timeout_s)  # the kernel's settings need no response
             self.apply_topology([replica])
             self._network.apply_partition([replica])
@@ -282,6 +294,23 @@ class Cluster:
         """Undo `pause`."""
         with cluster_errors():
             self._driver.resume(self.folder, self.layout.replica(replica))
+
+    def slow_disk(self, replica: int, delay_s: float) -> None:
+        """Delay each of a replica's syncs by ``delay_s``, until `heal_disk`. Needs ``disk_faults`` at `create`."""
+        if not self.layout.disk_faults:
+            raise ClusterError("this cluster's syncs cannot be delayed: create it with disk_faults=True")
+        if not delay_s >= 0:
+            raise ClusterError(f"delay_s: {delay_s} is not a number of seconds")
+        with cluster_errors():
+            self._driver.delay_syncs(self.folder, self.layout.replica(replica), delay_s)
+
+    def hang_disk(self, replica: int) -> None:
+        """Block a replica's syncs until `heal_disk` or `slow_disk`."""
+        self.slow_disk(replica, HUNG)
+
+    def heal_disk(self, replica: int) -> None:
+        """Undo `hang_disk` or `slow_disk`. Blocked syncs complete."""
+        self.slow_disk(replica, 0.0)
 
     def log_tail(self, replica: int, lines: int = 20) -> list[str]:
         """Return the last lines of a replica's log."""
@@ -337,15 +366,17 @@ class Cluster:
         new: int | None = None,
         *,
         options: Mapping[str, int | float | str | bool] | None = None,
+        force: bool = False,
         timeout_s: float = READY_TIMEOUT_S,
     ) -> int:
         """Replace replica ``old`` online and return the new replica's id. ``options`` changes protocol options too.
 
         The new replica starts empty, fetches the state, and votes once its peers have recorded its disk. Only then is
         the old one stopped. If the change is rejected, the new replica is stopped and nothing has changed. If the
-        outcome is unknown, it keeps running, and repeating the call resumes the change.
+        outcome is unknown, it keeps running, and repeating the call resumes the change. ``force`` accepts very long
+        timeouts among the options.
         """
-        return self._reconfigurer.replace(old, new, options, timeout_s)
+        return self._reconfigurer.replace(old, new, options, timeout_s, force=force)
 
     def add(
         self,
@@ -353,10 +384,11 @@ class Cluster:
         *,
         region: str = "",
         options: Mapping[str, int | float | str | bool] | None = None,
+        force: bool = False,
         timeout_s: float = READY_TIMEOUT_S,
     ) -> int:
         """Add a replica online and return its id once it votes and is ready. Failures are handled as in `replace`."""
-        return self._reconfigurer.add(new, region, options, timeout_s)
+        return self._reconfigurer.add(new, region, options, timeout_s, force=force)
 
     def remove_member(self, replica: int, *, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Remove a replica online, then stop it. Its directory is kept.
@@ -376,16 +408,29 @@ class Cluster:
         *,
         reset: bool = False,
         dry_run: bool = False,
+        force: bool = False,
         timeout_s: float = admin.SWITCH_TIMEOUT_S,
     ) -> ProtocolSwitch:
         """Switch to another protocol, or to other options, online. Returns once the new protocol accepts commands.
 
         Current options that the new protocol also has are kept, unless ``reset``. ``dry_run`` only makes the checks.
+        ``force`` accepts very long timeouts.
         The call is idempotent.
         """
         if isinstance(self._reconfigurer, EtcdReconfigurer):
             raise ClusterError("etcd has only one protocol")
-        return self._reconfigurer.switch_protocol(name, options, reset=reset, dry_run=dry_run, timeout_s=timeout_s)
+        return self._reconfigurer.switch_protocol(
+            name, options, reset=reset, dry_run=dry_run, force=force, timeout_s=timeout_s
+        )
+
+    def override_timeouts(self, overrides: Mapping[str, int | float | str | bool]) -> None:
+        """Set ``protocol.timeout_overrides`` for the replicas that start from now on. An empty mapping removes them."""
+        with cluster_errors():
+            require_overridable(overrides)
+        protocol = dict(self.layout.node.get("protocol", {}))
+        if protocol.pop("timeout_overrides", {}) != overrides:
+            self.layout.node["protocol"] = protocol | ({"timeout_overrides": dict(overrides)} if overrides else {})
+            self._directory.save()
 
     def recover(self, survivors: Sequence[int]) -> None:
         """Form a new cluster from ``survivors`` after the permanent loss of a majority.

@@ -38,6 +38,7 @@ x-settings: &settings
   SYNOD_LISTEN_CLIENT: "0.0.0.0:7001"
   SYNOD_LISTEN_METRICS: "0.0.0.0:7201"
   SYNOD_ETCD_ENABLED: "true"
+  SYNOD_COMPACTION_INITIAL_KEEP_S: "3600" # a new store keeps an hour of old revisions; see `synod retention`
 
 services:
   replica-1:
@@ -46,7 +47,7 @@ services:
       context: ..
       dockerfile: deploy/Dockerfile
       args:
-        BASE: ${SYNOD_BASE:-python:3.11-slim-bookworm}
+        BASE: ${SYNOD_BASE:-python:3.14-slim-bookworm}
     environment: {<<: *settings, SYNOD_REPLICA: "1"}
     ports: ["127.0.0.1:${REPLICA_1_PORT:-7001}:7001"]
     volumes: ["data-1:/data"]

@@ -8,17 +8,18 @@ from typing import Final
 
 import msgspec
 
+from replica.addresses import split_address
+
 _PROGRAM: Final = """
 import json, socket, sys, time
 found = {}
-for address in sys.argv[2:]:
-    host, _, port = address.rpartition(":")
+for address, (host, port) in json.loads(sys.argv[2]).items():
     found[address] = []
     for _ in range(int(sys.argv[1]) + 1):
         with socket.socket() as probe:
             probe.settimeout(5)
             began = time.monotonic()
-            if probe.connect_ex((host, int(port))):
+            if probe.connect_ex((host, port)):
                 break
             found[address].append(1000 * (time.monotonic() - began))
 print(json.dumps({address: taken[1:] for address, taken in found.items()}))
@@ -28,7 +29,8 @@ print(json.dumps({address: taken[1:] for address, taken in found.items()}))
 
 def script(python: str, addresses: Sequence[str], samples: int) -> str:
     """Return a shell script whose output `parse` reads."""
-    return shlex.join([python, "-I", "-S", "-c", _PROGRAM, str(samples), *addresses])
+    targets = msgspec.json.encode({address: split_address(address) for address in addresses}).decode()
+    return shlex.join([python, "-I", "-S", "-c", _PROGRAM, str(samples), targets])
 
 
 def parse(output: str) -> dict[str, list[float]]:

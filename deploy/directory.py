@@ -18,7 +18,9 @@ from deploy.layout import CERTIFICATES, FILE_NAME, ClusterLayout, LayoutError, R
 from deploy.node_config import render
 from deploy.shaping import ShapingError
 from deploy.topology import TopologyError, load_topology
+from replica.addresses import host_of
 from replica.consensus.interface import ConfigurationError
+from replica.passwords import environment_token
 from replica.textfiles import is_toml_name
 
 if TYPE_CHECKING:
@@ -126,7 +128,7 @@ class ClusterDirectory:
         try:
             authority = CertificateAuthority(self.path / CERTIFICATES)
             for replica in self.layout.replicas:
-                hosts = dict.fromkeys([replica.client.rpartition(":")[0], HOST, "localhost"])
+                hosts = dict.fromkeys([host_of(replica.client), HOST, "localhost"])
                 authority.replica(replica.replica, list(hosts))
             authority.client(CLIENT)
         except CertificateError as error:
@@ -134,15 +136,15 @@ class ClusterDirectory:
 
     @property
     def access(self) -> admin.Access:
-        """The client credentials: the directory's certificates and ``$SYNOD_TOKEN``."""
+        """The client credentials: the directory's certificates and the environment's token or password."""
         if not self.layout.tls:
-            return admin.Access(token=os.environ.get("SYNOD_TOKEN", ""))
+            return admin.Access(token=environment_token())
         certs = self.path.resolve() / CERTIFICATES
         return admin.Access(
             authority=str(certs / "authority.pem"),
             certificate=str(certs / f"{CLIENT}.pem"),
             key=str(certs / f"{CLIENT}.key"),
-            token=os.environ.get("SYNOD_TOKEN", ""),
+            token=environment_token(),
         )
 
     @property

@@ -24,7 +24,9 @@ Member = dict[str, Any]
 class EtcdReconfigurer(BaseReconfigurer):
     """Implements the membership methods of `Cluster` for etcd. An interrupted change cannot be resumed."""
 
-    def replace(self, old: int, new: int | None, options: ProtocolOptions | None, timeout_s: float) -> int:
+    def replace(
+        self, old: int, new: int | None, options: ProtocolOptions | None, timeout_s: float, *, force: bool = False
+    ) -> int:
         leaving = self._directory.replica(old)
         if not self._supervisor.alive(leaving):  # etcd adds no member while one is down
             self.remove(old, timeout_s)
@@ -33,7 +35,9 @@ class EtcdReconfigurer(BaseReconfigurer):
         self.remove(old, timeout_s)
         return added
 
-    def add(self, new: int | None, region: str, options: ProtocolOptions | None, timeout_s: float) -> int:
+    def add(
+        self, new: int | None, region: str, options: ProtocolOptions | None, timeout_s: float, *, force: bool = False
+    ) -> int:
         layout = self._directory.layout
         if options:
             raise ClusterError("etcd has no protocol options that change with its members: nothing was changed")

@@ -92,11 +92,11 @@ def assign_regions(hosts: Sequence[Host], topology: Topology) -> list[Host]:
             named.append(msgspec.structs.replace(host, region=topology.region_of(counts[kind])))
             counts[kind] += 1
         hosts = named
-    for region in topology.regions.names:
+    for region in topology.replica_regions:
         if region not in regions_of(hosts, "replicas"):
             raise HostsError(
                 f"no host runs replicas in {region}, and each region of the topology needs its own "
-                f"({', '.join(topology.regions.names)})"
+                f"({', '.join(topology.replica_regions)})"
             )
     return [host for host in hosts if host.region in topology.regions.names]
 

@@ -6,7 +6,6 @@ replicas decide the membership, and `Cluster` updates the file to match.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Literal
@@ -14,7 +13,8 @@ from typing import Any, Literal
 import msgspec
 
 from deploy.hosts import Host
-from replica.platforms import flush
+from replica.addresses import host_of
+from replica.atomic_files import write_atomically
 from replica.textfiles import TextFileError, read_text
 
 FILE_NAME = "cluster.json"
@@ -60,7 +60,7 @@ class ReplicaLayout(msgspec.Struct, kw_only=True):
     @property
     def address(self) -> str:
         """The host of the peer address."""
-        return self.peer.rpartition(":")[0]
+        return host_of(self.peer)
 
     def client_from(self, place: PlaceLayout | None) -> str:
         """Return the client address as seen from a client host, or from this machine."""
@@ -114,6 +114,8 @@ class ClusterLayout(msgspec.Struct, kw_only=True):
     """The image of etcd's containers. Client hosts and network scripts still use ``image``."""
     hosts: list[Host] = []
     """The machines of the driver ``hosts``, as listed when the cluster was created."""
+    disk_faults: bool = False
+    """True if the replicas' syncs are intercepted, so that they can be delayed (`deploy.disk_faults`)."""
 
     @property
     def replica_image(self) -> str:
@@ -176,16 +178,9 @@ def save_endpoints(folder: Path, endpoints: Sequence[str]) -> None:
 
 
 def _write(path: Path, data: bytes) -> None:
-    staged = path.with_suffix(".tmp")
     try:
-        with staged.open("wb") as file:
-            file.write(data)
-            file.flush()
-            flush(file.fileno())
-        staged.replace(path)
+        write_atomically(path, data)
     except OSError as error:
-        with contextlib.suppress(OSError):
-            staged.unlink(missing_ok=True)
         raise LayoutError(
             f"{path} cannot be written, and is unchanged ({error.strerror}); fix that, then run the command again"
         ) from error

@@ -6,7 +6,6 @@ any cluster, and the operator starts and stops the replicas.
 
 from __future__ import annotations
 
-import shlex
 import sys
 import time
 from typing import Any, Final
@@ -16,7 +15,10 @@ import click
 from deploy import admin
 from deploy.cli_options import ClusterTarget, cli_errors, json_option, parse_option, resolve_replica, target_options
 from deploy.cluster import READY_TIMEOUT_S, Cluster
+from deploy.join_command import describe_join
 from deploy.members import LEADER_TIMEOUT_S, ChangeInDoubt, ChangeRejected, Members
+from deploy.reconfiguration import SWITCH_IN_DOUBT
+from replica.consensus.interface import LEADER_REGION
 from replica.node.config import spell
 from replica.output import json_text, printable
 from replica.wire.v1 import admin_pb2
@@ -64,6 +66,9 @@ def _new_replica_options(function: Any) -> Any:
             "--timeout", "timeout_s", type=float, default=READY_TIMEOUT_S, show_default=True, help="Seconds to wait."
         ),
         click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="Protocol option to change."),
+        click.option(
+            "--force", is_flag=True, help="Accept timeouts that are so long that they look like milliseconds."
+        ),
     ):
         function = option(function)
     return function
@@ -81,6 +86,7 @@ def replace(
     old: int,
     new: int | None,
     options: tuple[str, ...],
+    force: bool,
     client: str,
     peer: str,
     timeout_s: float,
@@ -92,13 +98,14 @@ def replace(
     chosen = dict(map(parse_option, options))
     if target.endpoints:
         request = _request(target, client, peer, new, chosen)
+        request.force = force
         request.remove = old
         _change(target, request, timeout_s)
         click.echo(f"replica {request.add} has replaced replica {old}, which stops by itself")
         _print_endpoints(target)
         return
     cluster = target.cluster()
-    added = cluster.replace(old, new, options=chosen, timeout_s=timeout_s)
+    added = cluster.replace(old, new, options=chosen, force=force, timeout_s=timeout_s)
     click.echo(f"replica {added} has replaced replica {old}")
     _print_endpoints(target, cluster)
 
@@ -117,6 +124,7 @@ def add(
     region: str,
     zone: str,
     options: tuple[str, ...],
+    force: bool,
     client: str,
     peer: str,
     timeout_s: float,
@@ -125,13 +133,14 @@ def add(
     chosen = dict(map(parse_option, options))
     if target.endpoints:
         request = _request(target, client, peer, new, chosen)
+        request.force = force
         request.region, request.zone = region, zone
         _change(target, request, timeout_s)
         click.echo(f"replica {request.add} is a member; there are {len(target.members().current().members)}")
         _print_endpoints(target)
         return
     cluster = target.cluster()
-    added = cluster.add(new, region=region, options=chosen, timeout_s=timeout_s)
+    added = cluster.add(new, region=region, options=chosen, force=force, timeout_s=timeout_s)
     click.echo(f"replica {added} is a member; there are {len(cluster.layout.replicas)}")
     _print_endpoints(target, cluster)
 
@@ -164,7 +173,7 @@ def remove(target: ClusterTarget, *, replica: str, timeout_s: float) -> None:
 
 @click.group()
 def leader() -> None:
-    """Transfer the leadership."""
+    """Transfer the leadership, or choose its region."""
 
 
 @leader.command()
@@ -181,6 +190,34 @@ def move(target: ClusterTarget, *, to: int | None) -> None:
     if to not in {None, now}:
         raise click.ClickException(f"replica {now} leads, not replica {to}: it may be down or behind; try again")
     click.echo(f"replica {now} leads")
+    status = members.current()
+    region = status.options.get(LEADER_REGION)
+    if region and any(entry.replica == now and entry.region != region for entry in status.members):
+        note = f"the leadership will return to the preferred region {region}; `synod leader prefer` changes that"
+        click.echo(printable(note), err=True)
+
+
+@leader.command()
+@target_options
+@click.argument("region", default="")
+@click.option("--clear", is_flag=True, help="Prefer no region.")
+@cli_errors()
+def prefer(target: ClusterTarget, *, region: str, clear: bool) -> None:
+    """Keep the leader in REGION whenever a replica there is healthy and has caught up.
+
+    This sets the option leader_region by a protocol switch, so clients see a short pause. The leadership moves a few
+    election timeouts later; until then `synod status` says what it waits for.
+    """
+    if bool(region) == clear:
+        raise click.UsageError("give either REGION or --clear")
+    cluster = target.members() if target.endpoints else target.cluster()
+    try:
+        cluster.switch_protocol(target.members().current().protocol, {LEADER_REGION: region})
+    except ChangeRejected as rejection:
+        raise click.ClickException(str(rejection)) from None
+    except ChangeInDoubt as error:
+        raise click.ClickException(f"{error}: {SWITCH_IN_DOUBT}") from None
+    click.echo(printable(f"the leader's preferred region is {region}" if region else "no region is preferred"))
 
 
 def _await_leader(members: Members, before: int, to: int | None) -> int:
@@ -224,7 +261,15 @@ def defrag(target: ClusterTarget, *, replicas: tuple[int, ...]) -> None:
     """Return unused disk space of REPLICAS (default: all) to the file system, one replica at a time.
 
     Replicas do this automatically when disk space is low. Only data that was deleted and compacted is freed.
+    --endpoints may be local: or file:PATH. Without any cluster, the local store is meant.
     """
+    if url := target.embedded_store():
+        from deploy.embedded_stores import defragment
+
+        if set(replicas) - {1}:
+            raise click.ClickException(f"{url} has only replica 1; nothing was done")
+        click.echo(printable(f"{url} {max(0, defragment(url)) / (1 << 20):.1f} MiB freed"))
+        return
     members = target.members()
     addresses = {member.replica: member.client_address for member in members.current().members}
     if unknown := [str(replica) for replica in replicas if replica not in addresses]:
@@ -263,10 +308,12 @@ def _request(
         # Behind NAT the address to advertise is not reachable: the replica may be among the endpoints instead.
         newcomer = admin.status(target.members().address_of(new, client) if new else client, access=target.access)
     except admin.AdminError as error:
-        raise click.ClickException(f"{error}; {_how_to_start(present, client, peer, new)}") from None
+        advice = describe_join(target.members(), target.access, client=client, peer=peer, replica=new)
+        raise click.ClickException(f"{error}; {advice}") from None
     if newcomer.cluster != present.cluster:
         raise click.ClickException(
-            f"the replica at {client} belongs to cluster {newcomer.cluster!r}, not {present.cluster!r}"
+            f"the replica at {client} belongs to cluster {newcomer.cluster!r}, not {present.cluster!r}: if it is new, "
+            "start it with that name on an empty data directory"
         )
     if new not in {None, newcomer.replica}:
         raise click.ClickException(f"the replica at {client} has id {newcomer.replica}, not {new}")
@@ -277,15 +324,6 @@ def _request(
         in_steps=True,
         options={name: spell(value) for name, value in options.items()},
     )
-
-
-def _how_to_start(present: admin_pb2.StatusReply, client: str, peer: str, new: int | None) -> str:
-    members = ",".join(f"{each.replica}={each.peer_address}/{each.client_address}" for each in present.members)
-    replica = new or 1 + max(each.replica for each in present.members)
-    command = ["synod", "serve", "--join", "--cluster", present.cluster, "--replica", str(replica)]
-    command += ["--protocol", present.protocol, "--members", members]
-    command += ["--set", f"listen.peer={peer}", "--set", f"listen.client={client}", "--data", "DIRECTORY"]
-    return f"start it first, with an id that was never used, for example: {shlex.join(command)}"
 
 
 def _change(target: ClusterTarget, request: admin_pb2.ReplaceMemberRequest, timeout_s: float) -> None:

@@ -179,16 +179,20 @@ class Members:
         *,
         reset: bool = False,
         dry_run: bool = False,
+        force: bool = False,
         timeout_s: float = admin.SWITCH_TIMEOUT_S,
     ) -> ProtocolSwitch:
         """Switch the cluster's protocol or its options. Raises `ChangeRejected` or `ChangeInDoubt`.
 
         Current options that the new protocol also has are kept, unless ``reset``. ``dry_run`` only makes the checks.
+        ``force`` accepts very long timeouts.
         """
         from replica.node.config import parse_scalar, spell
 
         spelled = {option: spell(value) for option, value in (options or {}).items()}
-        request = admin_pb2.SwitchProtocolRequest(protocol=name, options=spelled, reset_options=reset, dry_run=dry_run)
+        request = admin_pb2.SwitchProtocolRequest(
+            protocol=name, options=spelled, reset_options=reset, dry_run=dry_run, force=force
+        )
         before = self.current()
         reply = self._request_switch(request, time.monotonic() + timeout_s)
         # A retry finds nothing to change if an attempt with a lost reply has succeeded.

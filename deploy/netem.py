@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import math
 import re
 from collections.abc import Collection, Mapping
 from socket import IPPROTO_TCP
@@ -28,6 +29,7 @@ from typing import Any, Final
 import msgspec
 
 from deploy.topology import OneWayLink
+from replica.addresses import split_address
 
 NO_NETEM: Final = "this kernel has no netem"
 
@@ -37,8 +39,18 @@ FIRST_CLASS: Final = 0x10
 OPEN_BYTES_S: Final = 1_250_000_000
 """Rate of an unlimited link: 10 Gbit/s."""
 
-QUEUED_PACKETS_MAX: Final = 100_000
-"""Packets in flight on a link before netem drops them. Enough for 10 Gbit/s over 100 ms."""
+BUFFER_S: Final = 0.1
+"""A link buffers as many full packets as it sends in this time."""
+
+FULL_PACKET_BYTES: Final = 1500
+SMALL_PACKET_BYTES: Final = 256
+"""A typical packet with one protocol message."""
+
+QUEUED_PACKETS_MIN: Final = 32
+"""Enough for the initial windows of a few TCP connections."""
+
+QUEUED_PACKETS_MAX: Final = 1_000_000
+"""Enough for 10 Gbit/s over a second."""
 
 DELAY_TOLERANCE_MS: Final = 0.01
 """The kernel stores delays in ticks and reports them truncated to microseconds."""
@@ -115,8 +127,20 @@ def _peers(device: str, peers: Mapping[str, OneWayLink], *, before: int) -> list
     return lines
 
 
+def queue_packets(link: OneWayLink) -> int:
+    """Return netem's queue limit: the bandwidth-delay product plus a buffer.
+
+    netem also counts the packets that it is delaying. Those are taken to be small, or else a stream of short messages
+    would lose packets far below the link's rate.
+    """
+    rate = link.rate_bytes_s or OPEN_BYTES_S
+    in_flight = rate * (link.delay_ms + 3 * link.jitter_ms) / 1000 / SMALL_PACKET_BYTES
+    buffered = rate * BUFFER_S / FULL_PACKET_BYTES
+    return math.ceil(min(max(in_flight + buffered, QUEUED_PACKETS_MIN), QUEUED_PACKETS_MAX))
+
+
 def _netem(link: OneWayLink) -> str:
-    words = [f"limit {QUEUED_PACKETS_MAX}", f"delay {_ms(link.delay_ms)}"]
+    words = [f"limit {queue_packets(link)}", f"delay {_ms(link.delay_ms)}"]
     if link.jitter_ms:
         words.append(_ms(link.jitter_ms))
         if link.jitter_shape == "normal":
@@ -184,7 +208,6 @@ def block_ports_script(endpoints: Collection[str], hosts: Collection[str], own_p
     because slim images have no ``/etc/protocols``.
     """
     rules = [f"to {host}/32 ipproto {IPPROTO_TCP} sport {own_port}" for host in sorted(hosts)]
-    peers = [endpoint.rpartition(":") for endpoint in endpoints]
-    rules += [f"to {host}/32 ipproto {IPPROTO_TCP} dport {port}" for host, _, port in peers]
+    rules += [f"to {host}/32 ipproto {IPPROTO_TCP} dport {port}" for host, port in map(split_address, endpoints)]
     lines = ["set -e", f"while ip rule del priority {RULE_PRIORITY} 2>/dev/null; do :; done"]
     return "\n".join([*lines, *(f"ip rule add priority {RULE_PRIORITY} {rule} blackhole" for rule in rules)])

@@ -26,19 +26,32 @@ class ClusterNetwork:
         self._supervisor = supervisor
         self._notes = notes
 
+    def choose_shaping(self) -> None:
+        """Choose the shaping method before containers start, because netem needs their start script."""
+        layout = self._directory.layout
+        # A change from the transport is left to `apply_topology`, which must clear it in the running replicas.
+        if layout.topology and self._driver.shapes_at_start and layout.shaped_by != "transport":
+            with cluster_errors():
+                if load_topology(layout.topology).shaped:
+                    layout.shaped_by, _ = shaping.choose(self._driver, self._directory.path, layout, started=False)
+
     def apply_topology(self, replicas: Sequence[int] | None = None) -> None:
         directory, layout = self._directory, self._directory.layout
         if not layout.topology:
             return
         with cluster_errors():
             topology = load_topology(layout.topology)
-            if not topology.shaped:
+            previous = layout.shaped_by
+            if not topology.shaped and not previous:
                 return
             if replicas is None or not layout.shaped_by:
                 layout.shaped_by, note = shaping.choose(self._driver, directory.path, layout)
                 if note and note not in self._notes:
                     self._notes.append(note)
             selected = self._select(replicas)
+            if previous == "transport" != layout.shaped_by:
+                shaping.clear_transport(selected, directory.access)
+            self._driver.save_shaping(directory.path, layout, selected)
             shaping.shape(self._driver, directory.path, layout, topology, selected, access=directory.access)
             if replicas is None:
                 shaping.shape_places(self._driver, directory.path, layout, topology)

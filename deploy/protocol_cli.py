@@ -19,6 +19,7 @@ from replica.output import json_text, printable
 @click.argument("name")
 @click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="Protocol option (repeatable).")
 @click.option("--reset", is_flag=True, help="Keep none of the current options.")
+@click.option("--force", is_flag=True, help="Accept timeouts that are so long that they look like milliseconds.")
 @click.option("--dry-run", is_flag=True, help="Make all checks, and change nothing.")
 @click.option(
     "--timeout",
@@ -38,6 +39,7 @@ def switch(
     options: tuple[str, ...],
     reset: bool,
     dry_run: bool,
+    force: bool,
     timeout_s: float,
     as_json: bool,
 ) -> None:
@@ -50,7 +52,7 @@ def switch(
     cluster = target.members() if target.endpoints else target.cluster()
     chosen = dict(map(parse_option, options))
     try:
-        done = cluster.switch_protocol(name, chosen, reset=reset, dry_run=dry_run, timeout_s=timeout_s)
+        done = cluster.switch_protocol(name, chosen, reset=reset, dry_run=dry_run, force=force, timeout_s=timeout_s)
     except ChangeRejected as rejection:
         raise click.ClickException(str(rejection)) from None
     except ChangeInDoubt as error:

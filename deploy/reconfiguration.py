@@ -13,7 +13,7 @@ from deploy.layout import ReplicaLayout
 from deploy.members import ChangeInDoubt, ChangeRejected, Members, ProtocolSwitch
 from deploy.network import ClusterNetwork
 from deploy.supervisor import Supervisor
-from replica.consensus.interface import ConfigurationError
+from replica.consensus.interface import Configuration, ConfigurationError, Member
 from replica.wire.v1 import admin_pb2
 
 ProtocolOptions = Mapping[str, int | float | str | bool]
@@ -39,12 +39,14 @@ class Reconfigurer(BaseReconfigurer):
     A pending change is recorded in the new replica's layout (``replaces`` or ``arriving``), so that it can be resumed.
     """
 
-    def replace(self, old: int, new: int | None, options: ProtocolOptions | None, timeout_s: float) -> int:
+    def replace(
+        self, old: int, new: int | None, options: ProtocolOptions | None, timeout_s: float, *, force: bool = False
+    ) -> int:
         leaving = self._directory.replica(old)
         entry = self._pending(old, new) or self._create(new, leaving)
         command = f"synod member replace {old}"
         try:
-            self._join(entry, options, timeout_s, command)
+            self._join(entry, _join_request(entry, options, force=force), timeout_s, command)
         except ChangeRejected as rejection:
             with cluster_errors():
                 joined = self._members().has(entry.replica)
@@ -62,10 +64,12 @@ class Reconfigurer(BaseReconfigurer):
         self._finish()
         return entry.replica
 
-    def add(self, new: int | None, region: str, options: ProtocolOptions | None, timeout_s: float) -> int:
+    def add(
+        self, new: int | None, region: str, options: ProtocolOptions | None, timeout_s: float, *, force: bool = False
+    ) -> int:
         entry = self._pending(0, new) or self._create(new, ReplicaLayout(replica=0, peer="", client="", region=region))
         try:
-            self._join(entry, options, timeout_s, "synod member add")
+            self._join(entry, _join_request(entry, options, force=force), timeout_s, "synod member add")
         except ChangeRejected as rejection:
             self._discard(entry)
             raise ClusterError(f"{rejection}: nothing was changed, replica {entry.replica} was discarded") from None
@@ -86,7 +90,14 @@ class Reconfigurer(BaseReconfigurer):
         self._finish()
 
     def switch_protocol(
-        self, name: str, options: ProtocolOptions | None, *, reset: bool, dry_run: bool, timeout_s: float
+        self,
+        name: str,
+        options: ProtocolOptions | None,
+        *,
+        reset: bool,
+        dry_run: bool,
+        timeout_s: float,
+        force: bool = False,
     ) -> ProtocolSwitch:
         members, name = self._members(), absolute_name(name)
         try:
@@ -94,7 +105,9 @@ class Reconfigurer(BaseReconfigurer):
                 if name == self._directory.layout.protocol and _is_file(name):
                     running = members.current().protocol
                     name = running if _is_file(running) else name
-                done = members.switch_protocol(name, options, reset=reset, dry_run=dry_run, timeout_s=timeout_s)
+                done = members.switch_protocol(
+                    name, options, reset=reset, dry_run=dry_run, force=force, timeout_s=timeout_s
+                )
         except ChangeRejected as rejection:
             raise ClusterError(str(rejection)) from None
         except ChangeInDoubt as error:
@@ -116,6 +129,7 @@ class Reconfigurer(BaseReconfigurer):
         left = [self._directory.replica(replica) for replica in sorted(set(survivors))]
         if not left:
             raise ClusterError("no survivor was named")
+        self._check_survivors([entry.replica for entry in left])
         self._supervisor.stop_all()
         self._directory.layout.successor = self._directory.layout.successor or uuid.uuid4().hex
         self._directory.save()
@@ -141,6 +155,30 @@ class Reconfigurer(BaseReconfigurer):
         self._directory.layout.cluster, self._directory.layout.successor = self._directory.layout.successor, ""
         self._directory.layout.replicas = left
         self._directory.save()
+
+    def _check_survivors(self, survivors: Sequence[int]) -> None:
+        """Raise `ClusterError` if a recovery would be refused. Running replicas are asked, and keep running."""
+        from replica.consensus.registry import find_protocol
+        from replica.storage.errors import DirectoryInUse, StorageError
+        from replica.storage.inspection import inspect_directory
+        from replica.storage.quorum_loss import force_new_cluster, require_recoverable, survivor_configuration
+
+        with cluster_errors():
+            statuses = {reply.replica: reply for reply in self._members().statuses().values() if reply.members}
+        layout = self._directory.layout
+        for replica in survivors:
+            data = self._directory.path / f"replica-{replica}" / "data"
+            try:
+                if (status := statuses.get(replica)) is not None:
+                    survivor_configuration(find_protocol(status.protocol), _configuration_of(status), survivors)
+                elif not layout.successor:  # else an interrupted recovery has stopped everything already
+                    try:
+                        spec = find_protocol(inspect_directory(data).log.protocol or layout.protocol)
+                        force_new_cluster(data, uuid.uuid4().hex, spec, survivors, dry_run=True)
+                    except DirectoryInUse:
+                        require_recoverable(find_protocol(layout.protocol))
+            except (StorageError, ConfigurationError) as error:
+                raise ClusterError(f"replica {replica}: {error}; nothing was stopped or changed") from None
 
     def _pending(self, old: int, new: int | None) -> ReplicaLayout | None:
         """Return the new replica of an interrupted change that replaces ``old`` (0: an addition), if any."""
@@ -184,10 +222,12 @@ class Reconfigurer(BaseReconfigurer):
         self._directory.save()
         return entry
 
-    def _join(self, entry: ReplicaLayout, options: ProtocolOptions | None, timeout_s: float, command: str) -> None:
+    def _join(
+        self, entry: ReplicaLayout, request: admin_pb2.ReplaceMemberRequest, timeout_s: float, command: str
+    ) -> None:
         """Start a new replica, make it a member and wait until it is ready. Raises `ChangeRejected`."""
         self._supervisor.ensure_running(entry)
-        self._change(_join_request(entry, options), timeout_s, command)
+        self._change(request, timeout_s, command)
         self._supervisor.wait_ready([entry.replica], timeout_s)
         self._network.apply_topology()  # shapes the links to the new replica
 
@@ -227,12 +267,31 @@ class Reconfigurer(BaseReconfigurer):
         self._directory.save()
 
 
+def _configuration_of(status: admin_pb2.StatusReply) -> Configuration:
+    from replica.node.config import parse_scalar
+
+    members = tuple(
+        Member(
+            replica=m.replica,
+            peer_address=m.peer_address,
+            client_address=m.client_address,
+            region=m.region,
+            zone=m.zone,
+        )
+        for m in status.members
+    )
+    options = {name: parse_scalar(text) for name, text in status.options.items()}
+    return Configuration(epoch=status.epoch, members=members, protocol=status.protocol, options=options)
+
+
 def _is_file(protocol: str) -> bool:
     """Return True for ``path.py:ATTRIBUTE``. Replicas in containers know the file by another path than the layout."""
     return protocol.rpartition(":")[0].endswith(".py")
 
 
-def _join_request(entry: ReplicaLayout, options: ProtocolOptions | None) -> admin_pb2.ReplaceMemberRequest:
+def _join_request(
+    entry: ReplicaLayout, options: ProtocolOptions | None, *, force: bool
+) -> admin_pb2.ReplaceMemberRequest:
     from replica.node.config import spell
 
     return admin_pb2.ReplaceMemberRequest(
@@ -243,5 +302,6 @@ def _join_request(entry: ReplicaLayout, options: ProtocolOptions | None) -> admi
         region=entry.region,
         zone=entry.zone,
         in_steps=True,
+        force=force,
         options={name: spell(value) for name, value in (options or {}).items()},
     )

@@ -1,26 +1,45 @@
-"""The ``synod restore`` command: creates a new cluster from a backup."""
+"""The ``synod restore`` command: creates a replica's data directory, a local cluster or a local store from a backup."""
 
 from __future__ import annotations
 
+import os
 import shlex
 import shutil
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from deploy.cli_options import cli_errors, parse_option
-from deploy.cluster import BASE_PORT, Cluster, ClusterError
+from deploy.cluster import BASE_PORT, Cluster, ClusterError, default_directory
+from replica.cli.backup import backup_input
+from replica.cli.local_store import default_cluster_runs
 from replica.output import printable
+
+if TYPE_CHECKING:
+    from replica.backup.restore import Restored
+    from replica.storage.snapshots.backup import BackupHeader
 
 
 @click.command()
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
+@click.option("--config", "-c", type=click.Path(dir_okay=False), help="The configuration of this host's replica.")
+@click.option("--set", "settings", multiple=True, metavar="PATH=VALUE", help="A field of it, as in `synod serve`.")
 @click.option(
-    "--folder", type=click.Path(path_type=Path, file_okay=False), required=True, help="Empty target directory."
+    "--label",
+    default="",
+    help="Any text, the same on all hosts, that sets this restore apart from an earlier one of the same backup.",
+)
+@click.option("--replace", is_flag=True, help="Move an existing data directory aside.")
+@click.option("--endpoints", default="", metavar="URL", help="Restore local:DIRECTORY or file:PATH.")
+@click.option(
+    "--folder", type=click.Path(path_type=Path, file_okay=False), help="Create a local cluster in this empty directory."
 )
 @click.option("--replicas", type=int, default=3, show_default=True, help="Number of replicas.")
-@click.option("--protocol", default="multipaxos", show_default=True, help="A protocol with a total order.")
+@click.option("--protocol", default="multipaxos", show_default=True, help="The replication protocol.")
 @click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="Protocol option (repeatable).")
+@click.option("--topology", default="", help="Regions and delays, as in `synod cluster up`.")
 @click.option(
     "--base-port",
     type=click.IntRange(0, 65_535),
@@ -38,33 +57,121 @@ from replica.output import printable
 @cli_errors()
 def restore(
     *,
-    file: Path,
-    folder: Path,
-    replicas: int,
-    protocol: str,
-    options: tuple[str, ...],
-    base_port: int,
-    tls: bool,
+    file: str,
+    folder: Path | None,
     revision_gap: int | None,
+    config: str | None = None,
+    settings: tuple[str, ...] = (),
+    label: str = "",
+    replace: bool = False,
+    endpoints: str = "",
+    **layout: Any,
 ) -> None:
-    """Create a cluster in an empty directory from the backup FILE. Start it with `synod cluster up`.
+    """Create a store from the backup FILE, or with - from standard input.
 
-    Keys keep their revisions and versions, and leases get their full TTL. The cluster has a new identity, so it rejects
-    replicas and clients of the original, even at the same addresses. New revisions start far above any issued after the
-    backup, so that no revision is reused.
+    \b
+    --config FILE   one replica: run it on every host, then start the replicas
+    SYNOD_DATA      likewise, configured by variables, as in a container
+    --folder NEW    a cluster on this machine; --replicas and the options after it describe it
+    none of these   the local store, if this machine has no cluster
+
+    Keys keep their revisions and versions, leases get their full TTL, and users have the rights that they had then. The
+    store has a new identity, so it rejects replicas and clients of the original, even at the same addresses. New
+    revisions start far above any issued after the backup, so that no revision is reused.
+
+    A backup has no artifact files. If they are at another path now, run `synod md relocate`.
     """
-    cluster = restore_cluster(
-        file,
-        folder,
-        replicas=replicas,
-        protocol=protocol,
-        options=dict(parse_option(text) for text in options),
-        base_port=base_port,
-        tls=tls,
-        revision_gap=revision_gap,
-    )
-    text = f"cluster {cluster.layout.cluster}: {replicas} replicas of {protocol} in {folder}, made from {file}"
-    click.echo(printable(text))
+    from replica.backup.restore import restore_embedded, restore_replica
+    from replica.cli.serve import read_config
+    from replica.client import SynodError
+    from replica.consensus.interface import ConfigurationError
+    from replica.storage.snapshots.backup import BackupError
+
+    if folder is not None:
+        _reject_options("cannot be used with --folder", "config", "settings", "label", "replace", "endpoints")
+        _restore_local_cluster(file, folder, revision_gap, layout)
+        return
+    _reject_options("needs --folder", *layout)
+    try:
+        if not endpoints and (config or settings or os.environ.get("SYNOD_DATA")):
+            node = read_config({"config_path": config, "settings": settings})
+            with backup_input(file, _scratch_for(Path(node.data))) as source:
+                restored = restore_replica(source, node, label=label, replace=replace, revision_gap=revision_gap)
+            security = node.security
+            _report(restored, f"replica {node.replica}", protected=bool(security.tokens or security.client.authority))
+            if restored.config.cluster == node.cluster and restored.previous is not None:
+                click.echo(
+                    "Warning: the previous data has the same identity, so its clients will not notice the restore: "
+                    "if that cluster ever ran, restore every member again with a new --label",
+                    err=True,
+                )
+            click.echo("start the replicas once every member is restored and has printed this cluster name")
+        else:
+            _reject_options("is for a replica of a cluster", "config", "settings", "label")
+            url = endpoints or os.environ.get("SYNOD_ENDPOINTS") or _default_store()
+            with backup_input(file) as source:
+                restored = restore_embedded(source, url, replace=replace, revision_gap=revision_gap)
+            _report(restored, "the store", protected=True)
+    except (BackupError, ConfigurationError, SynodError) as error:
+        raise click.ClickException(str(error)) from None
+
+
+def _default_store() -> str:
+    """Return the local store's URL, unless a cluster may be meant."""
+    if Cluster.exists(default_directory()) or default_cluster_runs():
+        raise click.UsageError(
+            "this machine has a cluster, so name the target: --folder NEW, --config FILE, or --endpoints local: for "
+            "the local store; nothing was restored"
+        )
+    return "local:"
+
+
+def _reject_options(why: str, *names: str) -> None:
+    context = click.get_current_context()
+    for option in context.command.params:
+        if option.name in names and context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"{option.opts[0]} {why}")
+
+
+def _scratch_for(data: Path) -> Path | None:
+    """Return the directory above ``data`` if it is writable: a container's /tmp may be too small for a backup."""
+    parent = data.absolute().parent
+    return parent if os.access(parent, os.W_OK) else None
+
+
+def _report(restored: Restored, what: str, *, protected: bool) -> None:
+    config = restored.config
+    click.echo(printable(f"restored {restored.backup.footer.keys} keys into {config.data}"))
+    click.echo(printable(f"it is {what} of cluster {config.cluster}"))
+    if restored.previous is not None:
+        click.echo(printable(f"the previous data is in {restored.previous}; remove it when it is no longer needed"))
+    _report_contents(restored.backup.header, protected=protected)
+
+
+def _report_contents(header: BackupHeader, *, protected: bool) -> None:
+    from replica.backup.summary import describe_rights, requires_login, warnings_of
+
+    click.echo(printable(describe_rights(header)))
+    warnings = warnings_of(header)
+    if not (protected or requires_login(header)):
+        warnings.append(
+            "the store will be open to every client that can connect: authentication is off in the backup, and "
+            "neither security.tokens nor security.client.authority is set"
+        )
+    for warning in warnings:
+        click.echo(printable(f"Warning: {warning}"), err=True)
+
+
+def _restore_local_cluster(file: str, folder: Path, revision_gap: int | None, layout: dict[str, Any]) -> None:
+    from replica.storage.snapshots.backup import BackupReader
+
+    layout["options"] = dict(map(parse_option, layout["options"]))
+    with backup_input(file) as source:
+        cluster = restore_cluster(source, folder, revision_gap=revision_gap, **layout)
+        made = f"{len(cluster.layout.replicas)} replicas of {layout['protocol']} in {folder}, made from {file}"
+        click.echo(printable(f"cluster {cluster.layout.cluster}: {made}"))
+        with BackupReader(source) as reader:
+            _report_contents(reader.header, protected=layout["tls"])
     click.echo(printable(f"start it with: {shlex.join(['synod', 'cluster', 'up', '--folder', str(folder)])}"))
 
 
@@ -75,6 +182,7 @@ def restore_cluster(
     replicas: int = 3,
     protocol: str = "multipaxos",
     options: dict[str, int | float | str | bool] | None = None,
+    topology: str = "",
     base_port: int = BASE_PORT,
     tls: bool = False,
     revision_gap: int | None = None,
@@ -93,7 +201,14 @@ def restore_cluster(
     try:
         gap = _default_revision_gap(file) if revision_gap is None else revision_gap
         cluster = Cluster.create(
-            folder, replicas=replicas, protocol=protocol, options=options, base_port=base_port, tls=tls
+            folder,
+            replicas=replicas,
+            protocol=protocol,
+            options=options,
+            topology=topology,
+            base_port=base_port,
+            tls=tls,
+            node={"etcd": {"enabled": True}},
         )
         for config in cluster.configurations():
             format_data_directory(config, backup=file, revision_gap=gap)

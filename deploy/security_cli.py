@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import datetime as dt
-import os
 import re
 import secrets
 import tomllib
 from pathlib import Path
+from typing import Any
 
 import click
 import tomli_w
+from click.core import ParameterSource
 
-from deploy.certificates import DAYS, CertificateAuthority, CertificateError
+from deploy.certificates import DAYS, CertificateAuthority, CertificateError, canonical_host
 from deploy.token_file import edit_entries
-from replica.output import printable
+from replica.atomic_files import write_atomically
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import exit_on_error
+from replica.kv.auth.records import Token
+from replica.output import json_text, printable
+from replica.passwords import hash_token
 from replica.textfiles import TextFileError, read_text
 
 TOKEN_BYTES = 32
@@ -50,11 +56,23 @@ def certs(
 
     For tests and self-managed clusters: the CA's key is stored in the directory. Each name gets NAME.pem and NAME.key;
     a replica's name is replica-ID. Existing certificates are kept unless --renew is given.
+
+    A renewed certificate keeps its hosts, and gains those of --host; to drop one, remove the certificate first. Without
+    a replica or a client, --renew renews them all.
     """
     wanted = sorted({*replicas, *(range(1, count + 1) if count else ())})
     try:
         authority = CertificateAuthority(folder, days=days)
-        issued = [authority.replica(each, hosts or ("localhost", "127.0.0.1", "::1"), renew=renew) for each in wanted]
+        if renew and not (wanted or clients):
+            wanted, names = authority.issued()
+            clients = tuple(names)
+        known = {replica: authority.hosts_of(replica) for replica in wanted}
+        added = [canonical_host(host) for host in hosts]
+        issued = []
+        for replica, kept in known.items():
+            issued.append(authority.replica(replica, kept + added or ("localhost", "127.0.0.1", "::1"), renew=renew))
+            if kept and not renew and (missing := [host for host in added if host not in kept]):
+                click.echo(f"Warning: replica-{replica} lacks {', '.join(missing)}; --renew adds hosts", err=True)
         issued += [authority.client(each, renew=renew) for each in clients]
     except CertificateError as error:
         raise click.ClickException(str(error)) from None
@@ -64,19 +82,23 @@ def certs(
 
 
 @click.command()
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@click.option("--name", required=True, help="The token's owner; identifies the client.")
+@click.argument("file", type=click.Path(path_type=Path, dir_okay=False), required=False)
+@click.option("--name", help="The token's owner; identifies the client.")
 @click.option("--role", type=click.Choice(["read", "write", "admin"]), help="Required for a new token.")
 @click.option(
     "--prefix", "prefixes", multiple=True, help="Allow keys with this prefix (repeatable).  [default: all keys]"
 )
+@click.option("--user", metavar="USER", help="Give it this user's rights, in place of a role. Not with FILE.")
 @click.option("--expires", metavar="30d", help="Validity: minutes (30m), hours (12h) or days (90d).")
 @click.option("--update", is_flag=True, help="Set the given role, prefixes or expiry of NAME; the token stays valid.")
 @click.option("--rotate", is_flag=True, help="Replace the token of NAME with a new one, and print it.")
 @click.option("--revoke", is_flag=True, help="Remove every token of NAME.")
+@click.option("--list", "listing", is_flag=True, help="List the tokens.")
+@click.option("--import", "importing", is_flag=True, help="Copy the tokens of FILE into the cluster.")
+@connection_options
 def token(
-    file: Path,
-    name: str,
+    file: Path | None,
+    name: str | None,
     role: str | None,
     prefixes: tuple[str, ...],
     expires: str | None,
@@ -84,45 +106,132 @@ def token(
     update: bool = False,
     rotate: bool = False,
     revoke: bool = False,
+    user: str | None = None,
+    listing: bool = False,
+    importing: bool = False,
+    as_json: bool = False,
+    **connection: Any,
 ) -> None:
-    """Create a token, print it once and add its hash to FILE; or update, rotate or revoke one.
+    """Create a token and print it once; or update, rotate, revoke, list or import tokens.
 
-    FILE is the replicas' security.tokens file. They reload it automatically.
+    Without FILE, the token is in the cluster's replicated state, and a change holds on every replica at once. --revoke
+    then also overrides the replicas' files.
+
+    FILE is a replica's security.tokens file, which it reloads automatically. If endpoints are given too, a token that
+    --revoke or --rotate removes from it is also revoked in the cluster.
     """
+    if listing or importing:
+        if any((name, role, prefixes, expires, user, update, rotate, revoke, listing and importing)):
+            raise click.UsageError("--list and --import take only FILE and the connection options")
+        _list_or_import(file, connection, importing=importing, as_json=as_json)
+        return
+    if name is None:
+        raise _missing("name")
+    if user is not None and (file or role or prefixes or not user):
+        raise click.UsageError("--user needs a name, and excludes FILE, --role and --prefix")
     secret = secrets.token_urlsafe(TOKEN_BYTES)
     adding = not (update or rotate or revoke)
-    fields: dict[str, object] = {"sha256": _hash(secret)} if adding or rotate else {}
+    fields: dict[str, object] = {"sha256": hash_token(secret)} if adding or rotate else {}
     if role is not None:
         fields["role"] = role
     if prefixes:
         fields["prefixes"] = [_utf8(prefix, "--prefix") for prefix in prefixes]
     if expires is not None:
         fields["expires"] = _expiry(expires).replace(microsecond=0)
-    if adding and role is None:
-        (option,) = (each for each in click.get_current_context().command.params if each.name == "role")
-        raise click.MissingParameter(param=option)
+    if user is not None:
+        fields["user"] = user
+    elif adding and role is None:
+        raise _missing("role")
     if revoke and (fields or update):
         raise click.UsageError("--revoke takes no other option than --name")
     if update and not fields:
         raise click.UsageError("--update needs --role, --prefix or --expires")
     name = _utf8(name, "--name")
+    if file is None:
+        from deploy.cluster_tokens import set_token
+
+        with exit_on_error(as_json=as_json), open_store(**connection) as store:
+            if revoke:
+                store.auth.revoke_token(name)
+            else:
+                set_token(store.auth, name, fields, adding=adding)
+    else:
+        if revoke or rotate:
+            _revoke_in_cluster(file, name, connection, rotating=rotate, as_json=as_json)
+        _change_file(file, name, None if revoke else fields, adding=adding)
+    if "sha256" in fields:
+        click.echo(json_text({"token": secret}) if as_json else secret)
+
+
+def _missing(name: str) -> click.MissingParameter:
+    options = click.get_current_context().command.params
+    return click.MissingParameter(param=next(option for option in options if option.name == name))
+
+
+def _list_or_import(file: Path | None, connection: dict[str, Any], *, importing: bool, as_json: bool) -> None:
+    from deploy.cluster_tokens import describe_token, import_tokens, list_tokens
+
+    if importing and file is None:
+        raise _missing("file")
+    if file is not None and not importing:
+        rows = [describe_token(entry, "file") for entry in _read_tokens(file)]
+    else:
+        with exit_on_error(as_json=as_json), open_store(**connection) as store:
+            rows = list_tokens(store.auth) if file is None else list(import_tokens(store.auth, _read_tokens(file)))
+    if as_json:
+        click.echo(json_text(rows))
+        return
+    for row in rows:
+        name, outcome = row.pop("name"), row.pop("outcome", "")
+        click.echo(printable(f"{name}: {outcome or '; '.join(f'{field} {value}' for field, value in row.items())}"))
+
+
+def _revoke_in_cluster(file: Path, name: str, connection: dict[str, Any], *, rotating: bool, as_json: bool) -> None:
+    """Revoke a file's tokens of ``name`` in the cluster, or warn. Only with ``--endpoints`` is a failure fatal."""
+    from replica.client import SynodError, Unsupported
+
+    source = click.get_current_context().get_parameter_source("endpoints")
+    reason = "no endpoints were given"
+    if source is not ParameterSource.DEFAULT:
+        digests = [entry.digest for entry in _read_tokens(file) if entry.name == name]
+        if rotating and len(digests) > 1:
+            return  # the edit of the file is refused
+        with exit_on_error(as_json=as_json), open_store(**connection) as store:
+            try:
+                for digest in digests:
+                    store.auth.revoke_digest(digest)
+            except SynodError as error:
+                if source is ParameterSource.COMMANDLINE and not isinstance(error, Unsupported):
+                    raise
+                reason = error.reason
+            else:
+                return
+    warning = f"not revoked in the cluster ({reason}): the token stays valid if it was imported or another file has it"
+    click.echo(printable(f"Warning: {warning}"), err=True)
+
+
+def _read_tokens(file: Path) -> list[Token]:
+    from replica.node.clients.access import TokenFileError, Tokens
+
+    try:
+        return [entry.to_token() for entry in Tokens(str(file)).grants]
+    except TokenFileError as error:
+        raise click.ClickException(str(error)) from None
+
+
+def _change_file(file: Path, name: str, fields: dict[str, object] | None, *, adding: bool) -> None:
     try:
         before = read_text(file) if file.exists() or not adding else "# Tokens of a Synod cluster: hashes only.\n"
-        if adding:
+        if adding and fields is not None:
             after = f"{before.rstrip()}\n\n[[tokens]]\n{tomli_w.dumps({'name': name, **fields})}"
         else:
-            after = _edit(before, file, name, None if revoke else fields)
+            after = _edit(before, file, name, fields)
         _check(after, file)
-        staged = file.with_name(file.name + ".tmp")
-        with os.fdopen(os.open(staged, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as out:
-            out.write(after)
-        staged.replace(file)
+        write_atomically(file.resolve(), after.encode(), mode=0o600)
     except OSError as error:
         raise click.ClickException(f"{file}: {error.strerror or error}") from None
     except TextFileError as error:
         raise click.ClickException(str(error)) from None
-    if "sha256" in fields:
-        click.echo(secret)
 
 
 def _edit(text: str, file: Path, name: str, fields: dict[str, object] | None) -> str:
@@ -154,12 +263,6 @@ def _utf8(argument: str, option: str) -> str:
     except UnicodeEncodeError:
         raise click.BadParameter(f"{argument!a} is not UTF-8", param_hint=option) from None
     return argument
-
-
-def _hash(secret: str) -> str:
-    from replica.node.clients.access import hash_token
-
-    return hash_token(secret)
 
 
 def _expiry(text: str) -> dt.datetime:

@@ -60,15 +60,15 @@ def parse_shaping(name: str) -> Shaping:
     raise ShapingError(f"shaping: there is no {name!r} (there are: {', '.join(SHAPINGS)})")
 
 
-def choose(driver: Driver, folder: Path, layout: ClusterLayout) -> tuple[str, str]:
-    """Return the shaping method and a warning, if any, after probing a running replica. Raises `ShapingError`."""
+def choose(driver: Driver, folder: Path, layout: ClusterLayout, *, started: bool = True) -> tuple[str, str]:
+    """Return the shaping method and a warning, if any, after probing the kernel. Raises `ShapingError`."""
     if layout.system == "etcd" and layout.shaping != "none":
         if missing := why_no_netem(driver, layout):
             raise ShapingError(f"only netem can shape etcd's links, and {missing}")
         return "netem", ""
     if layout.shaping in {"none", "transport"}:
         return layout.shaping, ""
-    missing = why_no_netem(driver, layout) if layout.hosts else _probe_replica(driver, folder, layout)
+    missing = why_no_netem(driver, layout) if layout.hosts or not started else _probe_replica(driver, folder, layout)
     if not missing:
         return "netem", ""
     if layout.shaping == "netem":
@@ -141,6 +141,12 @@ def shape_places(driver: Driver, folder: Path, layout: ClusterLayout, topology: 
     for place in layout.places:
         links = [(replica, topology.link_between(place.region, replica.region)) for replica in layout.replicas]
         _shape_kernel(driver, folder, layout, place, [*links])
+
+
+def clear_transport(replicas: Sequence[ReplicaLayout], access: admin.Access) -> None:
+    """Remove the transport shaping that the replicas have saved. Raises `AdminError`."""
+    for replica in replicas:
+        _shape_transport(replica, [], access)
 
 
 def _shape_transport(replica: ReplicaLayout, links: Links, access: admin.Access) -> None:

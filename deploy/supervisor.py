@@ -12,6 +12,7 @@ from deploy import admin, etcd
 from deploy.directory import ClusterDirectory, ClusterError, cluster_errors
 from deploy.drivers import Driver, EngineUnreachable
 from deploy.layout import ReplicaLayout
+from replica.client.status import warnings_of
 
 READY_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0
@@ -45,6 +46,7 @@ class ReplicaStatus(msgspec.Struct, kw_only=True):
     log_first: int = 0
     problem: str = ""
     protocol: str = ""
+    warnings: tuple[str, ...] = ()
 
 
 class Supervisor:
@@ -185,7 +187,7 @@ class Supervisor:
             raise admin.AdminError(f"{found.client} is answered by replica {reply.replica} of cluster {reply.cluster}")
         alarms.update({member.replica: member.alarm for member in reply.members if member.alarm})
         for name in found.__struct_fields__[5:]:
-            setattr(found, name, getattr(reply, name))
+            setattr(found, name, warnings_of(reply) if name == "warnings" else getattr(reply, name))
 
     def _exit_report(self, replica: int) -> str:
         lines = [line for line in self.log_tail(replica, 5) if line.strip()]

@@ -18,8 +18,9 @@ from deploy import admin
 from deploy.members import STATUS_TIMEOUT_S, crawl
 from replica.cli.arguments import NumberRange
 from replica.cli.connection import connection_options
-from replica.cli.status import table
+from replica.cli.status import describe_health, table
 from replica.client.errors import InvalidArgument
+from replica.client.status import warnings_of
 from replica.client.transport.grpc import parse_endpoints
 from replica.output import json_text
 from replica.wire.v1 import admin_pb2
@@ -55,6 +56,7 @@ class ReplicaSample(msgspec.Struct, kw_only=True):
     watches: int = 0
     memory_mb: float = 0.0
     problem: str = ""
+    warnings: tuple[str, ...] = ()
 
     def row(self) -> tuple[str, ...]:
         """Format the sample as a table row."""
@@ -64,7 +66,8 @@ class ReplicaSample(msgspec.Struct, kw_only=True):
             *(str(self.replica), self.endpoint, self.role, self.ballot, str(self.epoch), str(self.applied)),
             *(str(self.lag), f"{self.writes_per_s:.0f}", f"{self.reads_per_s:.0f}", f"{self.sync_ms:.2f}"),
             *(str(self.inbox), str(self.queued), str(self.in_flight), str(self.reads_waiting)),
-            *(str(self.clients), str(self.watches), f"{self.memory_mb:.0f}", self.problem),
+            *(str(self.clients), str(self.watches), f"{self.memory_mb:.0f}"),
+            describe_health(self.problem, self.warnings),
         )
 
 
@@ -131,6 +134,7 @@ class Sampler:
             watches=gauge("watches"),
             memory_mb=gauge("resident_bytes") / (1 << 20),
             problem=reply.problem,
+            warnings=warnings_of(reply),
         )
         return sample, reply
 

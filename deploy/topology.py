@@ -5,6 +5,7 @@ A topology is a TOML file, given by name (those in ``deploy/topologies``) or by 
     summary = "two coasts"
     [regions]                 # replicas are placed round-robin, in this order
     names = ["va", "oh", "ca"]
+    replicas = ["va", "oh"]   # optional: the order to use instead; other regions have only clients
     [round_trip_ms]           # between two regions, in either order; "va.va" is within one
     "va.oh" = 10.5
     [link]                    # optional: defaults for links between different regions, per direction
@@ -22,7 +23,7 @@ from __future__ import annotations
 
 import math
 from importlib.resources import files
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -61,6 +62,8 @@ class Regions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The regions, in the order in which replicas are placed."""
 
     names: tuple[str, ...]
+    replicas: tuple[str, ...] = ()
+    """If given, replicas are placed in this order instead. A region may repeat; one left out has only clients."""
 
 
 class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -74,7 +77,13 @@ class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def region_of(self, index: int) -> str:
         """Return the region of the replica with this zero-based index."""
-        return self.regions.names[index % len(self.regions.names)]
+        order = self.regions.replicas or self.regions.names
+        return order[index % len(order)]
+
+    @property
+    def replica_regions(self) -> tuple[str, ...]:
+        """The distinct regions in which replicas are placed."""
+        return tuple(dict.fromkeys(self.regions.replicas or self.regions.names))
 
     @property
     def shaped(self) -> bool:
@@ -126,7 +135,11 @@ def load_topology(name: str) -> Topology:
             f"topology: there is no {name!r} (there are: {', '.join(available())}; or give a .toml file)"
         )
     try:
-        topology = msgspec.convert(parse_toml(text, name), Topology)
+        table = parse_toml(text, name)
+        for field in ("round_trip_ms", "links"):
+            if isinstance(table.get(field), dict):
+                table[field] = _join_dotted_keys(table[field], f"{name}: {field}", of_tables=field == "links")
+        topology = msgspec.convert(table, Topology)
     except TextFileError as error:
         raise TopologyError(f"topology: {error}") from None
     except msgspec.ValidationError as error:
@@ -135,10 +148,28 @@ def load_topology(name: str) -> Topology:
     return topology
 
 
+def _join_dotted_keys(table: dict[str, Any], where: str, *, of_tables: bool) -> dict[str, Any]:
+    """Return ``table`` keyed by pairs of regions. TOML reads an unquoted ``a.b`` as a key of the nested table ``a``."""
+    pairs: dict[str, Any] = {}
+    pending = list(table.items())
+    for key, value in pending:
+        nested = isinstance(value, dict) and bool(value)
+        if nested and (not of_tables or all(isinstance(inner, dict) for inner in value.values())):
+            pending.extend((f"{key}.{part}", inner) for part, inner in value.items())
+        elif key in pairs:
+            raise TopologyError(f"topology: {where}: {key} is given twice")
+        else:
+            pairs[key] = value
+    return pairs
+
+
 def _validate(name: str, topology: Topology) -> None:
     names = topology.regions.names
     if not names or len(set(names)) != len(names):
         raise TopologyError(f"topology: {name}: regions.names must be distinct and at least one")
+    for region in topology.regions.replicas:
+        if region not in names:
+            raise TopologyError(f"topology: {name}: regions.replicas: {region!r} is not one of {', '.join(names)}")
     known = {f"{one}.{other}" for one in names for other in names}  # region names may contain dots
     for field, pairs in (("round_trip_ms", topology.round_trip_ms), ("links", topology.links)):
         for pair in pairs:

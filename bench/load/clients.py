@@ -18,6 +18,7 @@ import msgspec
 
 from bench.load import etcd_messages as etcd
 from bench.load.pipeline import BareClient
+from replica.addresses import split_address
 from replica.client import AsyncStore, Indefinite, SynodError, Waiter, connect_async
 from replica.client.options import Consistency
 from replica.kv.operations import (
@@ -295,7 +296,7 @@ class PipelineClient(Client):
     """The client of `bench.load.pipeline`, which supports only puts."""
 
     def __init__(self, url: str) -> None:
-        self._port = int(url.rpartition(":")[2])
+        _, self._port = split_address(url)
         self._client: BareClient | None = None
 
     async def open(self) -> None:

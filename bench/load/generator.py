@@ -14,19 +14,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import logging
+import os
 import resource
 import signal
 import sys
+import tempfile
 import time
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from bench.load.clients import Credentials, open_client
-from bench.load.driver import LoadDriver
+from bench.load.driver import LoadDriver, arrival_times
 from bench.load.event_loop import run
 from bench.load.history import Recorder, Recording
 from bench.load.measurements import LatencyCollector, Measurements, Window
+from bench.load.metadata.ledger import RunLedger
 from bench.suites.config import Load
 from bench.workloads.config import Workload
 from bench.workloads.operations import OperationStream
@@ -65,6 +71,8 @@ class GeneratorSpec(msgspec.Struct, frozen=True, kw_only=True):
     reuse: bool = False
     """The keys exist already, so the preload resets only those that are recorded."""
     credentials: Credentials = Credentials()
+    scratch: str = ""
+    """A directory for a metadata mix's files, which the parent removes. A container uses its own instead."""
 
     def operations(self) -> OperationStream:
         """Return this generator's operation stream."""
@@ -108,6 +116,8 @@ class GeneratorResult(msgspec.Struct, kw_only=True):
     cpu_user_s: float
     cpu_system_s: float
     memory_bytes: int
+    ledgers: list[RunLedger] = []
+    """What the users of a metadata mix wrote."""
 
 
 def window_of(load: Load, start: float) -> Window:
@@ -166,6 +176,51 @@ async def _generate(spec: GeneratorSpec, start_line: asyncio.Future[bytes]) -> G
         await client.close()
 
 
+async def _generate_calls(spec: GeneratorSpec, start_line: asyncio.Future[bytes]) -> GeneratorResult:
+    """Run a metadata mix. Its console's CPU time counts as the generator's."""
+    from bench.load.metadata.catalog import Site  # slow to import
+    from bench.load.metadata.driver import MetadataDriver
+
+    with _private_home(spec.scratch) as home:
+        site = Site(url=spec.url, prefix=spec.prefix, directory=home, timeout_s=spec.load.timeout_s)
+        driver = MetadataDriver(spec.workload, site, operations_max=spec.operations_max)
+        try:
+            names = [f"user-{spec.client}-{index}" for index in range(spec.in_flight)]
+            await asyncio.to_thread(driver.prepare, names, seed=spec.seed, preload=bool(spec.preload))
+            _report(Progress(state="ready"))
+            window = window_of(spec.load, msgspec.json.decode(await start_line, type=Start).at)
+            arrivals = None
+            if spec.load.loop == "open":
+                seed = spec.seed * 31 + spec.client
+                arrivals = arrival_times(spec.rate, spec.load.arrivals, seed=seed, start=window.start)
+            usage, console_s = resource.getrusage(resource.RUSAGE_SELF), driver.console_cpu_s()
+            measured = await asyncio.to_thread(driver.drive, window, spec.load.window_s, arrivals)
+            used, console_s = resource.getrusage(resource.RUSAGE_SELF), driver.console_cpu_s() - console_s
+        finally:
+            await asyncio.to_thread(driver.close)
+    return GeneratorResult(
+        measured=measured,
+        recording=driver.aliases.finish(),
+        loaded=driver.preloaded.finish(),
+        ledgers=driver.ledgers(),
+        cpu_user_s=used.ru_utime - usage.ru_utime + console_s,
+        cpu_system_s=used.ru_stime - usage.ru_stime,
+        memory_bytes=used.ru_maxrss * 1024,
+    )
+
+
+@contextlib.contextmanager
+def _private_home(scratch: str) -> Iterator[Path]:
+    """Give this process a temporary ``SYNOD_HOME``, so that it uses neither the user's spool nor their credentials."""
+    for name in [name for name in os.environ if name.startswith("SYNOD_")]:
+        del os.environ[name]
+    logging.disable(logging.WARNING)  # outages are counted, and their warnings would fill the unread pipe
+    parent = scratch if os.access(scratch, os.W_OK) else None
+    with tempfile.TemporaryDirectory(prefix="synod-users-", dir=parent, ignore_cleanup_errors=True) as home:
+        os.environ["SYNOD_HOME"] = home
+        yield Path(home)
+
+
 async def _open(client: Any) -> None:
     """Connect; a cluster that has just come up may need a moment."""
     for attempt in range(OPEN_ATTEMPTS):
@@ -191,7 +246,7 @@ async def _main() -> None:
     line, requests = await _answer_clock_requests(stdin)
     spec = msgspec.json.decode(line, type=GeneratorSpec)
     start_line: asyncio.Future[bytes] = loop.create_future()
-    work = asyncio.create_task(_generate(spec, start_line))
+    work = asyncio.create_task((_generate_calls if spec.workload.calls else _generate)(spec, start_line))
     orphaned = asyncio.create_task(_watch_stdin(stdin, start_line))
     await asyncio.wait({work, orphaned}, return_when=asyncio.FIRST_COMPLETED)
     if not work.done():

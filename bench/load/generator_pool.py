@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Self, TypeAlias
@@ -27,6 +29,9 @@ READY_TIMEOUT_S: Final = 120.0
 
 PRELOAD_KEY_S: Final = 0.002
 """Added to that timeout for each preloaded key."""
+
+PRELOAD_RUN_S: Final = 1.0
+"""Added for each preloaded run or model of a metadata mix."""
 
 START_DELAY_S: Final = 0.3
 """Time for the start message to reach every generator."""
@@ -90,7 +95,7 @@ class GeneratorPool:
         for process in self._processes:
             if process.returncode is None:
                 with contextlib.suppress(ProcessLookupError):
-                    process.kill()
+                    os.kill(process.pid, signal.SIGKILL)  # `process.kill` may reap the child before asyncio does
         for process in self._processes:
             await process.wait()
             transport = getattr(process, "_transport", None)
@@ -105,6 +110,8 @@ class GeneratorPool:
         timeout_s = READY_TIMEOUT_S + PRELOAD_KEY_S * max(
             spec.workload.keys * bool(spec.preload) for spec in self._specs
         )
+        if (workload := self._specs[0].workload).calls:
+            timeout_s += PRELOAD_RUN_S * (workload.tracking.runs + workload.tracking.models)
         await asyncio.gather(*(self._expect(process, "ready", timeout_s) for process in self._processes))
 
     def start(self, load: Load) -> Window:

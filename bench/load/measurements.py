@@ -8,7 +8,7 @@ equal at the histogram's resolution are recorded together.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from heapq import nlargest
 from math import inf
 from struct import Struct
@@ -20,6 +20,7 @@ import numpy.typing as npt
 
 from bench import results
 from bench.results import Latencies, Series, Summary
+from bench.results.weighting import Distribution, mixture, weigh, with_latencies
 from bench.workloads.distributions import KINDS
 
 SAMPLES_MAX: Final = 2_000_000
@@ -80,7 +81,8 @@ class Measurements(msgspec.Struct, kw_only=True):
 class LatencyCollector:
     """Collects the latencies and failures of one generator."""
 
-    def __init__(self, window: Window, window_s: float, *, open_loop: bool) -> None:
+    def __init__(self, window: Window, window_s: float, *, open_loop: bool, kinds: Sequence[str] = KINDS) -> None:
+        self._kinds = kinds
         self._window = window
         self._width = window_s
         self._open = open_loop
@@ -140,7 +142,7 @@ class LatencyCollector:
         self._widen_gap(np.sort(ends[counts]))
         for kind in np.unique(kinds[counts]).tolist():
             of_kind = counts & (kinds == kind)
-            histograms = self._histograms.setdefault(KINDS[kind], {})
+            histograms = self._histograms.setdefault(self._kinds[kind], {})
             for origin, start in (("sent", starts), ("intended", intended)):
                 if origin == "sent" or self._open:
                     histogram = histograms.setdefault(origin, results.new_histogram())
@@ -216,9 +218,15 @@ def _record_latencies(histogram: Any, seconds: Reals) -> None:
 
 
 def merge(
-    parts: list[tuple[str, Measurements]], window: Window, *, open_loop: bool
+    parts: list[tuple[str, Measurements]],
+    window: Window,
+    *,
+    open_loop: bool,
+    client_shares: Mapping[str, float] | None = None,
+    call_shares: Mapping[str, float] | None = None,
 ) -> tuple[Summary, Series, list[Latencies]]:
-    """Merge the generators' measurements, each given with its region."""
+    """Merge the generators' measurements, each given with its region. Regions have equal shares by default."""
+    shares = client_shares or {region: 1.0 for region, _ in parts}
     window_s = parts[0][1].window_s
     count = max(len(part.completed) for _, part in parts)
     series = Series(window_s=window_s)
@@ -229,12 +237,18 @@ def merge(
         if region:
             so_far = series.regions.setdefault(region, [0] * count)
             series.regions[region] = [one + other for one, other in zip(so_far, part.completed, strict=True)]
-    for name in series.regions:
-        series.region_mean_ms[name] = [
-            _mean_ms(part.windows[index] for region, part in parts if region == name) for index in range(count)
-        ]
     for index in range(count):
-        histogram = results.merge_histograms(part.windows[index] for _, part in parts)
+        by_region = {
+            name: Distribution.of(
+                results.merge_histograms(part.windows[index] for region, part in parts if region == name)
+            )
+            for name in shares
+        }
+        for name in series.regions:
+            series.region_mean_ms.setdefault(name, []).append(
+                by_region[name].mean_ms if by_region[name].samples else None
+            )
+        histogram, _ = mixture((by_region[name], share) for name, share in shares.items())
         empty = not histogram.get_total_count()
         series.p50_ms.append(None if empty else results.percentile_ms(histogram, 50))
         series.p99_ms.append(None if empty else results.percentile_ms(histogram, 99))
@@ -252,7 +266,9 @@ def merge(
         )
         for (region, kind, origin), encoded in sorted(grouped.items())
     ]
-    return _summary(parts, window, latencies, open_loop=open_loop), series, latencies
+    wanted = "intended" if open_loop else "sent"
+    overall = weigh([entry for entry in latencies if entry.origin == wanted], shares, call_shares or {})
+    return with_latencies(_totals(parts, window), overall), series, latencies
 
 
 def _length(pause: tuple[float, float]) -> float:
@@ -269,16 +285,7 @@ def longest_pause(parts: Iterable[Measurements], from_s: float, to_s: float) -> 
     return max(common, key=_length, default=(from_s, from_s))
 
 
-def _mean_ms(histograms: Iterable[str]) -> float | None:
-    merged = results.merge_histograms(histograms)
-    return merged.get_mean_value() / 1e3 if merged.get_total_count() else None
-
-
-def _summary(
-    parts: list[tuple[str, Measurements]], window: Window, latencies: list[Latencies], *, open_loop: bool
-) -> Summary:
-    wanted = "intended" if open_loop else "sent"
-    whole = results.merge_histograms(entry.hdr for entry in latencies if entry.origin == wanted)
+def _totals(parts: list[tuple[str, Measurements]], window: Window) -> Summary:
     operations = sum(part.operations for _, part in parts)
     shortest = min((part for _, part in parts), key=lambda part: part.gap_s)
     return Summary(
@@ -287,13 +294,6 @@ def _summary(
         unknown=sum(part.uncertain for _, part in parts),
         throughput=operations / window.measured_s,
         offered=sum(part.offered for _, part in parts) / window.measured_s,
-        mean_ms=whole.get_mean_value() / 1e3 if operations else 0.0,
-        p50_ms=results.percentile_ms(whole, 50),
-        p90_ms=results.percentile_ms(whole, 90),
-        p95_ms=results.percentile_ms(whole, 95),
-        p99_ms=results.percentile_ms(whole, 99),
-        p999_ms=results.percentile_ms(whole, 99.9),
-        max_ms=whole.get_max_value() / 1e3 if operations else 0.0,
         gap_s=shortest.gap_s,
         gap_open=shortest.gap_open,
     )

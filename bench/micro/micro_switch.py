@@ -25,7 +25,7 @@ from bench.load.event_loop import run
 from deploy import Cluster
 from replica.client import AsyncStore, connect_async
 
-TOUR: Final = ("raft", "pigpaxos", "fpaxos", "mencius", "sdpaxos", "multipaxos")
+TOUR: Final = ("raft", "pigpaxos", "bodega", "fpaxos", "mencius", "sdpaxos", "multipaxos")
 LOAD_BATCH: Final = 4096
 VALUE_BYTES: Final = 128
 TIMEOUT_S: Final = 120.0

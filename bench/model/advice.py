@@ -16,11 +16,11 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.registry import available
+from replica.consensus.registry import available, find_protocol
 
 from .errors import ModelError
 
-__all__ = ["LEAVES", "QUESTIONS", "Advice", "Leaf", "Question", "advise", "extrapolations"]
+__all__ = ["LEAVES", "QUESTIONS", "Advice", "Leaf", "Question", "advise", "capability_warnings", "extrapolations"]
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True):
@@ -96,7 +96,8 @@ LEAVES: Final[Mapping[str, Leaf]] = MappingProxyType(
                 name="lan-leaderless",
                 kinds=("generalised Paxos", "EPaxos"),
                 built=("epaxos",),
-                because="reads do not conflict with each other, and every replica takes its share of the load",
+                because="reads do not conflict with each other, and every replica takes its share of the load "
+                "(if clock drift is bounded, bodega serves reads at every replica without a message)",
             ),
             Leaf(
                 name="lan-leader",
@@ -108,7 +109,8 @@ LEAVES: Final[Mapping[str, Leaf]] = MappingProxyType(
                 name="wan-leaderless",
                 kinds=("generalised Paxos", "EPaxos"),
                 built=("epaxos",),
-                because="without locality, no region is a better place for a leader than any other",
+                because="without locality, no region is a better place for a leader than any other "
+                "(if writes are rare and clock drift is bounded, bodega serves reads within each region)",
             ),
             Leaf(
                 name="paxos-groups",
@@ -170,6 +172,26 @@ def _as_installed(leaf: Leaf) -> Leaf:
         built=tuple(name for name in leaf.built if name in there),
         missing=tuple(name for name in leaf.built if name not in there),
     )
+
+
+_WITHOUT: Final = {
+    "total_order": "cannot hold the metadata store, or serve etcd's API, watches or leases "
+    "(`synod advise --for metadata --topology FILE` ranks the protocols that can)",
+    "transactions": "cannot run multi-key transactions",
+    "compare_and_set": "cannot compare-and-set",
+    "linearizable": "cannot serve linearizable reads",
+    "reconfiguration": "cannot replace a member",
+}
+
+
+def capability_warnings(leaf: Leaf) -> list[str]:
+    """Return a sentence for each capability that some of the leaf's installed protocols lack."""
+    declared = {name: find_protocol(name).capabilities for name in leaf.built}
+    return [
+        f"{', '.join(lacking)} {consequence}"
+        for capability, consequence in _WITHOUT.items()
+        if (lacking := [name for name in declared if not getattr(declared[name], capability)])
+    ]
 
 
 STUDY_REPLICAS_MAX: Final = 9

@@ -89,7 +89,7 @@ class _Estimator:
         if name and not requirements.topology:
             self._assume("the round trips are those between five cloud regions (--topology)")
         self._topology: Topology | None = None if name is None else load_topology(name)
-        self._regions = 1 if self._topology is None else len(self._topology.regions.names)
+        self._regions = 1 if self._topology is None else len(self._topology.replica_regions)
         self._survive_region = survive_region and self._regions > 1
         self._replicas = requirements.replicas or max(3, self._regions)
         if requirements.replicas is None:
@@ -127,7 +127,7 @@ class _Estimator:
 
     def _regions_of(self) -> tuple[str, ...]:
         assert self._topology is not None, "there are regions only in a topology"
-        return self._topology.regions.names
+        return self._topology.replica_regions
 
     def _estimate_protocol(self, protocol: str, *, lost: str | None = None) -> ProtocolEstimate:
         options = self._options(protocol, lost)

@@ -13,6 +13,7 @@ from replica.cli.arguments import OutputPath
 from replica.cli.lazy import LazyGroup
 from replica.output import printable
 
+from .advise_options import SHARED, TREE_ONLY, ranking_options, reject_unused_options
 from .errors import ModelError
 
 if TYPE_CHECKING:
@@ -73,6 +74,7 @@ def figures(out: Path, as_json: bool) -> None:
 
 
 @click.command()
+@ranking_options
 @click.option(
     "--consensus/--no-consensus", default=None, help="Do you need compare-and-set, transactions or a total order?"
 )
@@ -81,21 +83,39 @@ def figures(out: Path, as_json: bool) -> None:
 @click.option("--locality/--no-locality", default=None, help="Is an object mostly used from one region at a time?")
 @click.option("--dynamic/--static", default=None, help="Does the locality change over time?")
 @click.option("--region-failure/--no-region-failure", default=None, help="Must the data survive the loss of a region?")
-@click.option("--topology", default=None, help="Topology to predict for; default: a LAN, or wan5 with --wan.")
+@click.option(
+    "--topology", default=None, help="A topology by name, or a .toml file; the tree's default: a LAN or wan5."
+)
 @click.option("--replicas", type=int, default=None, help="Cluster size; default: one per region, at least three.")
-@click.option("--leader", default=None, metavar="REGION", help="Region of a single leader; default: the first.")
+@click.option(
+    "--leader", default=None, metavar="REGION", help="Region of a single leader; the tree's default: the first."
+)
 @click.option("--local", type=float, default=None, help="The fraction of operations on locally owned objects.")
 @click.option("--conflict", type=float, default=None, help="The fraction of conflicting operations.")
 @click.option("--writes", type=float, default=None, help="The fraction of operations that write.")
 @click.option("--value-bytes", type=int, default=100, show_default=True, help="Value size.")
 @click.option("--durable/--volatile", default=True, show_default=True, help="Are writes synced to disk?")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON; unanswered questions are an error.")
-def advise(*, writes: float | None, as_json: bool, **options: Any) -> None:
-    """Recommend a protocol with the decision tree of the SIGMOD 2019 study, and predict its performance.
+def advise(*, as_json: bool, **options: Any) -> None:
+    """Recommend a protocol for a workload on a network.
 
-    Prompts for answers that the flags leave open. Each assumption is printed with the option that overrides it.
+    With --for, rank the protocols that have the needed capabilities, their leader regions and their quorums. End with
+    one recommendation, its price, a report and the commands that deploy it. A running cluster is only inspected.
+
+    Without --for, follow the decision tree of the SIGMOD 2019 study (the options from --consensus on), and prompt for
+    answers that the flags leave open.
     """
-    from .advice import QUESTIONS, Advice
+    reject_unused_options()
+    if options["purpose"] is None:
+        _follow_tree(as_json=as_json, **{name: options[name] for name in SHARED | TREE_ONLY})
+        return
+    from bench.advisor.command import Request, run
+
+    sys.exit(run(Request(**{name: options[name] for name in options.keys() - TREE_ONLY}), as_json=as_json))
+
+
+def _follow_tree(*, writes: float | None, as_json: bool, **options: Any) -> None:
+    from .advice import QUESTIONS, Advice, capability_warnings
     from .advice import advise as follow
     from .advice_estimates import Requirements, estimate_advice
 
@@ -122,6 +142,7 @@ def advise(*, writes: float | None, as_json: bool, **options: Any) -> None:
                 "after_loss": [entry for entry in estimates.protocols if entry.lost],
                 "assumptions": estimates.assumptions,
                 "extrapolating": estimates.extrapolating,
+                "warnings": capability_warnings(leaf),
             }
         )
         return
@@ -131,6 +152,8 @@ def advise(*, writes: float | None, as_json: bool, **options: Any) -> None:
     click.echo(f"  Synod has: {', '.join(leaf.built) or 'none of these'}.")
     if leaf.missing:
         click.echo(f"  Not in Synod: {', '.join(leaf.missing)}.")
+    for warning in capability_warnings(leaf):
+        click.echo(f"  Warning: {warning}.")
     _print_estimates(estimates)
 
 

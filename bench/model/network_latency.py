@@ -55,6 +55,14 @@ def _region(topology: Topology, field: str, name: str) -> str:
     return name
 
 
+def leader_region(topology: Topology, placed: list[str], leader: str | None) -> str:
+    """Return ``leader``, or else the first replica's region. Raises `ModelError` if no replica is there."""
+    region = _region(topology, "leader", leader or placed[0])
+    if region not in placed:
+        raise ModelError(f"leader: there is no replica in {region!r}")
+    return region
+
+
 def _peers(topology: Topology, placed: list[str], replica: int) -> list[float]:
     """The round trips from one replica to the others."""
     here = placed[replica]
@@ -95,9 +103,7 @@ def network_ms(
         placed = [region for region in placed if region != _region(topology, "lost", lost)]
         if len(placed) <= replicas // 2:
             raise ModelError(f"lost: without {lost} no majority of {replicas} replicas is left")
-    lead = _region(topology, "leader", leader or placed[0])
-    if lead not in placed:
-        raise ModelError(f"leader: there is no replica in {lead!r}")
+    lead = leader_region(topology, placed, leader)
     own = _region(topology, "owner", owner or lead)
     result = []
     for region in topology.regions.names:
@@ -140,7 +146,7 @@ def zone_failures_of(options: Mapping[str, object], topology: Topology | None, r
     given = options.get("f_z", -1)
     if isinstance(given, int) and given >= 0:
         return given
-    zones = replicas if topology is None else min(replicas, len(topology.regions.names))
+    zones = replicas if topology is None else min(replicas, len(topology.replica_regions))
     return 1 if zones >= 3 else 0
 
 

@@ -142,7 +142,7 @@ def _study_round(case: _StudyCase) -> tuple[Round, list[NetworkTime]]:
     from .rounds import round_of
 
     topology = None if case.topology is None else load_topology(case.topology)
-    zones = 3 if topology is None else len(topology.regions.names)
+    zones = 3 if topology is None else len(topology.replica_regions)
     result = round_of(
         case.protocol,
         case.replicas,

@@ -16,7 +16,6 @@ from collections.abc import Sequence
 from typing import Final
 
 import numpy as np
-from scipy import integrate, stats
 
 from .errors import ModelError, not_negative
 
@@ -44,8 +43,13 @@ def lan_ms(
     not_negative("deviation_ms", deviation_ms)
     if awaited == 0:
         return 0.0
-    density = stats.beta(awaited, peers - awaited + 1).pdf
-    standard, _ = integrate.quad(lambda u: float(stats.norm.ppf(u) * density(u)), 0.0, 1.0, limit=200)
+    from scipy import integrate, special  # slow to import
+
+    def quantile(probability: float) -> float:
+        """The quantile function of the order statistic, whose integral is its mean."""
+        return float(special.ndtri(special.betaincinv(awaited, peers - awaited + 1, probability)))
+
+    standard, _ = integrate.quad(quantile, 0.0, 1.0, limit=200)
     return mean_ms + deviation_ms * float(standard)
 
 

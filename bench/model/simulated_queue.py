@@ -10,7 +10,8 @@ from typing import Final
 
 import msgspec
 import numpy as np
-from scipy import stats
+
+from bench.results.estimates import t_quantile
 
 from .errors import ModelError
 from .queueing import utilisation
@@ -62,6 +63,6 @@ def simulate(
     waits = walk - np.minimum.accumulate(np.minimum(walk, 0.0))
     steady = waits[customers // 10 :]  # discard the warm-up from an empty queue
     means = np.array([batch.mean() for batch in np.array_split(steady, BATCHES)])
-    half = float(stats.t.ppf((1 + confidence) / 2, BATCHES - 1) * means.std(ddof=1) / np.sqrt(BATCHES))
+    half = float(t_quantile(confidence, BATCHES - 1) * means.std(ddof=1) / np.sqrt(BATCHES))
     mean = float(means.mean())
     return WaitEstimate(mean_s=mean, low_s=mean - half, high_s=mean + half)

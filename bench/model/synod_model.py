@@ -11,7 +11,7 @@ For a client's batch of b operations:
     path(b)    = served + round + the leader's and a follower's protocol steps + crowd
     work(b)    CPU time of all processes for the batch
 
-    W(C)       = max( D + path(b),  C·work(b)/(b·cores) + D )       latency; D is the network (`network_latency`)
+    W(C)       = max( D + path(b),  C·work(b)/(b·cores) + D )       latency; D is the network (`_network`)
     X(C)       = C / W(C)                                           throughput (Little's law)
 
 In a closed loop the replies to a batch share a frame, so the next operations form a batch again and b = C, up to the
@@ -38,7 +38,8 @@ emulated regions. Its constants come from `bench.calibration`.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from statistics import fmean
 from typing import Final
 
 import msgspec
@@ -46,10 +47,13 @@ import msgspec
 from bench.model.calibration import Calibration
 from deploy.topology import Topology
 from replica.client.session.batching import FRAME_SPACING_S
+from replica.consensus.interface import ConfigurationError
+from replica.consensus.registry import find_protocol
 
-from . import network_latency
+from . import errors, network_latency
 from .errors import ModelError, Saturated, positive
-from .rounds import round_of
+from .request_latency import MODELLED, LatencyModel, Overheads, Traffic, configuration_of
+from .rounds import PROTOCOLS, round_of
 
 __all__ = ["Deployment", "PredictedPoint", "RegionLatency", "capacity", "closed_loop", "open_loop"]
 
@@ -60,6 +64,9 @@ ITERATIONS_PER_ROUND: Final = 2
 """Main loop iterations per round: one for the frame, and one for its durability."""
 
 FIXED_POINT_STEPS_MAX: Final = 200
+
+TRAFFIC_STEPS: Final = 3
+"""Iterations between a closed loop's rates and the waits that they cause."""
 
 UNBATCHED_PROTOCOLS: Final = frozenset({"epaxos", "abd", "wpaxos"})
 """Protocols that make every operation its own command, even within one frame."""
@@ -84,6 +91,8 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     """Non-local objects are owned evenly by the other regions, rather than by the leader's."""
     write_share: float = 1.0
     value_bytes: int = 128
+    clients: Mapping[str, float] = {}
+    """Each region's share of the clients; equal shares if empty."""
 
 
 class RegionLatency(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,7 +110,7 @@ class PredictedPoint(msgspec.Struct, frozen=True, kw_only=True):
     throughput: float
     """Operations per second."""
     latency_ms: float
-    """Mean over all operations."""
+    """Mean over the regions, weighted by their shares of the clients."""
     regions: tuple[RegionLatency, ...]
     batch: float
     limit: str
@@ -136,7 +145,9 @@ def _validate(deployment: Deployment) -> None:
 def _costs(constants: Calibration, deployment: Deployment, batch: float, *, writes: bool = True) -> _Costs:
     """Return the costs of one batch, excluding the network."""
     protocol, n = deployment.protocol, deployment.replicas
-    zones = n if deployment.topology is None else min(n, len(deployment.topology.regions.names))
+    if deployment.topology is not None and protocol in MODELLED and protocol not in PROTOCOLS:
+        protocol = "multipaxos"  # these are built on it, and between regions their CPU time matters little
+    zones = n if deployment.topology is None else min(n, len(deployment.topology.replica_regions))
     shape = round_of(
         protocol,
         n,
@@ -204,10 +215,20 @@ def _costs(constants: Calibration, deployment: Deployment, batch: float, *, writ
     return _Costs(parts=parts, work=work, leader=node + leading + looping + phases * leader_cpu, commit=commit)
 
 
-def _network(deployment: Deployment) -> list[network_latency.NetworkTime]:
+def _client_shares(deployment: Deployment) -> Mapping[str, float]:
+    if deployment.topology is None:
+        return {"": 1.0}
+    names = deployment.topology.regions.names
+    return deployment.clients or dict.fromkeys(names, 1 / len(names))
+
+
+def _network(deployment: Deployment, rates: Mapping[str, float]) -> list[network_latency.NetworkTime]:
+    """Return the network time in each client region, given the regions' operations per second."""
     if deployment.topology is None:
         return [network_latency.NetworkTime(region="", to_leader_ms=0.0, quorum_ms=0.0)]
-    return network_latency.network_ms(
+    if deployment.protocol in MODELLED:
+        return _total_order_network(deployment, deployment.topology, rates)
+    times = network_latency.network_ms(
         deployment.protocol,
         deployment.topology,
         deployment.replicas,
@@ -219,6 +240,36 @@ def _network(deployment: Deployment) -> list[network_latency.NetworkTime]:
         spread=deployment.spread,
         write_share=deployment.write_share,
     )
+    return [time for time in times if time.region in _client_shares(deployment)]
+
+
+def _total_order_network(
+    deployment: Deployment, topology: Topology, rates: Mapping[str, float]
+) -> list[network_latency.NetworkTime]:
+    placement = network_latency.regions_of(topology, deployment.replicas)
+    protocol, q2, writes = deployment.protocol, deployment.q2, errors.share("write_share", deployment.write_share)
+    try:
+        model = LatencyModel(
+            find_protocol(protocol),
+            configuration_of(protocol, placement, {"q2": q2} if q2 and protocol == "fpaxos" else {}),
+            topology,
+            overheads=Overheads(),
+            traffic=Traffic(
+                writes={region: rate * writes for region, rate in rates.items()},
+                reads={region: rate * (1 - writes) for region, rate in rates.items()},
+            ),
+            leader=network_latency.leader_region(topology, placement, deployment.leader),
+        )
+    except ConfigurationError as error:
+        raise ModelError(str(error)) from None
+    times = []
+    for region in _client_shares(deployment):
+        latency = model.latency(region)
+        beyond_ms = writes * latency.write_ms + (1 - writes) * latency.read_ms - latency.local_read_ms
+        times.append(
+            network_latency.NetworkTime(region=region, to_leader_ms=latency.local_read_ms, quorum_ms=beyond_ms)
+        )
+    return times
 
 
 class _Flow(msgspec.Struct, frozen=True, kw_only=True):
@@ -283,15 +334,30 @@ def _flow(
     )
 
 
+def _rates(in_flight: Sequence[float], latencies_ms: Sequence[float]) -> list[float]:
+    """Return each region's operations per second, by Little's law."""
+    return [count / latency_ms * 1e3 for count, latency_ms in zip(in_flight, latencies_ms, strict=True)]
+
+
 def closed_loop(constants: Calibration, deployment: Deployment, in_flight: float) -> PredictedPoint:
-    """Predict a closed loop of ``in_flight`` operations, spread evenly over the regions. Raises `ModelError`."""
+    """Predict a closed loop of ``in_flight`` operations, divided among the regions. Raises `ModelError`."""
     _validate(deployment)
     positive("in_flight", in_flight)
-    networks = _network(deployment)
-    share = in_flight / len(networks)
-    flows = [_flow(constants, deployment, network, share) for network in networks]
+    shares = _client_shares(deployment)
+
+    def flows_of(times: Sequence[network_latency.NetworkTime]) -> list[_Flow]:
+        return [_flow(constants, deployment, time, in_flight * shares[time.region]) for time in times]
+
+    networks = _network(deployment, {})
+    regions = [network.region for network in networks]
+    counts = [in_flight * shares[region] for region in regions]
+    flows = flows_of(networks)
+    for _ in range(TRAFFIC_STEPS if deployment.topology else 0):
+        rates = _rates(counts, [flow.latency_ms for flow in flows])
+        networks = _network(deployment, dict(zip(regions, rates, strict=True)))
+        flows = flows_of(networks)
     latencies = [flow.latency_ms for flow in flows]
-    rates = [share / latency * 1e3 for latency in latencies]
+    rates = _rates(counts, latencies)
     limit = "path"
     work = sum(flow.work_us * rate for flow, rate in zip(flows, rates, strict=True)) / sum(rates)
     possible = constants.cores * 1e6 / work
@@ -301,17 +367,17 @@ def closed_loop(constants: Calibration, deployment: Deployment, in_flight: float
         low, high = 0.0, in_flight / possible * 1e3
         for _ in range(60):
             waiting = (low + high) / 2
-            if sum(share / (latency + waiting) * 1e3 for latency in latencies) > possible:
+            if sum(_rates(counts, [latency + waiting for latency in latencies])) > possible:
                 low = waiting
             else:
                 high = waiting
         latencies = [latency + high for latency in latencies]
-        rates = [share / latency * 1e3 for latency in latencies]
+        rates = _rates(counts, latencies)
     total = sum(rates)
     return PredictedPoint(
         in_flight=in_flight,
         throughput=total,
-        latency_ms=in_flight / total * 1e3,
+        latency_ms=fmean(latencies, counts),
         regions=tuple(
             RegionLatency(region=network.region, latency_ms=latency, network_ms=network.total_ms)
             for network, latency in zip(networks, latencies, strict=True)
@@ -351,12 +417,13 @@ def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> Pr
     possible = capacity(constants, deployment)
     if rate >= possible:
         raise Saturated(rate, possible)
-    networks = _network(deployment)
-    share = rate / len(networks)
+    rates = {region: rate * share for region, share in _client_shares(deployment).items()}
+    networks = _network(deployment, rates)
     latencies: list[float] = []
     batches: list[float] = []
     visible: dict[str, float] = {}
     for network in networks:
+        share = rates[network.region]
         long = network.total_ms > FRAME_SPACING_S * 1e3
         batch, rounds = 1.0, 0
         while True:
@@ -378,7 +445,7 @@ def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> Pr
         latencies.append(network.total_ms + waited_ms + path_us / 1e3)
         batches.append(batch)
         visible = visible or {"gathering": waited_ms, "path": path_us / 1e3, "network": network.total_ms}
-    mean = sum(latencies) / len(latencies)
+    mean = fmean(latencies, [rates[network.region] for network in networks])
     return PredictedPoint(
         in_flight=rate * mean / 1e3,
         throughput=rate,

@@ -28,6 +28,15 @@ def bounds(estimate: Estimate) -> tuple[float, float]:
     )
 
 
+def error_bar(estimate: Estimate) -> dict[str, Any]:
+    """Return the arguments of ``bar`` for a confidence interval; none without one, as a flat bar claims certainty."""
+    low, high = bounds(estimate)
+    if low == high:
+        return {}
+    style = {"ecolor": INK, "elinewidth": 1, "capsize": 3}
+    return {"yerr": [[estimate.mean - low], [high - estimate.mean]], "error_kw": style}
+
+
 def use_plain_ticks(axis: Any) -> None:
     axis.set_major_formatter(FuncFormatter(thousands))
     axis.set_minor_formatter(NullFormatter())

@@ -29,8 +29,8 @@ _STAGES: Final = {
     "queue": "queueing at the replica",
     "batch": "processing the batch",
     "sync": "the fsync",
-    "network": "the round trip to the quorum",
-    "quorum": "queueing, processing and fsync at the followers",
+    "network": "the network between replicas",
+    "quorum": "waiting for other replicas or earlier commands",
     "apply": "applying and replying",
 }
 

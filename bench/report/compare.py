@@ -26,6 +26,7 @@ from bench.report.views import (
     without_interval,
 )
 from bench.results import CONFIDENCE, Estimate, ResultSet, RunResult, Scalar
+from bench.results.estimates import t_quantile
 from bench.workloads.config import Workload
 
 __all__ = ["Comparison", "Side", "compare", "incomparable", "unpaired_ratio"]
@@ -88,6 +89,8 @@ def incomparable(one: RunResult, other: RunResult) -> list[str]:
     start, other_begun = (run.load.get("preload_at", "leader") for run in (one, other))
     if start != other_begun and requested.get("preload"):
         result.append(f"preload region: {start} vs {other_begun}")
+    if here.topology == there.topology and one.usable and other.usable and _shares_text(one) != _shares_text(other):
+        result.append(f"clients: {_shares_text(one)} vs {_shares_text(other)}")
     if one.load.get("loop") != other.load.get("loop"):
         result.append(f"loop: {one.load.get('loop')} vs {other.load.get('loop')}")
     kinds = {kind for entry in one.latencies for kind in [entry.kind]}
@@ -95,6 +98,10 @@ def incomparable(one: RunResult, other: RunResult) -> list[str]:
     if kinds != other_kinds and one.usable and other.usable:
         result.append(f"operation kinds: {', '.join(sorted(kinds))} vs {', '.join(sorted(other_kinds))}")
     return result
+
+
+def _shares_text(run: RunResult) -> str:
+    return ", ".join(f"{region} {run.client_shares.get(region, 1):.0%}" for region in run.regions)
 
 
 def _normalized_workload(run: RunResult) -> dict[str, object]:
@@ -147,6 +154,8 @@ def _compare_points(view: ExperimentView, first: PointView, second: PointView, *
     ratios: dict[str, Estimate | None] = {}
     if not differences:
         for name, of in _METRICS.items():
+            if name == "p99" and not (first.p99 and second.p99):
+                continue
             if paired:
                 ratios[name] = paired_ratio(second, first, of)
             else:
@@ -182,12 +191,10 @@ def unpaired_ratio(
     if error == 0:
         half = 0.0
     else:
-        from scipy.stats import t
-
         freedom = sum(errors) ** 2 / sum(
             part**2 / (len(values) - 1) for part, values in zip(errors, (above, below), strict=True)
         )
-        half = float(t.ppf((1 + confidence) / 2, freedom)) * error
+        half = t_quantile(confidence, freedom) * error
     return Estimate(
         mean=math.exp(difference),
         low=math.exp(difference - half),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from bench.report.views import Mark, PointView
+from bench.report.views import ExperimentView, LatencyView, Mark, PointView
 from bench.results import Estimate, RunResult
 from bench.suites.faults import RECONFIGURATIONS
 
@@ -13,7 +13,10 @@ __all__ = [
     "count_text",
     "fault_lines",
     "interval",
+    "latency_note",
+    "mean_text",
     "number",
+    "percentiles_text",
     "ratio_text",
     "share_text",
     "verdict_short",
@@ -53,6 +56,29 @@ def interval(estimate: Estimate | None) -> str:
     return f"{number(estimate.mean)} ± {number(half) if half >= 100 else f'{half:.2g}'}"
 
 
+def mean_text(estimate: Estimate | None) -> str:
+    """Format a mean without its interval."""
+    return "–" if estimate is None else number(estimate.mean)
+
+
+def percentiles_text(latency: LatencyView) -> str:
+    """Format p50 / p90 / p99, with a dash for those that have too few samples."""
+    return " / ".join("–" if value is None else number(value) for value in (latency.p50, latency.p90, latency.p99))
+
+
+def latency_note(view: ExperimentView) -> str:
+    """Return the clauses that explain a table's weighting and its missing percentiles."""
+    note = ", weighted by each region's share of the clients" if view.wide_area else ""
+    return note + (
+        "; a dash means too few samples" if any(point.usable and not point.p99 for point in view.points) else ""
+    )
+
+
+def _metadata_checked(runs: list[RunResult]) -> str:
+    points = sum(run.verdict.metadata.points for run in runs if run.verdict.metadata)
+    return f"{count_text(points)} points, {count_text(sum(run.verdict.checked for run in runs))} alias calls"
+
+
 def ratio_text(estimate: Estimate | None) -> str:
     """Format a ratio with its interval, or with the reason why it has none."""
     if estimate is None:
@@ -79,6 +105,8 @@ def _share(value: float) -> str:
 def verdict_text(point: PointView) -> str:
     """Format a verdict with the number and the percentage of operations checked."""
     mark = point.mark
+    if mark == "checked" and point.usable[0].verdict.metadata:
+        return f"{SYMBOLS[mark]} consistent ({_metadata_checked(point.usable)})"
     if mark == "checked":
         return f"{SYMBOLS[mark]} linearizable ({count_text(point.checked)} operations checked, {_share(point.sampled)})"
     texts = {
@@ -92,6 +120,8 @@ def verdict_text(point: PointView) -> str:
 
 def verdict_short(point: PointView) -> str:
     """Format a verdict for a narrow column."""
+    if point.mark == "checked" and point.usable[0].verdict.metadata:
+        return f"{SYMBOLS['checked']} consistent"
     if point.mark == "checked":
         return f"{SYMBOLS['checked']} {count_text(point.checked)} ({_share(point.sampled)})"
     return verdict_text(point)
@@ -123,6 +153,8 @@ def gap_text(run: RunResult) -> str:
     verdict = run.verdict
     if not verdict.good:
         return gap
+    if verdict.metadata and verdict.until_s is None:
+        return f"{gap}; no acknowledged write was lost ({_metadata_checked([run])})"
     if verdict.until_s is not None and any(fault.at_s >= verdict.until_s for fault in run.faults):
         return f"{gap}; data loss is unknown: the checked history ends at {verdict.until_s:.2g} s"
     checked = f"{count_text(verdict.checked)} operations checked ({_share(verdict.sampled)})"

@@ -16,13 +16,14 @@ import msgspec
 from bench.report.bottlenecks import explain
 from bench.report.convergence import convergence_rows
 from bench.report.formatting import fault_lines, verdict_text
+from bench.report.latency_tables import call_rows, column_titles, region_rows
 from bench.report.model_error import model_errors
 from bench.report.plot_selection import file_name, middle_value, select_plots
 from bench.report.style import Palette, render
 from bench.report.templating import environment
 from bench.report.views import ExperimentView, PointView, Predictor, experiments_of
 from bench.results import PLOTS, REPORT, Network, ResultSet
-from bench.results.directory import write_atomically
+from bench.results.directory import write_result_file
 
 __all__ = ["environment", "write_report"]
 
@@ -64,7 +65,7 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
         )
     )
     path = folder.path / REPORT
-    write_atomically(path, text.encode())
+    write_result_file(path, text.encode())
     return path
 
 
@@ -77,6 +78,9 @@ def _section(
         "wrong": [row for row in compared if not row.good],
         "view": view,
         "rows": [point for value in view.values for label in view.labels if (point := view.at(label, value))],
+        "columns": column_titles(view),
+        "by_region": region_rows(view),
+        "by_call": call_rows(view),
         "plots": list(_plots(view, palette, target)),
         "bottlenecks": explain(view, cores),
         "networks": _networks(view),
@@ -97,6 +101,7 @@ def _plots(view: ExperimentView, palette: Palette, target: Path) -> Iterator[Plo
         name = f"{file_name(view.name)}-{drawing.kind}"
         fig = drawing.draw()
         vector = render(fig)
+        fig.set_layout_engine(None)  # the PNG reuses the layout, which costs as much as drawing
         (target / f"{name}.svg").write_bytes(vector)
         (target / f"{name}.png").write_bytes(render(fig, "png"))
         address = "data:image/svg+xml;base64," + base64.b64encode(vector).decode("ascii")
@@ -113,7 +118,7 @@ def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
 
     loop = run.load.get("loop", "")
     described = f"{loop} loop" if loop else ""
-    for name, text in (("in_flight", "in flight"), ("rate", "operations/s offered")):
+    for name, text in (("in_flight", "users" if view.calls else "in flight"), ("rate", "operations/s offered")):
         if name in run.load and (loop == "open") == (name == "rate") and not view.axis.endswith(name):
             described += f", {run.load[name]} {text}"
     measured = run.measured_s[1] - run.measured_s[0]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -36,6 +37,11 @@ def select_plots(view: ExperimentView, palette: Palette) -> Iterator[PlotSpec]:
     if not any(point.usable for point in view.points):
         return
     faulty = [run for run in view.runs if run.faults and run.series.completed]
+    for index, mix in enumerate(view.values if view.axis == "workload" else [middle_value(view)], start=1):
+        if any(run.call_shares for point in view.points if point.value == mix for run in point.usable):
+            yield PlotSpec(
+                f"calls-{index}", f"{view.title}: latency by call", partial(by_region.calls, view, palette, mix)
+            )
     if view.axis in LOAD_AXES and view.numeric:
         yield PlotSpec("curve", f"{view.title}: latency vs throughput", lambda: plots.curve(view, palette))
     elif view.numeric:

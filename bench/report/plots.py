@@ -20,13 +20,15 @@ from bench.report.axes import (
     bounds,
     draw_marker,
     draw_series,
+    error_bar,
     set_headline,
     use_log_ticks,
     use_plain_ticks,
 )
 from bench.report.style import INK, Palette, figure
 from bench.report.views import ExperimentView, PointView
-from bench.results import Estimate, Scalar, merged_latencies
+from bench.results import Estimate, Scalar, percentile_ms
+from bench.results.weighting import TAIL_SAMPLES_MIN, mixture, weighted_latencies
 from replica.output import printable
 
 __all__ = ["bars", "cdf", "curve", "lines"]
@@ -34,7 +36,7 @@ __all__ = ["bars", "cdf", "curve", "lines"]
 CDF_POINTS: Final = 400
 
 NINES_MAX: Final = 4
-"""The distribution is drawn up to 99.99 %."""
+"""The distribution is drawn up to 99.99 %, as far as its samples reach."""
 
 TAILS_MAX: Final = 4
 """With more targets than this, a curve omits the 99th percentiles."""
@@ -62,19 +64,26 @@ def curve(view: ExperimentView, palette: Palette) -> Any:
     """Plot median latency against throughput, and the 99th percentile if there are few targets."""
     with figure(WIDTH, 4.6) as (fig, grid):
         axes = grid[0][0]
-        tails = len(view.labels) <= TAILS_MAX
+        tails = len(view.labels) <= TAILS_MAX and any(point.p99 for point in view.points)
         banded = any(len(point.usable) >= BAND_REPETITIONS_MIN for point in view.points)
         heaviest: list[tuple[PointView, float, float]] = []
         for label in view.labels:
             points = [(p, p.throughput, p.p50, p.p99) for p in view.of(label)]
-            plotted = [(p, t, m, n) for p, t, m, n in points if t is not None and m is not None and n is not None]
+            plotted = [(p, t, m, n) for p, t, m, n in points if t is not None and m is not None]
             if not plotted:
                 continue
             colour = palette.colour(label)
             xs = [t.mean for _, t, _, _ in plotted]
             axes.plot(xs, [m.mean for _, _, m, _ in plotted], color=colour, zorder=3)
             if tails:
-                axes.plot(xs, [n.mean for _, _, _, n in plotted], color=colour, linestyle=":", linewidth=1.3, zorder=3)
+                axes.plot(
+                    xs,
+                    [n.mean if n else math.nan for _, _, _, n in plotted],
+                    color=colour,
+                    linestyle=":",
+                    linewidth=1.3,
+                    zorder=3,
+                )
             axes.fill_between(
                 xs, [bounds(m)[0] for _, _, m, _ in plotted], [bounds(m)[1] for _, _, m, _ in plotted],
                 color=colour, alpha=0.15, linewidth=0,
@@ -174,13 +183,10 @@ def _grouped(
             if point is None or measured is None:
                 continue
             x = position + (index - (len(labels) - 1) / 2) * width
-            low, high = bounds(measured)
-            tallest = max(tallest, high)
+            tallest = max(tallest, bounds(measured)[1])
             axes.bar(
                 [x], [measured.mean], width * 0.9, color=palette.colour(label), alpha=0.35 if point.simulated else 0.85,
-                yerr=[[measured.mean - low], [high - measured.mean]],
-                error_kw={"ecolor": INK, "elinewidth": 1, "capsize": 3},
-                hatch="//" if point.simulated else None, edgecolor=palette.colour(label),
+                hatch="//" if point.simulated else None, edgecolor=palette.colour(label), **error_bar(measured),
             )  # fmt: skip
             draw_marker(axes, point, x, measured.mean, palette)
     names = [printable(f"{value}") for value in values] if len(values) > 1 or values[0] else [""]
@@ -199,33 +205,27 @@ def cdf(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
     """Plot the latency CDF at one axis value, with equal height per "nine" so that the tail is visible."""
     with figure(WIDTH, 4.2) as (fig, grid):
         axes = grid[0][0]
-        plotted = False
+        highest = 0.0
         for label in view.labels:
             point = view.at(label, value)
             if point is None or not point.usable:
                 continue
-            total = None
-            for run in point.usable:
-                histogram = merged_latencies(run)
-                if total is None:
-                    total = histogram
-                else:
-                    total.add(histogram)
-            if total is None or not total.get_total_count():
+            total, samples = mixture((weighted_latencies(run), 1.0) for run in point.usable)
+            if not samples:
                 continue
-            plotted = True
-            seen = min(NINES_MAX, math.log10(total.get_total_count()))  # limited by the sample size
+            seen = min(NINES_MAX, math.log10(max(2, samples / TAIL_SAMPLES_MIN)))  # the median at least
+            highest = max(highest, seen)
             nines = [seen * step / CDF_POINTS for step in range(CDF_POINTS + 1)]
-            xs = [total.get_value_at_percentile(100 * (1 - 10**-each)) / 1e3 for each in nines]
+            xs = [percentile_ms(total, 100 * (1 - 10**-digits)) for digits in nines]
             axes.plot(xs, nines, color=palette.colour(label), label=label)
-        if plotted:
+        if highest:
             axes.set_xscale("log")
             use_log_ticks(axes.xaxis)
-        axes.set_ylim(0, NINES_MAX)
-        ticks = (0, 50, 90, 99, 99.9, 99.99)
+        axes.set_ylim(0, highest or 1)
+        ticks = [share for share in (0, 50, 90, 99, 99.9, 99.99) if round(-math.log10(1 - share / 100), 9) <= highest]
         axes.set_yticks([-math.log10(1 - share / 100) for share in ticks], [f"{share:g} %" for share in ticks])
         axes.set_xlabel(f"latency {view.latencies_from}, ms (log)")
-        axes.set_ylabel("share of operations")
+        axes.set_ylabel("share of operations, weighted by clients" if view.wide_area else "share of operations")
         at = f" at {value} {view.axis_title}" if value != "" else ""
         axes.set_title(f"{view.title}\nlatencies{at}")
         fig.legend(

@@ -11,7 +11,8 @@ from matplotlib.patches import Patch
 from bench.report.axes import WIDTH, draw_series, use_log_ticks, use_plain_ticks
 from bench.report.style import FAULT, INK, STAGE_COLOURS, Palette, figure
 from bench.report.views import ExperimentView
-from bench.results import RunResult, Scalar
+from bench.results import RunResult, Scalar, Series
+from bench.results.weighting import supports
 from replica.output import printable
 
 __all__ = ["fault_text", "resources", "slow_paths", "stages", "timeline"]
@@ -42,6 +43,27 @@ def slow_paths(view: ExperimentView, palette: Palette) -> Any:
         return fig
 
 
+def _draw_latency(axes: Any, series: Series, colour: str) -> None:
+    """Draw each region's mean over time, or else the median, and p99 in the windows with enough samples."""
+    lines = series.region_mean_ms
+    if not (regional := len(lines) > 1):
+        windows = zip(series.p99_ms, series.completed, strict=False)
+        lines = {"p50": series.p50_ms, "p99": [tail if supports(count, 99) else None for tail, count in windows]}
+    for index, (name, values) in enumerate(lines.items()):
+        if any(values):
+            axes.plot(
+                [(position + 0.5) * series.window_s for position in range(len(values))],
+                [value or math.nan for value in values],
+                color=f"C{index}" if regional else colour, linestyle=":" if index and not regional else "-",
+                linewidth=1.4, marker=".", markersize=4, label=name,
+            )  # fmt: skip
+    if axes.lines:
+        axes.set_yscale("log")
+        use_log_ticks(axes.yaxis)
+        axes.legend(handles=list(axes.lines), loc="center left", bbox_to_anchor=(1, 0.5), fontsize=8)
+    axes.set_ylabel(f"{'mean' if regional else 'latency'}, ms (log)")
+
+
 def timeline(run: RunResult, palette: Palette) -> Any:
     """Throughput, errors and tail latency of one run over time, with its faults."""
     series = run.series
@@ -60,13 +82,7 @@ def timeline(run: RunResult, palette: Palette) -> Any:
         errors.stairs(both, times, baseline=failed, fill=True, color="#CC79A7")
         errors.set_ylabel("errors/s")
         errors.set_ylim(0, max([*both, 1.0]) * 1.15)
-        tails = [math.nan if value is None else value for value in series.p99_ms]
-        if not all(math.isnan(value) for value in tails):
-            middles = [start + window_s / 2 for start in times[: len(tails)]]
-            latency.plot(middles, tails, color=colour, linewidth=1.4, marker=".", markersize=4)
-            latency.set_yscale("log")
-            use_log_ticks(latency.yaxis)
-        latency.set_ylabel("p99, ms (log)")
+        _draw_latency(latency, series, colour)
         latency.set_xlabel("seconds from the start of the run")
         for axes in (throughput, errors):
             use_plain_ticks(axes.yaxis)
@@ -143,7 +159,7 @@ def stages(view: ExperimentView, palette: Palette) -> Any:
         axes.set_xlabel("mean write latency, ms")
         by = f", by target and {view.axis_title}" if view.axis else ""
         axes.set_title(f"{view.title}\nwrite latency by stage{by}")
-        texts = {"way": "client and client RTT", "network": "network (round trip to the quorum)"}
+        texts = {"way": "client and client RTT", "network": "network (between replicas)"}
         fig.legend(
             handles=[Patch(color=colour, label=texts.get(name, name)) for name, colour in STAGE_COLOURS.items()],
             loc="outside lower center",

@@ -8,14 +8,14 @@ from typing import Any, Final
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
-from bench.report.axes import WIDTH, add_legend, bounds, draw_series, set_headline, use_plain_ticks
+from bench.report.axes import WIDTH, add_legend, bounds, draw_series, error_bar, set_headline, use_plain_ticks
 from bench.report.convergence import convergence_rows
 from bench.report.style import INK, Palette, figure
 from bench.report.views import ExperimentView
 from bench.results import Scalar
 from replica.output import printable
 
-__all__ = ["regions", "regions_along", "regions_over_time"]
+__all__ = ["calls", "regions", "regions_along", "regions_over_time"]
 
 
 def regions(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
@@ -34,14 +34,9 @@ def regions(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
                 if name not in by_region:
                     continue
                 mean, tail = by_region[name]
-                low, high = bounds(mean)
                 x = position + (index - (len(measured) - 1) / 2) * width
-                tallest = max(tallest, high, tail)
-                axes.bar(
-                    [x], [mean.mean], width * 0.9, color=palette.colour(label), alpha=0.85,
-                    yerr=[[mean.mean - low], [high - mean.mean]],
-                    error_kw={"ecolor": INK, "elinewidth": 1, "capsize": 3},
-                )  # fmt: skip
+                tallest = max(tallest, bounds(mean)[1], 0 if math.isnan(tail) else tail)
+                axes.bar([x], [mean.mean], width * 0.9, color=palette.colour(label), alpha=0.85, **error_bar(mean))
                 axes.plot([x - width * 0.3, x + width * 0.3], [tail] * 2, color=palette.colour(label), linewidth=1.6)
                 for prediction in predicted:
                     if name in prediction.regions:
@@ -59,7 +54,8 @@ def regions(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
         handles: list[Any] = [
             Patch(color=palette.colour(label), alpha=0.85, label=f"{label}: mean") for label in measured
         ]
-        handles.append(Line2D([], [], color="#777777", linewidth=1.6, label="99th percentile"))
+        if any(not math.isnan(tail) for by_region in measured.values() for _, tail in by_region.values()):
+            handles.append(Line2D([], [], color="#777777", linewidth=1.6, label="99th percentile"))
         if any(prediction.regions for prediction in view.predictions):
             handles.append(Line2D([], [], color=INK, linestyle="--", linewidth=1.1, label="model"))
         fig.legend(handles=handles, loc="outside lower center", ncols=4)
@@ -80,6 +76,37 @@ def _finish_panels(grid: Any, count: int, title: str) -> None:
         if index < count <= index + columns:
             axes.set_xlabel(title)
             axes.tick_params(labelbottom=True)
+
+
+def calls(view: ExperimentView, palette: Palette, value: Scalar) -> Any:
+    """Plot the mean latency of each call of a metadata mix, with one panel per region."""
+    points = [point for label in view.labels if (point := view.at(label, value)) is not None and point.usable]
+    names, shown = view.region_names or [""], list(points[0].usable[0].call_shares)
+    columns = min(PANELS, len(names))
+    rows = math.ceil(len(names) / columns)
+    height = 0.8 / len(points)
+    inches = 1.6 + rows * len(shown) * (0.12 + 0.09 * len(points))
+    with figure(WIDTH, inches, rows, columns, sharey=True, sharex=True) as (fig, grid):
+        for index, name in enumerate(names):
+            axes = grid[index // columns][index % columns]
+            for offset, point in enumerate(points):
+                means = [point.latency(region=name, kind=call).mean for call in shown]
+                axes.barh(
+                    [position - 0.4 + (offset + 0.5) * height for position in range(len(shown))],
+                    [mean.mean if mean else math.nan for mean in means],
+                    height * 0.9,
+                    color=palette.colour(point.label),
+                )
+            axes.set_title(name, fontsize=10)
+            axes.set_yticks(range(len(shown)), [*map(printable, shown)])
+            axes.grid(visible=False, axis="y")
+            use_plain_ticks(axes.xaxis)
+        _finish_panels(grid, len(names), "mean latency, ms")
+        grid[0][0].set_ylim(len(shown) - 0.5, -0.5)
+        set_headline(fig, view.title, "by call" + (f", {view.axis_title}: {value}" if value != "" else ""))
+        handles = [Patch(color=palette.colour(point.label), label=point.label) for point in points]
+        fig.legend(handles=handles, loc="outside lower center", ncols=4)
+        return fig
 
 
 def regions_along(view: ExperimentView, palette: Palette) -> Any:

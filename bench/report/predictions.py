@@ -80,8 +80,8 @@ class Model:
             return None
         try:
             if run.load.get("loop") == "open":
-                return open_loop(self._constants, deployed, float(run.load["rate"]))
-            return closed_loop(self._constants, deployed, float(run.load["in_flight"]))
+                return _weighted(open_loop(self._constants, deployed, float(run.load["rate"])), run)
+            return _weighted(closed_loop(self._constants, deployed, float(run.load["in_flight"])), run)
         except (ModelError, KeyError):
             return None
 
@@ -122,6 +122,18 @@ class Model:
         return result
 
 
+def _weighted(predicted: PredictedPoint, run: RunResult) -> PredictedPoint:
+    """Weight the regions' predicted latencies as the measured ones are."""
+    latencies = {entry.region: entry.latency_ms for entry in predicted.regions}
+    if not run.client_shares or not run.client_shares.keys() <= latencies.keys():
+        return predicted
+    mean_ms = sum(share * latencies[region] for region, share in run.client_shares.items())
+    if run.load.get("clients") and run.load.get("loop") == "closed":  # the model spreads the clients evenly
+        per_client = sum(share * 1e3 / latencies[region] for region, share in run.client_shares.items())
+        predicted = msgspec.structs.replace(predicted, throughput=run.load["in_flight"] * per_client)
+    return msgspec.structs.replace(predicted, latency_ms=mean_ms)
+
+
 def _deployment(run: RunResult) -> Deployment | None:
     """Convert a run's configuration to model parameters, or return None if it is not covered."""
     if run.deployment.target != "synod" or not run.deployment.protocol:
@@ -147,6 +159,7 @@ def _deployment(run: RunResult) -> Deployment | None:
         q2=int(options["q2"]) if "q2" in options else None,
         zone_failures=zone_failures_of(options, topology, run.deployment.replicas),
         conflict=conflict,
+        clients=run.client_shares,
         locality=_locality(run),
         # Contended keys have one owner; uniformly used keys are spread over the regions.
         spread=not isinstance(run.workload.get("conflict"), dict),

@@ -8,10 +8,11 @@ The columns are:
 - Row key: ``region`` (of the clients; empty without a topology) and ``kind`` (``read``, ``write`` …).
 - Metrics: ``operations``, ``throughput`` per second, ``mean_ms``, ``p50_ms`` to ``p9999_ms``, ``max_ms``, and
   ``latency_from`` (``intended`` for open loops, else ``sent``). Operations may be summed over rows; percentiles may
-  not.
+  not. Unlike the report, the table has every percentile, however few the ``operations`` behind it.
 - Per-run values, repeated in each row: ``failed``, ``unknown``, ``verdict``, ``digests``, ``harness_limited``,
   ``failure``, ``checked`` (the operations behind the verdict), and each metric over all regions and kinds, as
-  ``run_p99_ms`` and so on. A run without measurements has one row, with the reason.
+  ``run_p99_ms`` and so on, weighted by the share of clients. A run without measurements has one row, with the
+  reason.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from bench.results import ResultsError, ResultSet, RunResult, decode_histogram, merged_latencies, percentile_ms
+from bench.results.weighting import Distribution, weighted_latencies
 from replica.extras import install_command
+from replica.spreadsheets import escape_formulas
 
 __all__ = ["as_csv", "rows_of", "write_parquet"]
 
@@ -73,7 +76,10 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
         "harness_limited": run.harness_limited,
         "failure": run.failure.reason if run.failure else "",
         "checked": run.verdict.checked,
-        **{f"run_{name}": value for name, value in _metrics(run, merged_latencies(run)).items()},
+        **{
+            f"run_{name}": value
+            for name, value in _metrics(run, merged_latencies(run), weighted_latencies(run)).items()
+        },
     }
     intended = any(entry.origin == "intended" for entry in run.latencies)
     origin = "intended" if intended else "sent"
@@ -90,28 +96,27 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
         yield head | {"region": "", "kind": ""} | dict.fromkeys(METRICS) | {"latency_from": ""} | totals
 
 
-def _metrics(run: RunResult, histogram: Any) -> Row:
+def _metrics(run: RunResult, histogram: Any, weighted: Distribution | None = None) -> Row:
+    latencies = weighted or Distribution.of(histogram)
     operations = histogram.get_total_count()
     seconds = run.measured_s[1] - run.measured_s[0]
     result: Row = {
         "operations": operations,
         "throughput": operations / seconds if seconds > 0 else None,
-        "mean_ms": histogram.get_mean_value() / 1e3 if operations else None,
+        "mean_ms": latencies.mean_ms if operations else None,
     }
     for name, percentile in PERCENTILES.items():
-        result[name] = percentile_ms(histogram, percentile) if operations else None
+        result[name] = percentile_ms(latencies.histogram, percentile) if operations else None
     return result | {"max_ms": histogram.get_max_value() / 1e3 if operations else None}
 
 
 def as_csv(rows: list[Row]) -> str:
     """Format the rows as CSV with a header. Cells that a spreadsheet would evaluate get a leading apostrophe."""
-    from replica.datasets.detection.readers import as_text
-
     with io.StringIO(newline="") as text:
         writer = csv.writer(text)
         writer.writerow(rows[0])
         for row in rows:
-            writer.writerow([as_text(cell) if isinstance(cell, str) else cell for cell in row.values()])
+            writer.writerow([escape_formulas(cell) if isinstance(cell, str) else cell for cell in row.values()])
         return text.getvalue()
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 
-from bench.report.formatting import interval, number, ratio_text, share_text
+from bench.report.formatting import interval, latency_note, number, percentiles_text, ratio_text, share_text
 from replica.output import printable_lines
 
 
@@ -24,6 +24,8 @@ def environment() -> Environment:
     )
     env.filters.update(
         interval=interval,
+        latency_note=latency_note,
+        percentiles=percentiles_text,
         signed=_signed,
         share=share_text,
         number=number,

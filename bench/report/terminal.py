@@ -12,10 +12,22 @@ from rich.text import Text
 from bench.output import literal_text
 from bench.report.compare import Comparison
 from bench.report.convergence import Convergence, convergence_rows
-from bench.report.formatting import fault_lines, gap_text, interval, number, ratio_text, share_text, verdict_short
+from bench.report.formatting import (
+    fault_lines,
+    gap_text,
+    interval,
+    latency_note,
+    mean_text,
+    number,
+    percentiles_text,
+    ratio_text,
+    share_text,
+    verdict_short,
+)
+from bench.report.latency_tables import LatencyRow, call_rows, column_titles, region_rows
 from bench.report.model_error import model_errors, print_model_errors
 from bench.report.views import ExperimentView, Mark, PointView, Predictor, experiments_of
-from bench.results import Estimate, ResultSet
+from bench.results import ResultSet
 
 __all__ = ["comparison_table", "print_comparison", "print_tables", "table"]
 
@@ -42,7 +54,7 @@ def table(view: ExperimentView) -> Table:
     grid.add_column("p50 ms", justify="right", no_wrap=True)
     grid.add_column("p99 ms", justify="right", no_wrap=True)
     if several:
-        grid.add_column(literal_text(f"throughput vs {view.baseline}"), justify="right")
+        grid.add_column(literal_text(f"{view.ranked_by} vs {view.baseline}"), justify="right")
     slow = view.has_slow_paths
     if slow:
         grid.add_column("slow paths", justify="right", no_wrap=True)
@@ -56,16 +68,37 @@ def table(view: ExperimentView) -> Table:
             if point is None:
                 continue
             cells: list[str | Text] = [literal_text(value)] if view.axis else []
-            cells += [literal_text(label), interval(point.throughput), _mean(point.p50), _mean(point.p99)]
+            cells += [literal_text(label), interval(point.throughput), mean_text(point.p50), mean_text(point.p99)]
             if several:
-                cells.append(ratio_text(view.ratio_to_baseline(point)) if label != view.baseline else "1")
+                cells.append(
+                    ratio_text(view.ratio_to_baseline(point, view.ranked_by)) if label != view.baseline else "1"
+                )
             if slow:
                 cells.append(share_text(point.slow_paths))
             grid.add_row(*cells, _verdict(point), *([literal_text(", ".join(point.flags()))] if flagged else []))
         if several:
             grid.add_section()
-    grid.caption = f"✓ linearizable, with the number and share of operations checked; latencies {view.latencies_from}"
+    passed = "linearizable, with the number and share of operations checked"
+    if view.calls:
+        passed = "invariants hold, acknowledged points are stored once, aliases are linearizable"
+    grid.caption = f"✓ {passed}; latencies {view.latencies_from}{latency_note(view)}"
     grid.caption_justify = "left"
+    return grid
+
+
+def latency_table(view: ExperimentView, rows: Sequence[LatencyRow]) -> Table:
+    """Return the table of latency by region, or of mean latency by call and region."""
+    by_call, swept = rows[0].call is not None, len(view.values) > 1
+    what = "mean ms by call" if by_call else "mean (p50 / p90 / p99) ms by region"
+    grid = Table(title=literal_text(f"{view.title}: {what}"), title_justify="left", title_style="bold")
+    for title in [*["call"] * by_call, *[view.axis_title] * swept, "target"]:
+        grid.add_column(literal_text(title), overflow="fold")
+    for title in column_titles(view):
+        grid.add_column(literal_text(title), justify="right", overflow="fold")
+    for row in rows:
+        names = [*[row.call] * by_call, *[row.point.value] * swept, row.point.label]
+        cells = (interval(cell.mean) + ("" if by_call else f" ({percentiles_text(cell)})") for cell in row.cells)
+        grid.add_row(*map(literal_text, names), *cells)
     return grid
 
 
@@ -109,10 +142,6 @@ def convergence_table(view: ExperimentView, rows: Sequence[Convergence]) -> Tabl
     return grid
 
 
-def _mean(result: Estimate | None) -> str:
-    return "–" if result is None else number(result.mean)
-
-
 def _verdict(point: PointView) -> Text:
     thin = point.mark == "checked" and any(run.verdict.thin for run in point.usable)
     return Text(verdict_short(point), style=_STYLES["unknown" if thin else point.mark])
@@ -132,6 +161,8 @@ def print_tables(folder: ResultSet, console: Console | None = None, predictor: P
     out = console or _console()
     for view in experiments_of(folder):
         out.print(table(view))
+        for rows in filter(None, (region_rows(view), call_rows(view))):
+            out.print(latency_table(view, rows))
         if any(run.load.get("request") for point in view.points for run in point.usable):
             out.print(cost_table(view))
         converged = [row for point in view.points for row in convergence_rows(point)]

@@ -21,17 +21,17 @@ from bench.results import (
     RunResult,
     Scalar,
     estimate,
-    merged_latencies,
-    percentile_ms,
     points_of,
     ratio,
 )
+from bench.results.weighting import mixture, supports, weigh, weighted_latencies
 from bench.workloads.config import WRITING
 
 __all__ = [
     "MODEL_ERROR_MAX",
     "PredictionRow",
     "ExperimentView",
+    "LatencyView",
     "Mark",
     "PointView",
     "Prediction",
@@ -137,6 +137,16 @@ class Predictor(Protocol):
         """Return the origin of the model's constants, and any warnings about them."""
 
 
+class LatencyView(msgspec.Struct, frozen=True, kw_only=True):
+    """Latencies in ms over a point's repetitions. A figure is None if there are too few samples for it."""
+
+    mean: Estimate | None
+    p50: float | None
+    p90: float | None
+    p99: float | None
+    samples: int
+
+
 class PointView(msgspec.Struct, kw_only=True):
     """One target at one value of the axis."""
 
@@ -172,7 +182,9 @@ class PointView(msgspec.Struct, kw_only=True):
 
     @property
     def p99(self) -> Estimate | None:
-        """99th percentile latency in ms."""
+        """99th percentile latency in ms; None if a run has too few samples for it."""
+        if not all(supports(run.summary.samples or run.summary.operations, 99) for run in self.usable):
+            return None
         return self.figure(lambda run: run.summary.p99_ms)
 
     @property
@@ -200,21 +212,25 @@ class PointView(msgspec.Struct, kw_only=True):
             lambda run: max((each.memory_bytes for each in _processes(run, generator=False)), default=0) / 1e6
         )
 
+    def latency(self, *, region: str | None = None, kind: str | None = None) -> LatencyView:
+        """Return the weighted latencies, optionally of one client region or one kind of operation."""
+        by_run = [weighted_latencies(run, region=region, kind=kind) for run in self.usable]
+        means = [distribution.mean_ms for distribution in by_run if distribution.samples]
+        mean = estimate(means)
+        together = mixture((distribution, 1.0) for distribution in by_run)
+        return LatencyView(
+            mean=without_interval(mean) if mean is not None and self.simulated and all_equal(means) else mean,
+            p50=together.percentile_ms(50),
+            p90=together.percentile_ms(90),
+            p99=together.percentile_ms(99),
+            samples=round(together.samples),
+        )
+
     def by_region(self) -> dict[str, tuple[Estimate, float]]:
-        """Return each client region's mean latency and its highest 99th percentile over the runs, in ms."""
+        """Return each client region's mean latency and 99th percentile in ms; NaN if it has too few samples."""
         regions = sorted({entry.region for run in self.usable for entry in run.latencies})
-        result: dict[str, tuple[Estimate, float]] = {}
-        for region in regions:
-            means, tails = [], []
-            for run in self.usable:
-                histogram = merged_latencies(run, region=region)
-                if histogram.get_total_count():
-                    means.append(histogram.get_mean_value() / 1e3)
-                    tails.append(percentile_ms(histogram, 99))
-            average = estimate(means)
-            if average is not None:
-                result[region] = average, max(tails)
-        return result
+        latencies = {region: self.latency(region=region) for region in regions}
+        return {region: (view.mean, view.p99 or math.nan) for region, view in latencies.items() if view.mean}
 
     def stages(self) -> dict[str, float]:
         """Return the mean ms per stage at the replica that served the most writes; empty if not measured.
@@ -225,7 +241,7 @@ class PointView(msgspec.Struct, kw_only=True):
         weight = 0.0
         for run in self.usable:
             served = {stage.replica: stage.count for stage in run.stages if stage.name == "total"}
-            if not served:
+            if not served or run.call_shares:  # a metadata call is several requests
                 continue
             leading = max(served, key=lambda replica: served[replica])
             own = {stage.name: stage.mean_ms for stage in run.stages if stage.replica == leading}
@@ -307,6 +323,10 @@ class PointView(msgspec.Struct, kw_only=True):
             result.append("client-bound")
         elif any(run.near_null for run in self.usable):
             result.append("near unreplicated bound")
+        if unmeasured := dict.fromkeys(name for run in self.usable for name in _unmeasured(run)):
+            result.append(f"no samples of {', '.join(unmeasured)}")
+        if failed := sum(run.summary.failed + run.summary.unknown for run in self.usable if run.call_shares):
+            result.append(f"{failed} calls failed")
         if any(fault.error for run in self.usable for fault in run.faults):
             result.append("a fault failed")
         if any(run.early_faults for run in self.usable):
@@ -336,6 +356,14 @@ class PointView(msgspec.Struct, kw_only=True):
         if len(self.usable) < len(self.runs):
             result.append(f"{len(self.runs) - len(self.usable)} of {len(self.runs)} runs failed")
         return result
+
+
+def _unmeasured(run: RunResult) -> list[str]:
+    """Return the regions and calls that have a share but no samples, so that overall latencies leave them out."""
+    measured = {(entry.region, entry.kind) for entry in run.latencies}
+    regions = {region for region, _ in measured}
+    calls = [call for call in run.call_shares if any((region, call) not in measured for region in regions)]
+    return [*(region for region in run.client_shares if region not in regions), *calls]
 
 
 def _processes(run: RunResult, *, generator: bool) -> list[Resources]:
@@ -421,6 +449,21 @@ class ExperimentView(msgspec.Struct, kw_only=True):
         return list(dict.fromkeys(name for run in self.runs for name in run.regions))
 
     @property
+    def wide_area(self) -> bool:
+        """True if the clients are in several regions."""
+        return len(self.region_names) > 1
+
+    @property
+    def calls(self) -> list[str]:
+        """The calls of the experiment's metadata mixes."""
+        return list(dict.fromkeys(call for run in self.runs for call in run.call_shares))
+
+    @property
+    def ranked_by(self) -> Literal["throughput", "mean latency"]:
+        """What tables compare. Throughput over regions is mostly the nearest one's, and a mix's users pause."""
+        return "mean latency" if self.wide_area or self.calls else "throughput"
+
+    @property
     def baseline(self) -> str:
         """The target that ratios refer to: the suite's, else a system other than Synod, else the first."""
         wanted = [label for label in self.labels if self.against and label.startswith(self.against)]
@@ -433,8 +476,8 @@ class ExperimentView(msgspec.Struct, kw_only=True):
         ]
         return others[0] if others and len(others) < len(self.labels) else self.labels[0]
 
-    def ratio_to_baseline(self, point: PointView) -> Estimate | None:
-        """Return the paired throughput ratio to the baseline at the same axis value, or None if not comparable."""
+    def ratio_to_baseline(self, point: PointView, of: str = "throughput") -> Estimate | None:
+        """Return the paired ratio of throughput or mean latency to the baseline's, or None if not comparable."""
         other = self.at(self.baseline, point.value)
         if other is None or point.label == self.baseline or point.harness_limited or other.harness_limited:
             return None
@@ -442,7 +485,9 @@ class ExperimentView(msgspec.Struct, kw_only=True):
             return None
         if leader_mismatch(point, other) or "violation" in {point.mark, other.mark}:
             return None
-        return paired_ratio(point, other, lambda run: run.summary.throughput)
+        return paired_ratio(
+            point, other, lambda run: run.summary.throughput if of == "throughput" else run.summary.mean_ms
+        )
 
 
 def leader_mismatch(one: PointView, other: PointView) -> str:
@@ -479,14 +524,8 @@ def without_interval(result: Estimate) -> Estimate:
 
 
 def _mean_write_ms(run: RunResult) -> float | None:
-    total, count = 0.0, 0
-    for kind in sorted({entry.kind for entry in run.latencies} & WRITING):
-        histogram = merged_latencies(run, origin="sent", kind=kind)
-        recorded = histogram.get_total_count()
-        if recorded:
-            total += histogram.get_mean_value() / 1e3 * recorded
-            count += recorded
-    return total / count if count else None
+    writes = [entry for entry in run.latencies if entry.origin == "sent" and entry.kind in WRITING]
+    return weigh(writes, run.client_shares, {}).mean_ms or None
 
 
 def experiments_of(folder: ResultSet, predictor: Predictor | None = None) -> list[ExperimentView]:
@@ -504,7 +543,8 @@ def experiments_of(folder: ResultSet, predictor: Predictor | None = None) -> lis
                 name=experiment,
                 title=str(known.get("title") or experiment),
                 axis=axis,
-                axis_title=str(title) or axis_title(axis),
+                axis_title=str(title)
+                or ("users" if axis == "load.in_flight" and runs[0].call_shares else axis_title(axis)),
                 plot=str(known.get("plot") or ""),
                 points=[],
                 against=str(folder.manifest.suite.get("baseline") or ""),

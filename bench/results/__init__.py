@@ -60,6 +60,7 @@ from bench.results.records import (
     Link,
     Machine,
     Manifest,
+    MetadataVerdict,
     Network,
     Origin,
     PlannedRun,
@@ -74,6 +75,7 @@ from bench.results.records import (
     Stage,
     Summary,
 )
+from bench.results.weighting import Distribution, weighted_latencies
 
 __all__ = [
     # the results directory
@@ -111,6 +113,7 @@ __all__ = [
     "FaultEvent",
     "Latencies",
     "Link",
+    "MetadataVerdict",
     "Network",
     "Origin",
     "Point",
@@ -127,6 +130,7 @@ __all__ = [
     # statistics
     "CONFIDENCE",
     "LATENCY_US_MAX",
+    "Distribution",
     "Estimate",
     "decode_histogram",
     "encode_histogram",
@@ -137,4 +141,5 @@ __all__ = [
     "percentile_ms",
     "points_of",
     "ratio",
+    "weighted_latencies",
 ]

@@ -8,6 +8,8 @@ from typing import Final
 import msgspec
 
 from bench.results.records import FORMAT, Manifest, PlannedRun, ResultsError, RunResult
+from bench.results.weighting import reweigh_pooled
+from replica.atomic_files import write_atomically
 
 MANIFEST: Final = "manifest.json"
 RUNS: Final = "runs"
@@ -44,7 +46,9 @@ def read_results(path: str | Path) -> ResultSet:
     for file in sorted((directory / RUNS).glob("*.json")):
         try:
             run = msgspec.json.decode(file.read_bytes(), type=RunResult)
-        except (OSError, msgspec.DecodeError) as error:
+            if run.format == 1:
+                reweigh_pooled(run)
+        except (OSError, msgspec.DecodeError, ResultsError) as error:
             problems.append(f"{file.relative_to(directory)} cannot be read: {error}")
             continue
         if run.format > FORMAT:
@@ -73,13 +77,13 @@ def read_manifest(folder: Path) -> Manifest:
 
 def write_manifest(folder: Path, manifest: Manifest) -> None:
     """Replace the manifest atomically."""
-    write_atomically(folder / MANIFEST, msgspec.json.format(msgspec.json.encode(manifest), indent=2) + b"\n")
+    write_result_file(folder / MANIFEST, msgspec.json.format(msgspec.json.encode(manifest), indent=2) + b"\n")
 
 
 def write_run(folder: Path, run: RunResult) -> Path:
     """Write a run's file atomically, and return its path."""
     path = folder / RUNS / f"{run.id}.json"
-    write_atomically(path, msgspec.json.encode(run) + b"\n")
+    write_result_file(path, msgspec.json.encode(run) + b"\n")
     return path
 
 
@@ -88,8 +92,7 @@ def history_path(folder: Path, run_id: str) -> Path:
     return folder / HISTORIES / f"{run_id}.jsonl"
 
 
-def write_atomically(path: Path, data: bytes) -> None:
+def write_result_file(path: Path, data: bytes) -> None:
+    """Write a file atomically, and create its directory if need be."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    staged = path.with_name(f".{path.name}.tmp")
-    staged.write_bytes(data)
-    staged.replace(path)
+    write_atomically(path, data)

@@ -53,12 +53,16 @@ def ratio(pairs: Sequence[tuple[float, float]], confidence: float = CONFIDENCE) 
     )
 
 
-def _half_width(values: Sequence[float], mean: float, confidence: float) -> float:
-    from scipy.stats import t  # slow to import
+def t_quantile(confidence: float, degrees_of_freedom: float) -> float:
+    """Return the critical value of Student's t distribution for a two-sided interval."""
+    from scipy.special import stdtrit  # slow to import, and scipy.stats takes a second more
 
+    return float(stdtrit(degrees_of_freedom, (1 + confidence) / 2))
+
+
+def _half_width(values: Sequence[float], mean: float, confidence: float) -> float:
     deviation = math.sqrt(math.fsum((value - mean) ** 2 for value in values) / (len(values) - 1))
-    quantile = float(t.ppf((1 + confidence) / 2, len(values) - 1))
-    return quantile * deviation / math.sqrt(len(values))
+    return t_quantile(confidence, len(values) - 1) * deviation / math.sqrt(len(values))
 
 
 def points_of(runs: Iterable[RunResult]) -> dict[tuple[str, str, Scalar], list[RunResult]]:

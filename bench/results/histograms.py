@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
+import numpy as np
 from hdrh.histogram import HdrHistogram
 
 from bench.results.records import Origin, ResultsError, RunResult
@@ -42,10 +43,22 @@ def merge_histograms(texts: Iterable[str]) -> Any:
     return total
 
 
+def add_scaled(total: Any, histogram: Any, factor: float) -> None:
+    """Add a histogram to ``total``, with its counts multiplied by ``factor``."""
+    counts = np.rint(_counts(histogram) * factor).astype(np.uint64)
+    _counts(total)[: len(counts)] += counts
+    total.total_count += int(counts.sum())
+    total.min_value = min(total.min_value, histogram.min_value)
+    total.max_value = max(total.max_value, histogram.max_value)
+
+
 def merged_latencies(
     run: RunResult, *, origin: Origin = "intended", region: str | None = None, kind: str | None = None
 ) -> Any:
-    """Merge a run's histograms, optionally for one region or kind. Closed loops always use ``sent``."""
+    """Pool a run's samples, optionally for one region or kind. Closed loops always use ``sent``.
+
+    A pool of several regions is biased towards the fastest: use `weighted_latencies` for their latency.
+    """
     wanted: Origin = origin if any(entry.origin == origin for entry in run.latencies) else "sent"
     return merge_histograms(
         entry.hdr
@@ -58,5 +71,22 @@ def percentile_ms(histogram: Any, percentile: float) -> float:
     """Return a percentile (0 to 100) in ms, or 0 if the histogram is empty."""
     if not histogram.get_total_count():
         return 0.0
-    value: float = histogram.get_value_at_percentile(percentile)
-    return value / 1e3
+    rank = histogram.get_target_count_at_percentile(percentile)
+    bucket = histogram.get_value_from_index(int(_counts(histogram).cumsum().searchsorted(np.uint64(rank))))
+    edge = histogram.get_highest_equivalent_value if percentile else histogram.get_lowest_equivalent_value
+    return float(edge(bucket)) / 1e3
+
+
+def average_ms(histogram: Any) -> float:
+    """Return the mean in ms, with each value at the middle of its bucket, or 0 if the histogram is empty."""
+    counts = _counts(histogram)
+    total_us = 0
+    for index in np.flatnonzero(counts).tolist():
+        middle = (histogram.get_value_from_index(index) + histogram.get_value_from_index(index + 1)) // 2
+        total_us += middle * int(counts[index])
+    return total_us / max(1, int(histogram.get_total_count())) / 1e3
+
+
+def _counts(histogram: Any) -> Any:
+    """Return the bucket counts as an array. The library's own statistics visit all 23,000 buckets in Python."""
+    return np.frombuffer(histogram.counts, dtype=f"u{histogram.word_size}")

@@ -6,8 +6,11 @@ from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-FORMAT: Final = 1
-"""Format version. New fields get defaults; changing a field's meaning increments the version."""
+FORMAT: Final = 2
+"""Format version. New fields get defaults; changing a field's meaning increments the version.
+
+Format 1 pooled the latencies of all regions. They are weighted when such a run is read.
+"""
 
 CEILING_FACTOR: Final = 1.5
 """A throughput within this factor of the generator's ceiling is client-bound."""
@@ -177,7 +180,7 @@ class Latencies(msgspec.Struct, kw_only=True):
     region: str
     """The client's region; empty without a topology."""
     kind: str
-    """``read``, ``write``, ``transaction``, ``scan`` …"""
+    """``read``, ``write``, ``transaction``, ``scan`` …, or a call of a metadata mix."""
     origin: Origin
     hdr: str
     """Microseconds; see `decode_histogram`."""
@@ -186,7 +189,8 @@ class Latencies(msgspec.Struct, kw_only=True):
 class Summary(msgspec.Struct, kw_only=True):
     """Totals of the measurement interval, over all regions and operation kinds.
 
-    Latencies are in ms, from the intended start in an open loop and from sending in a closed loop.
+    Latencies are in ms, from the intended start in an open loop and from sending in a closed loop. They are
+    weighted by the run's ``client_shares`` and ``call_shares``.
     """
 
     operations: int = 0
@@ -207,6 +211,8 @@ class Summary(msgspec.Struct, kw_only=True):
     """The longest time without a completed operation."""
     gap_open: bool = False
     """The longest gap was still open at the end of the measurement interval."""
+    samples: float = 0.0
+    """The effective sample size of the weighted latencies; 0 if it is ``operations``."""
 
 
 class FaultEvent(msgspec.Struct, kw_only=True):
@@ -297,6 +303,16 @@ class Clock(msgspec.Struct, kw_only=True):
     """How much longer each of its operations is in the history than it was measured."""
 
 
+class MetadataVerdict(msgspec.Struct, kw_only=True):
+    """The check of the metadata store's contents after a run."""
+
+    objects: int = 0
+    """Objects whose invariants were checked."""
+    points: int = 0
+    """Acknowledged points that were looked up, without those of the preload."""
+    violations: list[str] = []
+
+
 class RunVerdict(msgspec.Struct, kw_only=True):
     """The result of a run's consistency checks. ``sampled`` is the fraction of operations checked."""
 
@@ -313,6 +329,8 @@ class RunVerdict(msgspec.Struct, kw_only=True):
     digest_detail: str = ""
     preloaded: int = 0
     """How many of ``operations`` are writes of the preload."""
+    metadata: MetadataVerdict | None = None
+    """For a metadata mix, whose ``operations`` are the reads and moves of aliases."""
 
     @property
     def checked(self) -> int:
@@ -322,7 +340,7 @@ class RunVerdict(msgspec.Struct, kw_only=True):
     @property
     def thin(self) -> bool:
         """True if "linearizable" rests on a sample that is too small to mean much."""
-        return self.answer == "ok" and self.checked < CHECKED_MIN and self.sampled < 1
+        return self.answer == "ok" and self.checked < CHECKED_MIN and self.sampled < 1 and self.metadata is None
 
     @property
     def good(self) -> bool:
@@ -395,6 +413,10 @@ class RunResult(msgspec.Struct, kw_only=True):
     notes: list[str] = []
     clocks: list[Clock] = []
     """Empty if all generators used this machine's clock."""
+    client_shares: dict[str, float] = {}
+    """Each region's declared fraction of the clients; empty without regions."""
+    call_shares: dict[str, float] = {}
+    """Each call's declared fraction of a metadata mix; empty for other workloads."""
 
     @property
     def usable(self) -> bool:

@@ -6,11 +6,11 @@ Two sources are read before and after the measurement interval, so the run itsel
 - the operating system, for local processes: CPU, memory and disk. Other replicas report their own usage.
 
 The *decide* stage, from the protocol step to the delivery of a command, covers concurrent work: the leader's fsync and,
-for each follower, a round trip, a main-loop iteration and an fsync. The command waits for the follower that completes
-the quorum. So *decide* is split into:
+for each follower, a round trip, a main-loop iteration and an fsync. So *decide* is split into:
 
-- *network*: the probed round trip to that follower;
-- *sync*: the leader's fsync, which overlaps the followers', as far as it fits in the remaining time;
+- *sync*: the leader's measured fsync, which stands for the followers';
+- *network*: the probed delays on the protocol's critical path, as far as they fit in the remaining time. A probe also
+  waits for busy event loops, so this estimate never displaces a measurement;
 - *quorum*: the rest, which is queueing and processing at the followers, or their slower disks.
 
 These add up to *decide*, and with *queue*, *batch* and *apply* to *total*. Only means are split; percentiles are
@@ -21,15 +21,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from statistics import fmean
 from typing import Final
 
 import msgspec
 import psutil
 from prometheus_client.parser import text_string_to_metric_families
 
+from bench.model.request_latency import LatencyModel, Overheads, Traffic
 from bench.results import Resources, Stage
 from deploy import Cluster, admin, etcd
-from deploy.layout import ReplicaLayout
+from deploy.layout import ClusterLayout, ReplicaLayout
+from deploy.topology import Regions, Topology
+from replica.consensus.interface import Configuration, ConfigurationError, Member
+from replica.consensus.registry import find_protocol
 from replica.node.telemetry.stages import STAGES
 
 __all__ = ["Observer", "Reading", "split_stages", "stages_between"]
@@ -54,8 +59,8 @@ class Reading(msgspec.Struct, kw_only=True):
     region: str = ""
     role: str = ""
     leads: bool = False
-    round_trips_ms: list[float] = []
-    """To each peer."""
+    round_trips_ms: dict[int, float] = {}
+    """By peer."""
     values: dict[str, float] = {}
     buckets: dict[str, Buckets] = {}
     cpu_user_s: float = 0.0
@@ -92,13 +97,14 @@ class Observer:
         stages: list[Stage] = []
         resources: list[Resources] = []
         quorum = quorum_of(self._cluster.layout.options, len(self._cluster.layout.replicas))
+        paths_ms = critical_paths_ms(self._cluster.layout, after)
         for replica, now in sorted(after.items()):
             before = self._before.get(replica)
             if before is None or before.process != now.process or before.cpu_user_s > now.cpu_user_s:
                 before = Reading(replica=replica)  # restarted, so all its counts belong to this run
             for name, count in counters_between(before, now).items():
                 self.counters[name] = self.counters.get(name, 0) + count
-            stages.extend(stages_between(before, now, quorum=quorum))
+            stages.extend(stages_between(before, now, quorum=quorum, path_ms=paths_ms.get(replica)))
             resources.append(resources_between(before, now))
         if self._cluster.layout.hosts:
             return stages, resources
@@ -128,7 +134,7 @@ def read(entry: ReplicaLayout) -> Reading | None:
         return None
     reading = Reading(replica=entry.replica, process=entry.process, region=entry.region, role=status.role)
     reading.leads = status.leader == entry.replica
-    reading.round_trips_ms = sorted(member.round_trip_ms for member in status.members if member.round_trip_ms > 0)
+    reading.round_trips_ms = {peer.replica: peer.round_trip_ms for peer in status.members if peer.round_trip_ms > 0}
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
             if sample.name.endswith("_bucket"):
@@ -229,7 +235,31 @@ def quorum_of(options: Mapping[str, object], replicas: int) -> int:
     return reported if isinstance(reported, int) and reported > 0 else replicas // 2 + 1
 
 
-def stages_between(before: Reading, now: Reading, *, quorum: int) -> list[Stage]:
+def critical_paths_ms(layout: ClusterLayout, readings: Mapping[int, Reading]) -> dict[int, float]:
+    """Return the network delay of an uncontended write at each replica; empty unless every link was probed."""
+    regions = {entry.replica: entry.region for entry in layout.replicas}
+    probes: dict[str, list[float]] = {}
+    for replica, region in regions.items():
+        for peer in regions.keys() - {replica}:
+            if replica not in readings or peer not in readings[replica].round_trips_ms:
+                return {}
+            probes.setdefault(f"{region}.{regions[peer]}", []).append(readings[replica].round_trips_ms[peer])
+    members = (Member(entry.replica, region=entry.region, zone=entry.zone or entry.region) for entry in layout.replicas)
+    try:
+        model = LatencyModel(
+            find_protocol(layout.protocol),
+            Configuration(1, tuple(members), layout.protocol, layout.options),
+            Topology(Regions(tuple(regions.values())), {pair: fmean(times) for pair, times in probes.items()}),
+            overheads=Overheads(),
+            traffic=Traffic(locality=1.0),
+            leader=leader_of(readings.values()),
+        )
+    except ConfigurationError:  # during a membership change, the options may not fit the layout
+        return {}
+    return {replica: model.replication_ms(replica) for replica in regions}
+
+
+def stages_between(before: Reading, now: Reading, *, quorum: int, path_ms: float | None = None) -> list[Stage]:
     """Return the stage times of the commands that a replica served between two readings."""
     measured: dict[str, Stage] = {}
     for name in STAGES:
@@ -251,17 +281,22 @@ def stages_between(before: Reading, now: Reading, *, quorum: int) -> list[Stage]
             )
     if "decide" not in measured:
         return []
-    return split_stages(measured, round_trips_ms=now.round_trips_ms, quorum=quorum)
+    return split_stages(measured, round_trips_ms=list(now.round_trips_ms.values()), quorum=quorum, path_ms=path_ms)
 
 
-def split_stages(measured: Mapping[str, Stage], *, round_trips_ms: Sequence[float], quorum: int) -> list[Stage]:
-    """Split *decide* into *network*, *sync* and *quorum*, keeping the other stages."""
+def split_stages(
+    measured: Mapping[str, Stage], *, round_trips_ms: Sequence[float], quorum: int, path_ms: float | None = None
+) -> list[Stage]:
+    """Split *decide* into *network*, *sync* and *quorum*, keeping the other stages.
+
+    ``path_ms`` is the delay on the critical path; by default, the round trip that completes the quorum.
+    """
     decide = measured["decide"]
-    others = sorted(round_trips_ms)
-    reached = min(quorum - 1, len(others))
-    network_ms = min(others[reached - 1] if reached else 0.0, decide.mean_ms)
+    if path_ms is None:
+        path_ms = max(sorted(round_trips_ms)[: quorum - 1], default=0.0)
     own = measured.get("sync")
-    sync_ms = min(own.mean_ms if own is not None else 0.0, decide.mean_ms - network_ms)
+    sync_ms = min(own.mean_ms if own is not None else 0.0, decide.mean_ms)
+    network_ms = min(path_ms, decide.mean_ms - sync_ms)
 
     def part(name: str, mean_ms: float) -> Stage:
         return Stage(name=name, replica=decide.replica, count=decide.count, mean_ms=mean_ms)
@@ -269,7 +304,7 @@ def split_stages(measured: Mapping[str, Stage], *, round_trips_ms: Sequence[floa
     parts = {
         **{name: stage for name, stage in measured.items() if name not in {"sync", "decide"}},
         "network": part("network", network_ms),
-        "quorum": part("quorum", decide.mean_ms - network_ms - sync_ms),
+        "quorum": part("quorum", decide.mean_ms - sync_ms - network_ms),
         "sync": part("sync", sync_ms),
     }
     if own is not None:

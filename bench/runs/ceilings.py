@@ -34,6 +34,8 @@ def missing_ceilings(plans: list[Plan], ceilings: list[Ceiling]) -> list[Plan]:
             continue  # this machine's ceiling says nothing about the hosts'
         if plan.shape.topology or plan.load.loop == "open" or _plan_key(plan) in known:
             continue
+        if plan.workload.calls:
+            continue  # the stub server cannot hold metadata
         if plan.load.request:
             continue  # the stub server is slower than the Go client, whose CPU time is reported instead
         if plan.entry.target.startswith("instant") or rpc not in {"session", "etcd"}:
@@ -73,7 +75,7 @@ async def measure_ceiling(plan: Plan, directory: Path) -> Ceiling:
 
 def ceiling_of(plan: Plan, ceilings: list[Ceiling]) -> float:
     """Return the ceiling for the plan's load in operations per second, or 0 if it is unknown."""
-    if plan.load.loop == "open" or plan.load.request or plan.shape.hosts:
+    if plan.load.loop == "open" or plan.load.request or plan.shape.hosts or plan.workload.calls:
         return 0.0
     for each in ceilings:
         if each.responder == "instant" and _ceiling_key(each) == _plan_key(plan):

@@ -3,7 +3,8 @@
 The replicas themselves inject link and disk faults (`Admin.InjectFaults`), and must be started with fault injection
 enabled. That call replaces all of a replica's faults, so the full set is tracked here and resent: overlapping faults
 add up, and healing one leaves the others. Partitions separate replicas from each other, not clients from replicas.
-Where replicas have their own networks, the kernel enforces partitions, in the same way for Synod and etcd.
+Where replicas have their own networks, the kernel enforces partitions, in the same way for Synod and etcd. It also
+delays the syncs of a cluster that was created with ``disk_faults``; only such a cluster can have a hung disk.
 
 `Timeline` records actual times, the replica that ``leader`` resolved to, and errors. A fault that cannot be injected is
 recorded with its error and never ends the run.
@@ -23,7 +24,7 @@ import msgspec
 
 from bench.results import FaultEvent
 from bench.runs.threads import run_to_completion
-from bench.suites.faults import ON_LINKS, RECONFIGURATIONS, Fault, FaultError, parse_faults
+from bench.suites.faults import ON_DISKS, ON_LINKS, RECONFIGURATIONS, Fault, FaultError, parse_faults
 from deploy import Cluster, ClusterError, admin
 from deploy.topology import load_topology
 from replica.wire.v1 import admin_pb2
@@ -54,10 +55,14 @@ def make_timeline(tables: Sequence[Mapping[str, Any] | str], cluster: Cluster) -
     if injected and not cluster.layout.node.get("enable_fault_injection"):
         kind = injected[0]
         raise FaultError(f"kind: {kind} needs replicas that were started with enable_fault_injection = true")
+    if not cluster.layout.disk_faults and any(fault.kind == "hung-disk" for fault in faults):
+        raise FaultError("kind: hung-disk needs a cluster that was created with disk_faults=True")
     return Timeline(faults, cluster)
 
 
 def _by_kernel(fault: Fault, cluster: Cluster) -> bool:
+    if fault.kind in ON_DISKS:
+        return cluster.layout.disk_faults
     return fault.kind == "partition" and cluster.layout.driver != "process"
 
 
@@ -132,6 +137,9 @@ class Timeline:
         if fault.kind == "heal":
             self._heal_all(wait=False)
             return
+        if fault.region:
+            self._inject_in_region(fault, event)
+            return
         active = _ActiveFault(fault=fault, event=event)
         try:
             active.replica = event.replica = self._resolve(fault.replica)
@@ -149,6 +157,26 @@ class Timeline:
         self._active.append(active)
         if fault.for_s:
             self._schedule(self._now() + fault.for_s, lambda: self._heal([active], wait=False))
+
+    def _inject_in_region(self, fault: Fault, event: FaultEvent) -> None:
+        """Apply a fault to a region's current members, as one event."""
+        members = tuple(entry.replica for entry in self._cluster.layout.replicas if entry.region == fault.region)
+        if not members:
+            event.error = f"no replica is in {fault.region}"
+            return
+        if fault.kind == "partition":
+            parts = [_ActiveFault(msgspec.structs.replace(fault, region="", group=members), event)]
+        else:
+            parts = [_ActiveFault(fault, event, replica) for replica in members]
+        for part in parts:
+            try:
+                self._apply(part)
+            except (ClusterError, admin.AdminError) as error:
+                event.error = str(error)
+            else:
+                self._active.append(part)
+        if fault.for_s:
+            self._schedule(self._now() + fault.for_s, lambda: self._heal(parts, wait=False))
 
     def _detail(self, fault: Fault, active: _ActiveFault) -> str:
         named = msgspec.structs.replace(fault, replica=active.replica, peer=active.peer)
@@ -183,7 +211,8 @@ class Timeline:
             case "remove":
                 self._cluster.remove_member(change.replica)
             case _:
-                self._cluster.switch_protocol(change.fault.protocol, change.fault.options)
+                # An experiment may want extreme timeouts, and its cluster is temporary.
+                self._cluster.switch_protocol(change.fault.protocol, change.fault.options, force=True)
         change.event.until_s = self._now()
         # The faults of a former member end with it; healing them would restart it.
         for active in [each for each in self._active if change.replica and each.replica == change.replica]:
@@ -220,7 +249,8 @@ class Timeline:
             return
         self._active = [active for active in self._active if active not in healed]
         started = []
-        for active in healed:
+        # Disks first: a replica cannot restart on a hung one.
+        for active in sorted(healed, key=lambda active: active.fault.kind not in ON_DISKS):
             try:
                 if active.fault.kind in {"kill", "crash", "stop"}:
                     self._cluster.start(active.replica, wait=False, timeout_s=RESTART_TIMEOUT_S)
@@ -260,7 +290,10 @@ class Timeline:
     def _send_faults(self, active: Sequence[_ActiveFault], changed: Sequence[_ActiveFault]) -> None:
         concerned: set[int] = set()
         for each in changed:
-            if _by_kernel(each.fault, self._cluster):
+            if each.fault.kind in ON_DISKS and _by_kernel(each.fault, self._cluster):
+                delay_s = sum(other.fault.sync_delay_s for other in active if other.replica == each.replica)
+                self._cluster.slow_disk(each.replica, delay_s)
+            elif _by_kernel(each.fault, self._cluster):
                 members = [entry.replica for entry in self._cluster.layout.replicas]
                 self._cluster.partition(partition_groups(members, [one.fault.group for one in active]))
             elif each.fault.kind == "partition":

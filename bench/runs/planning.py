@@ -8,6 +8,7 @@ operations.
 
 from __future__ import annotations
 
+import heapq
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, TypeVar
@@ -17,7 +18,7 @@ import msgspec
 
 from bench.load import etcd_client
 from bench.results import PlannedRun, Point, Scalar, Skipped
-from bench.runs import host_planning
+from bench.runs import applicability, host_planning
 from bench.suites.config import (
     ClusterShape,
     Experiment,
@@ -30,10 +31,13 @@ from bench.suites.config import (
     validate_shape,
 )
 from bench.targets import Target, TargetError, TargetUnavailable, find_target
+from bench.workloads.calls import CALLS, WRITING_CALLS, needs_console
 from bench.workloads.config import Workload, WorkloadError, format_validation_error, load_workload
 from bench.workloads.distributions import check_sharing
-from deploy.hosts import HostsError
+from deploy.hosts import HostsError, load_hosts, regions_of
 from deploy.topology import TopologyError, load_topology
+from replica.consensus.interface import LEADER_REGION
+from replica.extras import require
 
 T = TypeVar("T", bound=msgspec.Struct)
 
@@ -46,6 +50,12 @@ DEPLOYMENT_S = 2.5
 
 NAME_BYTES_MAX: Final = 200
 """Maximum length of a run id, which is used in file names (limit: 255)."""
+
+USERS_MAX: Final = 64
+"""Users of a metadata mix in one generator process. Each has several threads and sockets."""
+
+MIX_OVERHEAD_S: Final = 6.0
+"""Estimated time per run of a metadata mix to start consoles, preload the store and check it."""
 
 COMPETITORS_MIN: Final = 3
 """Minimum total number of generator processes for a conflict workload: one per replica of a small cluster."""
@@ -72,14 +82,35 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         """The number of generator processes."""
         return len(self.regions) * self.load.processes
 
+    @property
+    def client_shares(self) -> dict[str, float]:
+        """Each region's fraction of the clients: as declared, or else as the load is divided."""
+        weights = {region: self.load.clients.get(region, 1.0) for region in self.regions}
+        if not self.load.clients and self.load.loop == "closed":
+            counts, processes = self.in_flight_by_generator(), self.load.processes
+            weights = {name: sum(counts[at * processes : (at + 1) * processes]) for at, name in enumerate(self.regions)}
+        return {region: weight / sum(weights.values()) for region, weight in weights.items()}
+
+    def in_flight_by_generator(self) -> list[int]:
+        """Divide ``load.in_flight`` by the regions' weights (Sainte-Laguë), with at least one for each generator."""
+        weights = [self.load.clients.get(region, 1.0) for region in self.regions for _ in range(self.load.processes)]
+        counts = [1] * self.clients
+        queue = sorted((1.5 / weight, client) for client, weight in enumerate(weights))
+        for _ in range(self.load.in_flight - self.clients):
+            client = queue[0][1]
+            counts[client] += 1
+            heapq.heapreplace(queue, ((counts[client] + 0.5) / weights[client], client))
+        return counts
+
     def preloads(self, client: int) -> tuple[int, ...]:
         """Return the indexes of the regions whose keys ``client`` preloads (`Load.preload_at`)."""
         place, process = divmod(client, self.load.processes)
-        if not self.workload.preload or process:
+        if not (self.workload.preload or self.workload.calls) or process:
             return ()
         if self.load.preload_at == "farthest":
             return tuple(home for home in range(len(self.regions)) if self._farthest(home) == place)
-        leader = self.regions.index(self.shape.leader) if self.shape.leader in self.regions else 0
+        region = self.shape.leader or str(self.shape.options.get(LEADER_REGION, ""))
+        leader = self.regions.index(region) if region in self.regions else 0
         return tuple(range(len(self.regions))) if place == leader else ()
 
     def _farthest(self, region: int) -> int:
@@ -107,7 +138,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def seconds(self) -> float:
         """The estimated duration, including a new deployment."""
-        return self.load_s + OVERHEAD_S + DEPLOYMENT_S
+        return self.load_s + (MIX_OVERHEAD_S if self.workload.calls else OVERHEAD_S) + DEPLOYMENT_S
 
     def announced(self) -> PlannedRun:
         """Return the plan's manifest entry."""
@@ -156,7 +187,7 @@ def expected_s(plans: Sequence[Plan]) -> float:
     for plan in plans:
         alone = plan.experiment.fresh or bool(plan.experiment.faults)
         running = plan.deployment == deployed or (plan.experiment.name, plan.deployment) in resident
-        total += plan.load_s + OVERHEAD_S + (DEPLOYMENT_S if alone or not running else 0.0)
+        total += plan.seconds - (0.0 if alone or not running else DEPLOYMENT_S)
         deployed = "" if alone else plan.deployment
         if plan.experiment.resident:
             resident.add((plan.experiment.name, plan.deployment))
@@ -216,6 +247,10 @@ def _supported_targets(suite: Suite, experiment: Experiment, skipped: list[Skipp
 def _skip_reason(plan: Plan, target: Target) -> str:
     if plan.shape.hosts and (reason := host_planning.refusal(target, plan.regions)):
         return reason
+    if reason := applicability.own_setting_refusal(target):
+        return reason
+    if plan.workload.calls and plan.entry.target != "synod":
+        return "a metadata mix needs the target synod: real replicas that the benchmark starts"
     if plan.load.request:
         if target.rpc != "etcd" or not target.judged:
             return "load.request is for the targets etcd and gateway"
@@ -293,6 +328,8 @@ def resolve(experiment: Experiment, entry: TargetEntry, value: Scalar, *, repeti
         _check_preload(plan)
         _check_times(plan)
         _check_request(plan)
+        _check_calls(plan)
+        _check_fault_regions(plan)
     except (SuiteError, WorkloadError, TargetError, HostsError) as error:
         raise SuiteError(f"{where}: {error}") from None
     return plan
@@ -307,10 +344,10 @@ def _with_competing_clients(load: Load, workload: Workload, regions: int) -> Loa
 
 
 def _check_sharing(plan: Plan) -> None:
-    if plan.load.loop == "closed" and plan.load.in_flight < plan.clients:
+    if (plan.load.loop == "closed" or plan.workload.calls) and plan.load.in_flight < plan.clients:
         raise SuiteError(
             f"load.in_flight: {plan.load.in_flight} cannot be shared among {plan.clients} generator processes "
-            f"({len(plan.regions)} regions with {plan.load.processes} each)"
+            f"({len(plan.regions)} regions with {plan.load.processes} each; --clients selects regions)"
         )
     check_sharing(plan.workload, plan.clients)
 
@@ -337,6 +374,31 @@ def _check_request(plan: Plan) -> None:
         raise SuiteError(f"workload.scans.length: a page cannot be longer than the {plan.workload.keys} keys")
 
 
+def _check_calls(plan: Plan) -> None:
+    if not plan.workload.calls:
+        return
+    if plan.shape.consistency != "linearizable":
+        raise SuiteError("cluster.consistency: a metadata mix reads as start_run and the console do: linearizable")
+    if max(plan.in_flight_by_generator()) > USERS_MAX:
+        raise SuiteError(
+            f"load.in_flight: a generator runs at most {USERS_MAX} users of a metadata mix: raise load.processes"
+        )
+    if plan.shape.runtime in {"process", "namespace"} and needs_console(plan.workload.shares):
+        require("console")
+
+
+def _check_fault_regions(plan: Plan) -> None:
+    for table in plan.experiment.faults:
+        if (region := table.get("region")) and region not in (placed := _replica_regions(plan.shape)):
+            raise SuiteError(f"faults.region: no replica is in {region!r} (available: {', '.join(placed) or 'none'})")
+
+
+def _replica_regions(shape: ClusterShape) -> list[str]:
+    if shape.topology:
+        return list(dict.fromkeys(map(load_topology(shape.topology).region_of, range(shape.replicas))))
+    return list(regions_of(load_hosts(shape.hosts), "replicas")) if shape.hosts else []
+
+
 def _check_times(plan: Plan) -> None:
     for table in plan.experiment.faults:
         at_s = table.get("at_s", 0.0)
@@ -348,29 +410,52 @@ def _check_times(plan: Plan) -> None:
 
 
 def _regions(load: Load, shape: ClusterShape) -> tuple[str, ...]:
+    preferred = str(shape.options.get(LEADER_REGION, ""))
+    if shape.leader and preferred not in {"", shape.leader}:
+        raise SuiteError(
+            f"cluster.leader: {shape.leader!r} contradicts the option {LEADER_REGION}={preferred}; give one"
+        )
     if shape.hosts and not shape.topology:
+        if load.clients:
+            return _weighted_regions(load, regions_of(load_hosts(shape.hosts), "clients"))
         return host_planning.client_regions(load, shape)
     if not shape.topology:
         if shape.leader:
             raise SuiteError(f"cluster.leader: {shape.leader!r} is a region, which needs a topology (cluster.topology)")
+        if load.clients:
+            raise SuiteError("load.clients: regions need a topology (cluster.topology)")
         if load.regions > 1:
             raise SuiteError(f"load.regions: {load.regions} regions need a topology (cluster.topology)")
         return ("",)
     try:
-        names = load_topology(shape.topology).regions.names
+        topology = load_topology(shape.topology)
     except TopologyError as error:
         raise SuiteError(f"cluster.{error}") from None
-    if len(names) > shape.replicas:
+    names = topology.regions.names
+    wanted = {topology.region_of(index) for index in range(len(names))}
+    if len(wanted) > shape.replicas and not load.clients:
         raise SuiteError(
-            f"cluster.replicas: {shape.replicas} replicas are too few for the {len(names)} regions of {shape.topology}"
+            f"cluster.replicas: {shape.replicas} replicas are too few for the {len(wanted)} regions of {shape.topology}"
+            " (with load.clients, the last regions get no replica)"
         )
     if shape.leader and shape.leader not in names:
         raise SuiteError(
             f"cluster.leader: {shape.topology} has no region {shape.leader!r} (available: {', '.join(names)})"
         )
+    if shape.leader and shape.leader not in _replica_regions(shape):
+        raise SuiteError(f"cluster.leader: no replica is in {shape.leader!r}")
+    if load.clients:
+        return _weighted_regions(load, names)
     if load.regions > len(names):
         raise SuiteError(f"load.regions: {shape.topology} has {len(names)} regions, not {load.regions}")
     return names[: load.regions or len(names)]
+
+
+def _weighted_regions(load: Load, names: Sequence[str]) -> tuple[str, ...]:
+    for region in load.clients:
+        if region not in names:
+            raise SuiteError(f"load.clients: there is no region {region!r} (available: {', '.join(names)})")
+    return tuple(region for region in names if load.clients.get(region))
 
 
 def _parameters(load: Load, shape: ClusterShape, workload: Workload) -> dict[str, Scalar]:
@@ -379,6 +464,8 @@ def _parameters(load: Load, shape: ClusterShape, workload: Workload) -> dict[str
     result["in_flight" if load.loop == "closed" else "rate"] = load.in_flight if load.loop == "closed" else load.rate
     result |= {"keys": workload.keys, "value_bytes": workload.value.bytes, "durability": shape.durability}
     result["writes"] = round(math.fsum(share for kind, share in workload.shares.items() if kind not in _READ_KINDS), 6)
+    if workload.calls:
+        del result["keys"], result["value_bytes"]
     if workload.conflict is not None:
         result["conflict_percent"] = workload.conflict.percent
     if workload.locality is not None:
@@ -388,7 +475,7 @@ def _parameters(load: Load, shape: ClusterShape, workload: Workload) -> dict[str
     return result
 
 
-_READ_KINDS = frozenset({"read", "scan", "list-runs"})
+_READ_KINDS = frozenset({"read", "scan", "list-runs", *CALLS}) - WRITING_CALLS
 
 
 def _override(struct: T, changes: Mapping[str, Any], root: str) -> T:

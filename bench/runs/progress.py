@@ -44,9 +44,10 @@ class SilentProgress:
 
 
 class ProgressDisplay:
-    """Shows a progress bar on a terminal, and one line per run otherwise."""
+    """Shows a progress bar on a terminal, and one line per run otherwise, unless it is ``brief``."""
 
-    def __init__(self, console: Console) -> None:
+    def __init__(self, console: Console, *, brief: bool = False) -> None:
+        self._brief = brief
         self._console = console
         self._progress = Progress(
             TextColumn("{task.description}", markup=False),
@@ -75,11 +76,11 @@ class ProgressDisplay:
         self._done = done
         self._progress.update(self._runs, total=self._total, completed=done)
         already = f", {done} of them already done" if done else ""
-        self.message(f"{len(plans)} runs{already}; about {left / 60:.0f} min {left % 60:.0f} s to go")
+        self.message(f"{len(plans)} runs{already}; about {left // 60:.0f} min {left % 60:.0f} s to go")
 
     def started(self, what: str) -> None:
         self._progress.update(self._runs, description=printable(what))
-        if not self._console.is_terminal:
+        if not self._console.is_terminal and not self._brief:
             self._console.print(literal_text(f"[{self._done + 1}/{self._total}] {what}"), soft_wrap=True)
 
     def ended(self, run: RunResult | None, seconds: float) -> None:

@@ -369,6 +369,7 @@ class _SuiteRunner:
             await self._undeploy()
         target = kind(plan.entry, plan.shape)
         target.seed, target.credentials = 1 + plan.repetition, self._settings.credentials
+        target.faults = plan.experiment.faults
         self._target, self._deployed = target, wanted
         await run_to_completion(target.start, self._new_data_directory())
         return target
@@ -473,13 +474,24 @@ def _comparable(configuration: dict[str, Any]) -> object:
     """Normalize a suite for the check on resuming.
 
     Fields that were added since it was stored get their defaults. Titles are dropped: releases may word them
-    differently.
+    differently. So is the setting that the gateway target of 0.3.0 added to the stored suite.
     """
     try:
         suite = msgspec.convert(configuration, Suite)
     except msgspec.ValidationError:
         return configuration
-    experiments = [replace(e, title="", sweep=e.sweep and replace(e.sweep, title="")) for e in suite.experiments]
+    experiments = [
+        replace(
+            e,
+            title="",
+            cluster=replace(
+                e.cluster, node=dict(item for item in e.cluster.node.items() if item != ("etcd", {"enabled": True}))
+            ),
+            sweep=e.sweep and replace(e.sweep, title=""),
+            faults=[{name: value for name, value in fault.items() if value} for fault in e.faults],
+        )
+        for e in suite.experiments
+    ]
     return msgspec.to_builtins(replace(suite, summary="", experiments=experiments))
 
 

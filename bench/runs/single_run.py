@@ -29,6 +29,9 @@ from bench.suites.faults import RECONFIGURATIONS
 from bench.targets import Target
 from bench.verdicts.linearizability import check_history
 
+CHECK_TIMEOUT_S: Final = 60.0
+"""Timeout of one read of the metadata check. The cluster may still be recovering from a fault."""
+
 HEAD_BYTES_MAX: Final = 256 << 20
 """Approximate limit of the values that a generator keeps beyond the sample."""
 
@@ -49,8 +52,7 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
             timeline = make_timeline(plan.experiment.faults, target.cluster)
         probe = Probe(target)
         outputs, window = await generate(stack, plan, target, shaper, timeline=timeline, probe=probe)
-        if timeline is not None:
-            run.faults = timeline.events()
+        run.faults = target.fault_events() if timeline is None else timeline.events()
     run.stages, run.resources, run.counters = probe.stages, probe.resources, probe.counters
     run.leader, run.leader_at_end = probe.leader, probe.leader_at_end
     if probe.clocks:
@@ -178,7 +180,6 @@ def _urls(target: Target, shaper: Shaper | None, regions: list[str]) -> list[str
 
 
 def _spec(plan: Plan, target: Target, url: str, region: str, client: int) -> GeneratorSpec:
-    share, rest = divmod(plan.load.in_flight, plan.clients)
     fraction = plan.experiment.history.fraction
     if plan.workload.preload:  # the preload of the sampled keys is recorded too, and must fit
         fraction = min(fraction, plan.experiment.history.operations_max / plan.workload.keys)
@@ -190,8 +191,8 @@ def _spec(plan: Plan, target: Target, url: str, region: str, client: int) -> Gen
         seed=plan.seed,
         client=client,
         clients=plan.clients,
-        in_flight=share + (client < rest),
-        rate=plan.load.rate / plan.clients,
+        in_flight=plan.in_flight_by_generator()[client],
+        rate=plan.load.rate / (plan.load.processes / plan.client_shares[region] if plan.load.clients else plan.clients),
         region=region,
         region_index=plan.regions.index(region),
         regions=len(plan.regions),
@@ -201,6 +202,7 @@ def _spec(plan: Plan, target: Target, url: str, region: str, client: int) -> Gen
         head=_head(plan) if 0 < fraction < 1 else 0,
         operations_max=plan.experiment.history.operations_max // plan.clients,
         preload=plan.preloads(client),
+        scratch=str(target.cluster.folder.absolute()) if plan.workload.calls and target.cluster is not None else "",
     )
 
 
@@ -215,7 +217,11 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
     open_loop = plan.load.loop == "open"
     regions = [region for region in plan.regions for _ in range(plan.load.processes)]
     parts = [(region, each.measured) for region, each in zip(regions, outputs, strict=True)]
-    run.summary, run.series, run.latencies = merge(parts, window, open_loop=open_loop)
+    run.client_shares = {region: share for region, share in plan.client_shares.items() if region}
+    run.call_shares = plan.workload.shares if plan.workload.calls else {}
+    run.summary, run.series, run.latencies = merge(
+        parts, window, open_loop=open_loop, client_shares=run.client_shares, call_shares=run.call_shares
+    )
     run.measured_s = (window.measured_from - window.start, window.measured_to - window.start)
     for fault in run.faults:
         if not fault.error and fault.kind != "heal" and run.measured_s[0] <= fault.at_s < run.measured_s[1]:
@@ -256,7 +262,7 @@ async def _verify(
             total=sum(each.measured.total for each in outputs),
             stale=plan.shape.consistency == "stale",
             eventual=not target.linearizable,
-            revisions=target.revisions,
+            revisions="none" if plan.workload.calls else target.revisions,
             options=plan.experiment.history,
             faults=run.faults,
             directory=directory,
@@ -270,9 +276,22 @@ async def _verify(
             },
         )
     )
+    if plan.workload.calls:
+        run.verdict = await _verify_metadata(plan, target, outputs, run.verdict)
     run.verdict.digests, run.verdict.digest_detail = await asyncio.to_thread(
         target.agreement, _recorded_keys(recordings)
     )
+
+
+async def _verify_metadata(
+    plan: Plan, target: Target, outputs: list[GeneratorResult], aliases: RunVerdict
+) -> RunVerdict:
+    from bench.verdicts.metadata import check_metadata, combine_verdicts  # slow to import
+
+    async with target.credentials.connect(target.url(""), timeout_s=CHECK_TIMEOUT_S) as store:
+        contents = await check_metadata(store, plan.prefix, [ledger for output in outputs for ledger in output.ledgers])
+    used_aliases = any(output.recording.operations or output.recording.until for output in outputs)
+    return combine_verdicts(aliases if used_aliases else None, contents)
 
 
 def _recorded_keys(recordings: list[tuple[str, Recording]]) -> list[bytes]:

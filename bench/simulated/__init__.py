@@ -1,9 +1,9 @@
 """Benchmarks in virtual time, for clusters larger than the machine can run.
 
-The protocol code, state machine, workloads, recording and verification are the same as in a real run; only time is
+The protocol, scheduler, state machine, workloads, recording and verification are those of a real run; only time is
 simulated. Each replica has one CPU and one disk, and `Costs` gives the calibrated time per iteration, frame, message,
-operation and fsync. No faults are injected: use real clusters or `synod simulate` for that. Results are always labelled
-as simulated.
+operation and fsync. Only disk faults are injected: use real clusters or `synod simulate` for others. Results are always
+labelled as simulated.
 """
 
 from bench.simulated.costs import Costs, load_costs

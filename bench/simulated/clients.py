@@ -51,7 +51,7 @@ class SimulatedClient:
     """One client session in virtual time.
 
     ``route`` picks the replica, given the last leader hint (0 for none). With ``reads_in_log``, reads are proposed like
-    writes.
+    writes. ``read_route`` picks another replica for reads.
     """
 
     def __init__(
@@ -65,6 +65,7 @@ class SimulatedClient:
         stale: bool,
         route: Callable[[int], int],
         send_frame: Callable[[int, int, int, Any], None],
+        read_route: Callable[[], int] | None = None,
     ) -> None:
         self.world = world
         self.endpoint = -1 - number
@@ -75,8 +76,10 @@ class SimulatedClient:
         self._reads_in_log = reads_in_log
         self._stale = stale
         self._route = route
+        self._read_route = read_route
         self._send = send_frame
         self._hint = 0
+        self._contacted: set[int] = set()
         self._free_at = 0.0
         self._scheduled = False
         self._writes: list[_PendingWrite] = []
@@ -140,7 +143,30 @@ class SimulatedClient:
             self.world.at(at, self._post, parts)
 
     def _post(self, parts: list[Any]) -> None:
-        self._send(self.endpoint, self._route(self._hint), sum(size_of(part) for part in parts), parts)
+        replica = self._hint = self._route(self._hint)  # a client stays until it is redirected or fails over
+        reader = replica if self._read_route is None else self._read_route()
+        by_target: dict[int, list[Any]] = {}
+        for part in parts:
+            by_target.setdefault(reader if isinstance(part, frames.Read) else replica, []).append(part)
+        for target, frame in by_target.items():
+            self._contacted.add(target)
+            self._send(self.endpoint, target, sum(map(size_of, frame)), frame)
+
+    def fail_over(self, replica: int, *, exactly_once: bool) -> None:
+        """Leave a replica that no longer serves. Reads are sent again, and writes too if they are deduplicated."""
+        if replica not in self._contacted or self._route(0) == replica:
+            return
+        self._contacted.remove(replica)
+        if not self.session:
+            self._request_session()
+        reads, self._reading = self._reading, {}
+        for operation, done in reads.values():
+            self.issue(operation, done)
+        writes, self._in_flight = list(self._in_flight.values()), {}
+        if exactly_once:
+            self._retry(writes)
+        else:
+            self._give_up(writes, "the replica stopped serving")
 
     # -------------------------------------------------------------------------------------------------------- receiving
 
@@ -154,7 +180,7 @@ class SimulatedClient:
                 case frames.Results():
                     for index, result in enumerate(decode_results(part.results, part.count)):
                         self._complete(part.first_sequence + index, result)
-                case frames.ReadResults():
+                case frames.ReadResults() if part.id in self._reading:
                     _, done = self._reading.pop(part.id)
                     (result,) = decode_results(part.results, 1)
                     done("ok", result)
@@ -164,7 +190,7 @@ class SimulatedClient:
                         self._opened()
                 case frames.Rejection():
                     self._rejected(part)
-                case frames.ReadRejection():
+                case frames.ReadRejection() if part.id in self._reading:
                     self._hint = part.hint or 0
                     operation, done = self._reading.pop(part.id)
                     self.world.after(RETRY_S, self.issue, operation, done)
@@ -196,10 +222,13 @@ class SimulatedClient:
                 if n in self._in_flight]  # fmt: skip
         if part.definite:
             self.world.after(RETRY_S, self._retry, lost)
-            return
+        else:
+            self._give_up(lost, part.reason)
+
+    def _give_up(self, lost: list[_PendingWrite], reason: str) -> None:
         for written in lost:
             self._finish(written.sequence)
-            written.done("unknown", OperationFailed(part.reason))
+            written.done("unknown", OperationFailed(reason))
 
     def _retry(self, written: list[_PendingWrite]) -> None:
         self._writes = sorted([*written, *self._writes], key=lambda each: each.sequence)

@@ -15,17 +15,20 @@ from bench.load.driver import PRELOAD_IN_FLIGHT
 from bench.load.generator import GeneratorResult, GeneratorSpec, window_of
 from bench.load.history import Recorder
 from bench.load.measurements import LatencyCollector, Window
-from bench.results import Link, Network, Resources
+from bench.results import FaultEvent, Link, Network, Resources
 from bench.shaping import UNSHAPED, StreamShaper
 from bench.simulated.clients import SimulatedClient, SimulatedLoad
 from bench.simulated.costs import Costs
+from bench.simulated.disk_faults import DiskFaultInjector, DiskWatchdog
 from bench.simulated.replica import SimulatedReplica, SimulationLimit
 from bench.suites.config import ClusterShape
+from bench.suites.faults import Fault
 from bench.verdicts.agreement import Contents, ReplicaDigest
 from bench.workloads.operations import OperationStream
 from deploy.topology import OneWayLink, Topology
 from replica.consensus.composition.preferred_leaders import HANDOVER_TIMEOUTS
 from replica.consensus.interface import Configuration, Member, ProtocolSpec, parse_options
+from replica.consensus.membership import with_checked_leader_region
 from replica.kv.operations import Get, Got
 from replica.simulation.environment.world import World
 from replica.simulation.server.state import ObjectState, TotalOrderState
@@ -91,6 +94,8 @@ class Simulation:
         self._regions: dict[int, str] = {}
         self._clients: dict[int, SimulatedClient] = {}
         self._interrupted = False
+        self._watchdogs: dict[int, DiskWatchdog] = {}
+        self.fault_events: list[FaultEvent] = []
         ids = range(1, shape.replicas + 1)
         for replica in ids:
             self._regions[replica] = topology.region_of(replica - 1) if topology is not None else ""
@@ -105,12 +110,13 @@ class Simulation:
                 self.world,
                 replica=replica,
                 spec=spec,
-                configuration=configuration,
+                configuration=with_checked_leader_region(spec, configuration),
                 costs=costs,
                 send_frame=self._send,
                 sync_mode=shape.sync_mode,
                 durable=shape.durability == "sync",
                 one_by_one=bool(shape.simulated.get(ONE_BY_ONE)),
+                by_lease=shape.consistency == "lease",
             )
             for replica in ids
         }
@@ -210,22 +216,27 @@ class Simulation:
 
     def _route(self, endpoint: int, hint: int) -> int:
         """Pick a client's replica: the hinted one, else the leader, else the nearest."""
-        if hint:
+        if hint and self.replicas[hint].available:
             return hint
-        if self.spec.capabilities.routing == "leader":
-            for replica, server in self.replicas.items():
-                if server.coordinator.status().accepting:
-                    return replica
-        # Spread clients over equally near replicas.
+        if self.spec.capabilities.routing == "leader" and (leader := self.leader):
+            return leader
+        return self._nearest(endpoint)
+
+    def _nearest(self, endpoint: int) -> int:
+        """Return a client's nearest replica. Clients are spread over equally near ones."""
         count = len(self.replicas)
+        available = [replica for replica, server in self.replicas.items() if server.available]
         return min(
-            self.replicas, key=lambda replica: (self._link(endpoint, replica).delay_ms, (replica + endpoint) % count)
+            available or self.replicas,
+            key=lambda replica: (self._link(endpoint, replica).delay_ms, (replica + endpoint) % count),
         )
 
     @property
     def leader(self) -> int:
         """The first replica that accepts commands, or 0."""
-        return next((r for r, server in self.replicas.items() if server.coordinator.status().accepting), 0)
+        return next(
+            (r for r, server in self.replicas.items() if server.available and server.coordinator.status().accepting), 0
+        )
 
     @property
     def leader_region(self) -> str:
@@ -234,7 +245,9 @@ class Simulation:
 
     # ----------------------------------------------------------------------------------------------------------- a run
 
-    def generate(self, specs: Sequence[GeneratorSpec]) -> tuple[list[GeneratorResult], Window]:
+    def generate(
+        self, specs: Sequence[GeneratorSpec], faults: Sequence[Fault] = ()
+    ) -> tuple[list[GeneratorResult], Window]:
         """Execute one run. Return each generator's results and the run's window. Raises `SimulationLimit`."""
         world = self.world
         world.events = 0
@@ -266,6 +279,7 @@ class Simulation:
         ]
         for load in loads:
             load.start(window.start, window.end)
+        self.fault_events = self._schedule_faults(faults, window) if faults else []
         self._advance(window.measured_from)
         counted = self._counted()
         self.led_by = [self.leader_region]
@@ -278,6 +292,7 @@ class Simulation:
         used = [client.busy_s - begin for client, begin in zip(clients, clients_begun, strict=True)]
         self._advance(window.end)
         self._until(lambda: not any(load.outstanding for load in loads), "everything was answered")
+        self._until(lambda: all(server.available for server in self.replicas.values()), "every replica had returned")
         results = [
             GeneratorResult(
                 measured=collector.finish(),
@@ -290,6 +305,20 @@ class Simulation:
             for collector, recorder, load, seconds in zip(collectors, recorders, loaded, used, strict=True)
         ]
         return results, window
+
+    def _schedule_faults(self, faults: Sequence[Fault], window: Window) -> list[FaultEvent]:
+        """Schedule disk faults, and return the list that will record them."""
+        for replica, server in self.replicas.items():
+            if replica not in self._watchdogs:
+                self._watchdogs[replica] = DiskWatchdog(
+                    server,
+                    self._watchdogs,
+                    self._clients,
+                    lambda one, other: 2 * self._link(one, other).delay_ms / 1000,
+                )
+        injector = DiskFaultInjector(self.world, self.replicas, lambda: self.leader, window.start)
+        injector.schedule(faults, window.end)
+        return injector.events
 
     def _client(self, spec: GeneratorSpec) -> SimulatedClient:
         endpoint = -1 - len(self._clients)
@@ -309,6 +338,7 @@ class Simulation:
             or (not stale and (self.shape.consistency == "log" or capabilities.reads == {"log"})),
             stale=stale,
             route=route,
+            read_route=partial(self._nearest, -1 - number) if capabilities.local_reads else None,
             send_frame=self._send,
         )
         self._clients[client.endpoint] = client

@@ -23,6 +23,7 @@ from bench.model.network_latency import network_ms
 from bench.report.formatting import number
 from bench.report.views import ExperimentView, PointView
 from bench.results import Scalar, merged_latencies
+from bench.results.histograms import average_ms
 from bench.study.commits import waited_ms
 from bench.study.config import BASE, Published, Series, StudyFigure
 from bench.study.suite import experiment_name
@@ -264,7 +265,7 @@ def latency_ms(point: PointView | None, region: str) -> float | None:
     if point is None:
         return None
     histograms = [merged_latencies(run, region=region) for run in point.usable]
-    means = [each.get_mean_value() / 1e3 for each in histograms if each.get_total_count()]
+    means = [average_ms(each) for each in histograms if each.get_total_count()]
     if not means:
         return None
     waited = [each for run in point.usable if (each := waited_ms(run.counters, region)) is not None]

@@ -14,7 +14,7 @@ from bench.report.plot_selection import PlotSpec
 from bench.report.templating import environment
 from bench.report.views import ExperimentView, PointView, experiments_of
 from bench.results import ResultSet
-from bench.results.directory import write_atomically
+from bench.results.directory import write_result_file
 from bench.study.comparison import SLACK_MS, TOLERANCE, Finding, Row, by_formula, findings, rows_of
 from bench.study.config import BASE, Series, StudyFigure, figures, published
 from bench.study.plots import figure_drawings, figure_plots, model_plot
@@ -167,7 +167,7 @@ def write_page(
         )
     )
     path = result_set.path / PAGE
-    write_atomically(path, text.encode())
+    write_result_file(path, text.encode())
     return path, sections
 
 

@@ -49,7 +49,8 @@ from typing import Any, Final, Literal, TypeAlias
 import msgspec
 
 from bench.results import Durability, Scalar
-from bench.workloads.config import WorkloadError, format_validation_error, load_workload
+from bench.suites.paths import resolve_paths
+from bench.workloads.config import WEIGHT_MAX, WorkloadError, format_validation_error, load_workload
 from replica.textfiles import TextFileError, is_toml_name, read_toml
 
 IN_FLIGHT_MAX: Final = 4096
@@ -87,7 +88,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     loop: Literal["closed", "open"] = "closed"
     """``closed`` keeps ``in_flight`` operations outstanding; ``open`` sends at ``rate`` regardless of responses."""
     in_flight: int = 64
-    """Outstanding operations of a closed loop. An open loop has at most 4096."""
+    """Outstanding operations of a closed loop. An open loop has at most 4096. For a metadata mix: the users."""
     rate: float = 1000.0
     """Offered load of an open loop, in operations per second."""
     arrivals: Literal["poisson", "constant"] = "poisson"
@@ -117,6 +118,10 @@ class Load(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """Send only this request from etcd's Go client, round-robin over all replicas. The workload supplies ``keys``,
     ``value.bytes`` and, for pages, ``scans.length``. No history is recorded.
     """
+    clients: dict[str, float] = {}
+    """Relative numbers of clients by region, which need not have a replica; equal by default. They divide the load, and
+    weight every overall latency. Excludes ``regions``.
+    """
 
 
 class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -128,7 +133,7 @@ class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """A built-in topology or a .toml file; empty for plain loopback."""
     leader: str = ""
     """The region to which leadership is transferred before each run. Empty: the first region, best effort. Ignored by
-    protocols without a single leader.
+    protocols without a single leader. With ``options.leader_region`` instead, it also returns there after a fault.
     """
     durability: Durability = "sync"
     """``sync`` calls fsync on every commit; ``none`` never does."""
@@ -299,7 +304,7 @@ def load_suite(name: str) -> Suite:
     except OSError as error:
         raise SuiteError(f"suite: {name} cannot be read: {error.strerror}") from None
     table.setdefault("name", path.stem)
-    return parse_suite(table)
+    return parse_suite(resolve_paths(table, path.parent))
 
 
 def parse_suite(table: Mapping[str, Any]) -> Suite:
@@ -370,6 +375,13 @@ def validate_load(load: Load) -> None:
         value = getattr(load, name)
         if not low <= value <= high:
             raise SuiteError(f"load.{name}: {value} is not between {low} and {high}")
+    for region, weight in load.clients.items():
+        if not 0 <= weight <= WEIGHT_MAX:
+            raise SuiteError(f"load.clients.{region}: {weight} is not a weight between 0 and {WEIGHT_MAX}")
+    if load.clients and not any(load.clients.values()):
+        raise SuiteError("load.clients: all weights are 0")
+    if load.clients and load.regions:
+        raise SuiteError("load.clients: cannot be combined with load.regions")
     if load.request and (load.loop != "closed" or load.processes != 1):
         raise SuiteError("load.request: etcd's Go client runs a closed loop in one process")
     steps = load.saturation

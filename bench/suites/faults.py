@@ -18,6 +18,7 @@ A fault is a table in a suite file, or the equivalent text of a `--fault` flag:
 | ``flaky`` | drops a fraction of the messages from ``replica`` to ``peer`` | ``replica``, ``loss`` |
 | ``partition`` | blocks messages between ``group`` and the other replicas, both ways | ``group`` |
 | ``slow-disk`` | delays every fsync of ``replica`` | ``replica``, ``delay_ms`` |
+| ``hung-disk`` | blocks every fsync of ``replica``; healing lets them complete | ``replica`` |
 | ``heal`` | heals all active faults | |
 | ``add`` | adds a member, which gets the next unused id | |
 | ``remove`` | removes a member | ``replica`` |
@@ -29,7 +30,7 @@ The last four are *reconfigurations*. They are permanent, and the next fault wai
 Without ``peer``, a link fault affects all links of the replica. Examples of the text form: ``5s kill leader``,
 ``2s pause 3 for 1.5s``, ``2s drop 1 -> 2``, ``2s slow leader 50ms for 3s``, ``2s flaky 2 -> 1 0.3``,
 ``4s partition 1,2 for 2s``, ``1s slow-disk leader 20ms``, ``8s heal``, ``3s replace follower``,
-``3s switch fpaxos q1=3 q2=1``.
+``2s hung-disk leader for 5s``, ``3s switch fpaxos q1=3 q2=1``, ``3s kill region ohio for 5s``.
 """
 
 from __future__ import annotations
@@ -37,11 +38,21 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-__all__ = ["ON_LINKS", "RECONFIGURATIONS", "Fault", "FaultError", "parse_fault", "parse_faults", "parse_scalar"]
+__all__ = [
+    "ON_DISKS",
+    "ON_LINKS",
+    "RECONFIGURATIONS",
+    "Fault",
+    "FaultError",
+    "parse_fault",
+    "parse_faults",
+    "parse_scalar",
+]
 
 Kind: TypeAlias = Literal[
     "kill",
@@ -53,6 +64,7 @@ Kind: TypeAlias = Literal[
     "flaky",
     "partition",
     "slow-disk",
+    "hung-disk",
     "heal",
     "add",
     "remove",
@@ -60,7 +72,9 @@ Kind: TypeAlias = Literal[
     "switch",
 ]
 
-_ON_REPLICAS: Final = frozenset({"kill", "crash", "stop", "pause", "slow-disk", "remove", "replace"})
+ON_DISKS: Final = frozenset({"slow-disk", "hung-disk"})
+_ON_REPLICAS: Final = ON_DISKS | {"kill", "crash", "stop", "pause", "remove", "replace"}
+_ON_REGIONS: Final = ("kill", "crash", "stop", "pause", "partition")
 RECONFIGURATIONS: Final = frozenset({"add", "remove", "replace", "switch"})
 ON_LINKS: Final = frozenset({"drop", "slow", "flaky"})
 _DELAYED: Final = frozenset({"slow", "slow-disk"})
@@ -94,6 +108,8 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """The protocol to ``switch`` to: a name or ``path.py:ATTRIBUTE``."""
     options: dict[str, int | float | str | bool] = {}
     """Its options. Those that it shares with the current protocol are kept by default."""
+    region: str = ""
+    """All replicas of this region, in place of ``replica`` or ``group``. The region's clients keep running."""
 
     def __post_init__(self) -> None:
         if not 0 <= self.at_s < 86_400:
@@ -106,7 +122,9 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
                 raise FaultError(f'{field}: {named!r} is neither a number nor "leader" or "follower"')
             if isinstance(named, int) and named < 0:
                 raise FaultError(f"{field}: {named} is not a replica id")
-        if self.kind in _ON_REPLICAS | ON_LINKS and not self.replica:
+        if self.region and (self.kind not in _ON_REGIONS or self.replica or self.group):
+            raise FaultError(f"region: is for {', '.join(_ON_REGIONS)}, in place of replica or group")
+        if self.kind in _ON_REPLICAS | ON_LINKS and not (self.replica or self.region):
             raise FaultError(f"replica: {self.kind} needs one")
         if self.kind not in _ON_REPLICAS | ON_LINKS and self.replica:
             raise FaultError(f"replica: {self.kind} has none")
@@ -114,7 +132,7 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
             raise FaultError(f"peer: {self.kind} has none")
         if self.peer and self.peer == self.replica:
             raise FaultError("peer: a replica has no link to itself")
-        if (self.kind == "partition") != bool(self.group):
+        if (self.kind == "partition") != bool(self.group) and not self.region:
             raise FaultError(f"group: {self.kind} {'needs one' if self.kind == 'partition' else 'has none'}")
         if (self.kind in _DELAYED) != (self.delay_ms > 0):
             raise FaultError(f"delay_ms: {self.kind} {'needs a positive one' if self.kind in _DELAYED else 'has none'}")
@@ -134,8 +152,15 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         """True if the replicas must be started with fault injection enabled."""
         return self.kind in _INJECTED
 
+    @property
+    def sync_delay_s(self) -> float:
+        """The time that the fault adds to each of its replica's syncs."""
+        return {"hung-disk": inf, "slow-disk": self.delay_ms / 1000}.get(self.kind, 0.0)
+
     def text(self) -> str:
         """Describe the fault for a plot or a table."""
+        if self.region:
+            return f"{self.kind} region {self.region}"
         link = f"{self.replica} → {self.peer or 'all'}"
         match self.kind:
             case "heal" | "add":
@@ -153,6 +178,8 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
                 return f"drop {link}"
             case "slow-disk":
                 return f"slow disk of {self.replica} by {self.delay_ms:g} ms"
+            case "hung-disk":
+                return f"hung disk of {self.replica}"
             case _:
                 return f"{self.kind} {self.replica}"
 
@@ -161,7 +188,7 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 _WORDS: Final = re.compile(
     r"""^\s*(?P<at>[\d.]+)\s*s?\s+(?P<kind>[a-z-]+)
-        (?:\s+(?P<who>leader|follower|\d+(?:\s*,\s*\d+)*))?
+        (?:\s+(?P<who>leader|follower|\d+(?:\s*,\s*\d+)*)|\s+region\s+(?P<region>\S+))?
         (?:\s*(?:->|→)\s*(?P<peer>leader|follower|\d+))?
         (?:\s+(?P<amount>[\d.]+)\s*(?P<unit>ms|s)?)??
         (?:\s+for\s+(?P<for>[\d.]+)\s*s?)?\s*$""",
@@ -191,6 +218,8 @@ def parse_fault(text: str) -> Fault:
         table["group"] = [int(part) for part in who.split(",")] if who[0].isdigit() else who
     elif who:
         table["replica"] = _name("replica", who)
+    if result["region"]:
+        table["region"] = result["region"]
     if result["peer"]:
         table["peer"] = _name("peer", result["peer"])
     if result["for"]:

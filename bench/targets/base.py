@@ -17,13 +17,16 @@ from typing import Final, Literal
 from bench.load.clients import ANONYMOUS
 from bench.load.generator import GeneratorResult, GeneratorSpec
 from bench.load.measurements import Window
-from bench.results import Deployment, Network, Resources
+from bench.results import Deployment, FaultEvent, Network, Resources
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.verdicts.linearizability import Revisions
 from bench.workloads.config import Workload
 from deploy import Cluster
 
 Digests = tuple[Literal["agree", "differ", "not compared"], str]
+
+SYNOD_TUNING: Final = frozenset({"batch_max", "sync_mode", "options", "node"})
+"""The fields of `ClusterShape` that configure only Synod's replicas."""
 
 
 class TargetError(Exception):
@@ -54,6 +57,9 @@ class Target(ABC):
     deployable: bool = False
     """True if it can be deployed on other hosts."""
 
+    lacks: frozenset[str] = frozenset()
+    """The tuning fields of `ClusterShape` that have no effect on it; see `bench.runs.applicability`."""
+
     cluster: Cluster | None = None
     """The Synod or etcd cluster, for fault injection, shaping and attribution. None for other targets."""
 
@@ -67,6 +73,8 @@ class Target(ABC):
         self.shape = shape
         self.seed = 1
         """Seed of a simulated target; set before it starts."""
+        self.faults: Sequence[Mapping[str, object]] = ()
+        """The faults of the run that it is deployed for; set before it starts."""
         self.credentials = ANONYMOUS
         """For a cluster that the benchmark does not start itself; set before `start`."""
 
@@ -137,6 +145,10 @@ class Target(ABC):
     def counted(self) -> dict[str, int]:
         """Return the protocol's counters for the latest simulated run."""
         return {}
+
+    def fault_events(self) -> list[FaultEvent]:
+        """Return the faults that were injected in the latest simulated run."""
+        return []
 
     def led_by(self) -> tuple[str, str]:
         """Return the leader at both ends of the latest simulated measurement interval."""

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Final
 
 from bench.suites.config import ClusterShape
+from bench.suites.faults import ON_DISKS
 from bench.targets.base import TargetError, TargetUnavailable
 from deploy import Cluster, ClusterError, ClusterLayout
+from deploy.disk_faults import unsupported_reason
 from deploy.drivers import DriverError, find_driver
-from deploy.drivers.docker import DEFAULT_IMAGE
+from deploy.drivers.docker import DEFAULT_IMAGE, why_no_disk_faults
 from deploy.hosts import load_hosts, regions_of
 from deploy.shaping import ShapingError, why_no_netem
 from deploy.supervisor import STOP_TIMEOUT_S
 from deploy.topology import load_topology
+from replica.consensus.interface import LEADER_REGION
 
 POLL_S: Final = 0.1
 
@@ -37,6 +41,19 @@ def check_driver(shape: ClusterShape, *, etcd_image: str = "") -> None:
         find_driver(wanted.driver).check(wanted)
     except DriverError as error:
         raise TargetUnavailable(str(error)) from None
+
+
+def disk_fault_refusal(shape: ClusterShape) -> str:
+    """Return why the replicas' syncs cannot be intercepted, or "". Other hosts report that when a replica starts."""
+    if shape.hosts:
+        return ""
+    return why_no_disk_faults(shape.image or DEFAULT_IMAGE) if in_containers(shape) else unsupported_reason()
+
+
+def intercepts_syncs(shape: ClusterShape, faults: Sequence[Mapping[str, object]]) -> bool:
+    """Return True if the kernel injects the disk faults. Where it may be unable to, Synod slows its own syncs."""
+    kinds = ON_DISKS & {str(fault.get("kind")) for fault in faults}
+    return "hung-disk" in kinds or (bool(kinds) and not shape.hosts and not disk_fault_refusal(shape))
 
 
 def is_shaped(shape: ClusterShape) -> bool:
@@ -76,8 +93,10 @@ def leading_region(shape: ClusterShape) -> str:
     """Return the region for the leader, or "". It defaults to the first region, so that targets are comparable."""
     if shape.leader:
         return shape.leader
+    if preferred := shape.options.get(LEADER_REGION):
+        return str(preferred)
     if shape.topology:
-        return load_topology(shape.topology).regions.names[0]
+        return load_topology(shape.topology).region_of(0)
     return regions_of(load_hosts(shape.hosts), "replicas")[0] if shape.hosts else ""
 
 

@@ -18,8 +18,9 @@ import grpc
 
 from bench.load import etcd_messages as etcd
 from bench.results import Deployment
+from bench.suites.faults import ON_DISKS
 from bench.targets import clusters
-from bench.targets.base import Digests, Target, TargetError, TargetUnavailable
+from bench.targets.base import SYNOD_TUNING, Digests, Target, TargetError, TargetUnavailable
 from bench.workloads.config import METADATA_KINDS, Workload
 from deploy import Cluster, ClusterError
 from deploy.drivers import DriverError
@@ -33,7 +34,7 @@ CATCH_UP_TIMEOUT_S: Final = 20.0
 
 POLL_S: Final = 0.05
 
-FAULTS_INSIDE: Final = frozenset({"drop", "slow", "flaky", "slow-disk", "switch"})
+FAULTS_INSIDE: Final = frozenset({"drop", "slow", "flaky", "switch"})
 """The faults that Synod's replicas inject themselves, and that etcd therefore lacks."""
 
 
@@ -42,6 +43,7 @@ class EtcdTarget(Target):
 
     rpc = "etcd"
     deployable = True
+    lacks = SYNOD_TUNING
 
     def describe(self) -> Deployment:
         shape, version = self.shape, self._version()
@@ -90,6 +92,10 @@ class EtcdTarget(Target):
             return "the etcd target supports only durability = sync"
         if lacking := sorted(kinds & FAULTS_INSIDE):
             return f"the etcd target has no fault {lacking[0]}, which Synod's replicas inject themselves"
+        if kinds & ON_DISKS and clusters.in_containers(self.shape):
+            return "etcd gets disk faults only with --driver process or namespace: its image cannot intercept syncs"
+        if kinds & ON_DISKS and (reason := clusters.disk_fault_refusal(self.shape)):
+            return reason
         if "partition" in kinds and self.shape.runtime == "process":
             return "etcd can be partitioned only with --driver docker or namespace, or with --hosts"
         if self.shape.consistency not in {"linearizable", "stale"}:
@@ -116,6 +122,7 @@ class EtcdTarget(Target):
                 image=shape.image,
                 etcd_image=self._image(),
                 hosts=shape.hosts,
+                disk_faults=clusters.intercepts_syncs(shape, self.faults),
             )
             self.cluster.claim()
             self.cluster.up()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets import clusters
 from bench.targets.synod import SynodTarget
@@ -16,8 +18,7 @@ class GatewayTarget(SynodTarget):
     rpc = "etcd"
 
     def __init__(self, entry: TargetEntry, shape: ClusterShape) -> None:
-        super().__init__(entry, shape)
-        self.shape.node.setdefault("etcd", {"enabled": True})
+        super().__init__(entry, replace(shape, node={"etcd": {"enabled": True}, **shape.node}))
 
     def _label(self) -> str:
         return f"{super()._label()}, by etcd's interface"
@@ -25,6 +26,8 @@ class GatewayTarget(SynodTarget):
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
         if not self.spec.capabilities.total_order:
             return f"{self.spec.name} orders by object, and etcd's interface needs a total order"
+        if self.shape.consistency not in {"linearizable", "stale"}:
+            return f"etcd's interface has no reads by {self.shape.consistency}"
         if "add" in workload.shares or METADATA_KINDS & workload.shares.keys():
             return "etcd's interface has no atomic increment"
         return super().refusal(workload, faults) or clusters.netem_refusal(self.shape, "the links of etcd's clients")

@@ -11,7 +11,7 @@ from pathlib import Path
 from bench.load.pipeline import Pipeline
 from bench.results import Deployment
 from bench.suites.config import ClusterShape, TargetEntry
-from bench.targets.base import Digests, Target
+from bench.targets.base import SYNOD_TUNING, Digests, Target
 from bench.workloads.config import Workload
 
 
@@ -20,6 +20,7 @@ class PipelineTarget(Target):
 
     rpc = "bare"
     judged = False
+    lacks = SYNOD_TUNING
 
     def __init__(self, entry: TargetEntry, shape: ClusterShape) -> None:
         super().__init__(entry, shape)
@@ -39,6 +40,8 @@ class PipelineTarget(Target):
             return "the bare pipeline supports only puts"
         if faults or self.shape.topology or self.shape.replicas != 3:
             return "the bare pipeline needs three replicas, no faults and no topology"
+        if self.shape.driver != "process":
+            return "the bare pipeline runs only with --driver process"
         return ""
 
     def start(self, folder: Path) -> None:

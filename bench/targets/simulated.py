@@ -10,11 +10,12 @@ import msgspec
 
 from bench.load.generator import GeneratorResult, GeneratorSpec
 from bench.load.measurements import Window
-from bench.results import Deployment, Network, Resources
+from bench.results import Deployment, FaultEvent, Network, Resources
 from bench.simulated.costs import DEFAULT_FILE, load_costs, override_costs
 from bench.simulated.replica import SimulationLimit
 from bench.simulated.simulation import ONE_BY_ONE, Simulation
 from bench.suites.config import ClusterShape, TargetEntry
+from bench.suites.faults import ON_DISKS, parse_faults
 from bench.targets.base import Digests, TargetError
 from bench.targets.synod import KEYS_MATCH, NO_KEYS, REGISTERS_COMPARED_MAX, SynodTarget
 from bench.verdicts.agreement import compare, describe_difference
@@ -31,6 +32,8 @@ LATENCIES = 4
 """A measurement interval of less than `LATENCIES_MIN` mean latencies is lengthened to this many."""
 
 REPEATS_MAX = 3
+
+UNSUPPORTED_SETTINGS = ("node", "driver", "shaping", "image")
 
 
 class SimulatedTarget(SynodTarget):
@@ -65,8 +68,13 @@ class SimulatedTarget(SynodTarget):
         )
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
-        if faults:
-            return "simulated benchmarks do not support faults: use a real cluster or `synod simulate`"
+        if any(fault.get("kind") not in {*ON_DISKS, "heal"} for fault in faults):
+            return (
+                "simulated benchmarks do not support faults other than of disks: use a real cluster or `synod simulate`"
+            )
+        for name in UNSUPPORTED_SETTINGS:
+            if getattr(self.shape, name) != getattr(ClusterShape(), name):
+                return f"simulated benchmarks do not support cluster.{name}: leave it out, or use a real cluster"
         if self.spec.capabilities.registers and self.linearizable and self.shape.consistency == "stale":
             return f"{self.spec.name} is a register protocol, for which simulated benchmarks do not support stale reads"
         return super().refusal(workload, faults)
@@ -92,7 +100,7 @@ class SimulatedTarget(SynodTarget):
         """
         outputs, window = self._generate(specs)
         load, in_flight = specs[0].load, sum(spec.in_flight for spec in specs)
-        for _ in range(REPEATS_MAX if load.loop == "closed" else 0):
+        for _ in range(REPEATS_MAX if load.loop == "closed" and not self.faults else 0):
             total = sum(each.measured.total for each in outputs)
             if not total or sum(each.measured.operations for each in outputs) >= LATENCIES_MIN * in_flight:
                 break
@@ -108,7 +116,7 @@ class SimulatedTarget(SynodTarget):
     def _generate(self, specs: Sequence[GeneratorSpec]) -> tuple[list[GeneratorResult], Window]:
         assert self._simulation is not None
         try:
-            return self._simulation.generate(specs)
+            return self._simulation.generate(specs, parse_faults(self.faults))
         except (SimulationLimit, RunawayWorld) as error:
             raise TargetError(str(error)) from None
 
@@ -125,6 +133,10 @@ class SimulatedTarget(SynodTarget):
     def counted(self) -> dict[str, int]:
         assert self._simulation is not None
         return self._simulation.counters
+
+    def fault_events(self) -> list[FaultEvent]:
+        assert self._simulation is not None
+        return self._simulation.fault_events
 
     def led_by(self) -> tuple[str, str]:
         assert self._simulation is not None

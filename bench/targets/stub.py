@@ -10,7 +10,7 @@ from typing import Final
 
 from bench.results import Deployment
 from bench.suites.config import ClusterShape, TargetEntry
-from bench.targets.base import Digests, Target, TargetError
+from bench.targets.base import SYNOD_TUNING, Digests, Target, TargetError
 from bench.workloads.config import Workload
 from replica.children import python_command
 
@@ -22,6 +22,7 @@ class StubTarget(Target):
 
     rpc = "session"
     judged = False
+    lacks = SYNOD_TUNING | {"replicas", "consistency"}
 
     def __init__(self, entry: TargetEntry, shape: ClusterShape) -> None:
         super().__init__(entry, shape)
@@ -33,6 +34,8 @@ class StubTarget(Target):
         return Deployment(target="instant", label=label, replicas=1, durability="none", version="")
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
+        if self.shape.topology or self.shape.driver != "process":
+            return "the stub server runs only with --driver process, and without a topology"
         return "the stub server stores nothing" if workload.preload or faults else ""
 
     def start(self, folder: Path) -> None:

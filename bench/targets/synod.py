@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Final
@@ -113,6 +114,8 @@ class SynodTarget(Target):
         clusters.check_driver(self.shape)
         capabilities = self.spec.capabilities
         name = self.spec.name
+        if workload.calls and not (capabilities.total_order and capabilities.transactions):
+            return f"{name} has no total order over all keys, which the metadata store needs"
         transactional = sorted(TRANSACTIONAL & workload.shares.keys())
         if transactional and not capabilities.transactions:
             return f"{name} has no transactions over several keys, which mix.{transactional[0]} needs"
@@ -123,6 +126,10 @@ class SynodTarget(Target):
         if self.shape.consistency in _READ_MODES and self.shape.consistency not in capabilities.reads:
             ways = ", ".join(sorted(capabilities.reads)) or "none"
             return f"{name} has no reads by {self.shape.consistency} (available: {ways})"
+        if self.shape.consistency in _READ_MODES:
+            with suppress(ConfigurationError):  # `check` reports invalid options
+                if self.shape.consistency not in self.spec.offers(parse_options(self.spec, self.shape.options)).reads:
+                    return f"{name} has no reads by {self.shape.consistency} with these options (see --option)"
         if (
             {"read", "update"} & workload.shares.keys()
             and not capabilities.linearizable
@@ -135,6 +142,11 @@ class SynodTarget(Target):
             return "null has one replica and tolerates no faults"
         if not capabilities.crash_recovery and any(fault.get("kind") in {"crash", "kill"} for fault in faults):
             return f"{name} does not recover from a crash"
+        hangs = not self.simulated and any(fault.get("kind") == "hung-disk" for fault in faults)
+        if hangs and self.shape.durability != "sync":
+            return "a hung disk needs durability = sync"
+        if hangs and (reason := clusters.disk_fault_refusal(self.shape)):
+            return reason
         return self._reconfiguration_refusal(faults)
 
     def _reconfiguration_refusal(self, faults: Sequence[Mapping[str, object]]) -> str:
@@ -191,6 +203,7 @@ class SynodTarget(Target):
             shaping=shape.shaping if driver == shape.runtime else "auto",
             image=shape.image,
             hosts=shape.hosts if driver == "hosts" else "",
+            disk_faults=shape.durability == "sync" and clusters.intercepts_syncs(shape, self.faults),
         )
 
     @property

@@ -36,10 +36,16 @@ def summarize(result_set: ResultSet) -> tuple[str, int]:
         reason = failed[0].failure.reason if failed[0].failure is not None else ""
         return f"VERDICT: {len(failed)} of {len(result_set.runs)} runs failed: {failed[0].id}: {reason}", WRONG
     counts = {answer: sum(run.verdict.answer == answer for run in result_set.runs) for answer in _ANSWERS}
-    checked = [run.verdict.checked for run in result_set.runs if run.verdict.answer == "ok"]
+    passed = [run.verdict for run in result_set.runs if run.verdict.answer == "ok"]
+    checked = [verdict.checked for verdict in passed if verdict.metadata is None]
+    counts["ok"] = len(checked)
     least = f", at least {min(checked)} in each run" if len(checked) > 1 else ""
     names = {**_ANSWERS, "ok": f"linearizable ({sum(checked)} operations checked{least})"}
     message = ", ".join(f"{count} {names[answer]}" for answer, count in counts.items() if count)
+    if points := [verdict.metadata.points for verdict in passed if verdict.metadata is not None]:
+        aliases = sum(verdict.checked for verdict in passed) - sum(checked)
+        metadata = f"{len(points)} with consistent metadata ({sum(points)} points, {aliases} alias calls)"
+        message = f"{metadata}, {message}" if message else metadata
     compared = sum(run.verdict.digests != "not compared" for run in result_set.runs)
     agreed = f"; at the end the replicas agreed in all {compared} that could be compared" if compared else ""
     sentence = f"VERDICT: of {len(result_set.runs)} runs {message or 'none was checked'}{agreed}"

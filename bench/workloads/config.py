@@ -20,7 +20,8 @@
 
 The operation kinds are ``read``, ``write`` (blind), ``update`` (a read and then a write of one key, counted as one
 operation, as in YCSB F), ``insert`` (a new key), ``delete``, ``add`` (increment a counter), ``scan`` and
-``transaction``. ``create-run``, ``log-metrics``, ``register-artifact`` and ``list-runs`` model an ML metadata store.
+``transaction``. ``create-run``, ``log-metrics``, ``register-artifact`` and ``list-runs`` imitate an ML metadata store
+with one request each. A *metadata mix* makes the real calls instead: it has ``[calls]`` in place of ``[mix]``.
 
 Keys form *groups* of ``group`` neighbours, and a transaction stays within one group. Groups are therefore independent,
 and a sample of them can be checked for linearizability without the rest.
@@ -32,10 +33,11 @@ import math
 from collections.abc import Mapping
 from importlib.resources import files
 from pathlib import Path
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias, get_args
 
 import msgspec
 
+from bench.workloads.calls import Call, call_shares
 from replica.textfiles import TextFileError, is_toml_name, read_toml
 
 VALUE_BYTES_MIN: Final = 16
@@ -49,6 +51,11 @@ TRANSACTION_KEYS_MAX: Final = 64
 """A transaction compares and writes each of its keys at most once, which must stay within the store's limit."""
 
 SCAN_MAX: Final = 10_000
+
+WEIGHT_MAX: Final = 1_000_000_000
+
+BATCH_POINTS_MAX: Final = 1000
+"""MLflow's limit for one batch."""
 
 Kind: TypeAlias = Literal[
     "read",
@@ -174,6 +181,21 @@ class Metadata(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Runs per ``list-runs`` operation."""
 
 
+class Tracking(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Settings of a metadata mix."""
+
+    pause_s: float = 0.05
+    """Mean think time between a user's calls in a closed loop."""
+    metrics: int = 4
+    """Metrics of each run."""
+    steps: int = 5
+    """Steps per ``log_metrics`` call, each with a point of every metric; at most 1,000 points together."""
+    runs: int = 8
+    """Finished runs that are preloaded."""
+    models: int = 2
+    """Preloaded models, each with one alias."""
+
+
 class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A workload: an operation mix, a key distribution and value sizes."""
 
@@ -205,10 +227,16 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Settings of the ML metadata operations."""
     preload: bool = False
     """Write every key once before the run."""
+    calls: dict[Call, float] = {}
+    """Relative weights of real metadata calls. Such a mix has no other settings than ``tracking``."""
+    tracking: Tracking = Tracking()
+    """Settings of ``calls``."""
 
     @property
     def shares(self) -> dict[str, float]:
         """The effective mix, without zero entries."""
+        if self.calls:
+            return call_shares(self.calls)
         if self.mix:
             return {kind: share for kind, share in self.mix.items() if share > 0}
         writes = 0.5 if self.writes is None else self.writes
@@ -253,6 +281,9 @@ def parse_workload(table: Mapping[str, Any], changes: Mapping[str, Any] | None =
         _insert(merged, path, value)
     if "writes" in (changes or {}):
         merged.pop("mix", None)
+    for call in merged["calls"] if isinstance(merged.get("calls"), dict) else ():
+        if call not in get_args(Call):
+            _reject("calls", f"there is no {call!r} (available: {', '.join(get_args(Call))})")
     try:
         workload = msgspec.convert(merged, Workload)
     except msgspec.ValidationError as error:
@@ -290,6 +321,7 @@ def _reject(field: str, why: str) -> None:
 def _validate(workload: Workload) -> None:
     if not 1 <= workload.keys <= KEYS_MAX:
         _reject("keys", f"{workload.keys} is not between 1 and {KEYS_MAX}")
+    _validate_calls(workload)
     _validate_mix(workload)
     _validate_choice(workload)
     _validate_value(workload.value)
@@ -318,6 +350,32 @@ def _validate(workload: Workload) -> None:
     ):
         if not 1 <= value <= most:
             _reject(f"metadata.{name}", f"{value} is not between 1 and {most}")
+
+
+def _validate_calls(workload: Workload) -> None:
+    tracking = workload.tracking
+    if not workload.calls:
+        if tracking != Tracking():
+            _reject("tracking", "is for a metadata mix, and there are no calls")
+        return
+    plain = Workload(name=workload.name, summary=workload.summary, calls=workload.calls, tracking=tracking)
+    for field in workload.__struct_fields__:
+        if getattr(workload, field) != getattr(plain, field):
+            _reject(field, "cannot be combined with calls, whose settings are in tracking")
+    for call, weight in workload.calls.items():
+        if not 0 <= weight <= WEIGHT_MAX:
+            _reject(f"calls.{call}", f"{weight} is not a weight between 0 and {WEIGHT_MAX}")
+    if not any(workload.calls.values()):
+        _reject("calls", "all weights are 0")
+    for name, low, high in (
+        ("pause_s", 0, 3600),
+        ("metrics", 1, 100),
+        ("steps", 1, BATCH_POINTS_MAX // max(1, tracking.metrics)),
+        ("runs", 1, 10_000),
+        ("models", 1, 100),
+    ):
+        if not low <= getattr(tracking, name) <= high:
+            _reject(f"tracking.{name}", f"{getattr(tracking, name)} is not between {low} and {high}")
 
 
 def _validate_mix(workload: Workload) -> None:

@@ -43,6 +43,9 @@ class Driver(ABC):
     device: ClassVar[str] = ""
     """The replica's network device if each replica has its own network; otherwise empty."""
 
+    shapes_at_start: ClassVar[bool] = False
+    """True if a replica's network ends with it, so that it sets up netem itself (`deploy.drivers.start_script`)."""
+
     python: ClassVar[str] = sys.executable
     """The interpreter for the scripts of `in_network`."""
 
@@ -92,6 +95,10 @@ class Driver(ABC):
     def in_scratch_network(self, layout: ClusterLayout, script: str) -> None:
         """Like `in_network`, in a temporary network on each kernel that would run a replica."""
         raise DriverError(f"replicas under driver {layout.driver!r} share the network of this machine")
+
+    def save_shaping(self, folder: Path, layout: ClusterLayout, running: Sequence[ReplicaLayout]) -> None:
+        """Update the shaping that replicas apply at their next start, at least for the ``running`` ones."""
+        return
 
     def destinations(
         self, layout: ClusterLayout, source: ReplicaLayout | PlaceLayout, other: ReplicaLayout | PlaceLayout
@@ -146,6 +153,10 @@ class Driver(ABC):
     @abstractmethod
     def resume(self, folder: Path, replica: ReplicaLayout) -> None:
         """Undo `pause`."""
+
+    def delay_syncs(self, folder: Path, replica: ReplicaLayout, delay_s: float) -> None:
+        """Set the delay of the replica's syncs, in a cluster with ``disk_faults``. Raises `DriverError`."""
+        raise DriverError("this driver cannot inject disk faults")
 
     @abstractmethod
     def log_tail(self, folder: Path, replica: ReplicaLayout, lines: int) -> list[str]:

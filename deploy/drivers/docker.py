@@ -7,15 +7,18 @@ which can be memory-mapped on every system.
 - Every resource has the label ``synod.cluster`` with the cluster id, so `release` needs no saved state.
 - Replicas use fixed IP addresses. Names would need resolving again after each restart, which gRPC is slow to do.
 - Clients connect through published ports on 127.0.0.1.
-- Replicas are unprivileged. Their networks are configured by short-lived containers that share them.
+- Replicas are unprivileged. Their networks are configured by short-lived containers that share them, and by
+  their start script.
 - A region's clients run in a *client host*, an idle container of the same image, through ``docker exec``.
 """
 
 from __future__ import annotations
 
+import functools
 import json
 import shutil
 import socket
+import tempfile
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -24,10 +27,13 @@ from typing import Final
 import msgspec
 
 from deploy import etcd, user_protocol
+from deploy.disk_faults import set_sync_delay
+from deploy.drivers import start_script
 from deploy.drivers.base import HOST, Driver, DriverError, routed_subnets
 from deploy.drivers.engine import docker, docker_command, run
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.node_config import render
+from replica.addresses import split_address
 from replica.consensus.registry import BUILT_IN
 from replica.textfiles import is_toml_name
 
@@ -56,6 +62,9 @@ BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 """Identifies the running kernel."""
 
 STOP_SLACK_S: Final = 30.0
+SYNC_DELAY_FILE: Final = "/etc/sync-delay"
+INTERCEPTOR: Final = ("python3", "-m", "deploy.sync_interceptor", SYNC_DELAY_FILE)
+
 ALIVE: Final = frozenset({"running", "paused", "restarting"})
 
 
@@ -64,6 +73,7 @@ class DockerDriver(Driver):
 
     device = "eth0"
     python = "python3"
+    shapes_at_start = True
 
     def check(self, layout: ClusterLayout) -> None:
         if layout.tls:
@@ -114,9 +124,21 @@ class DockerDriver(Driver):
             config = home / "config.toml"
             config.write_text(container_config(layout, replica), encoding="utf-8")
             config.chmod(0o644)  # the container's user does not exist on this machine
+        self.save_shaping(folder, layout, ())
         user_protocol.stage_protocol(layout.protocol, folder / "protocol")
         compose_file(folder).write_text(compose(layout), encoding="utf-8")
         (folder / ".env").write_text(f"COMPOSE_PROJECT_NAME=synod-{layout.cluster[:8]}\n")
+
+    def save_shaping(self, folder: Path, layout: ClusterLayout, running: Sequence[ReplicaLayout]) -> None:
+        for replica in layout.replicas:
+            path = folder / f"replica-{replica.replica}" / "start.sh"
+            script = start_script.render(self, layout, replica)
+            # Written in place, because it is mounted; and only if it differs, because a shell may be reading it.
+            outdated = path.read_text() != script if path.exists() else start_script.is_needed(layout)
+            if outdated:
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_text(script)
+                path.chmod(0o644)
 
     def alive(self, folder: Path, replica: ReplicaLayout) -> bool:
         return _state(replica)[0] in ALIVE
@@ -146,6 +168,14 @@ class DockerDriver(Driver):
     def resume(self, folder: Path, replica: ReplicaLayout) -> None:
         self._assert_alive(folder, replica)
         docker("unpause", replica.unit, engine=replica.engine)
+
+    def delay_syncs(self, folder: Path, replica: ReplicaLayout, delay_s: float) -> None:
+        # Unlike `docker exec`, copying also works for a container that is paused or stopped.
+        with tempfile.TemporaryDirectory() as directory:
+            control = Path(directory) / "sync-delay"
+            set_sync_delay(control, delay_s)
+            control.chmod(0o644)
+            docker("cp", str(control), f"{replica.unit}:{SYNC_DELAY_FILE}", engine=replica.engine)
 
     def log_tail(self, folder: Path, replica: ReplicaLayout, lines: int) -> list[str]:
         if not _state(replica)[0]:
@@ -193,7 +223,19 @@ def container_command(layout: ClusterLayout, replica: ReplicaLayout) -> list[str
     if layout.system == "etcd":
         return [etcd.PROGRAM, *etcd.arguments(layout, replica, data=DATA, listen=_listen(replica))]
     first = [] if replica.formatted else ["--join" if replica.joining else "--bootstrap"]
-    return ["synod", "serve", "--config", CONFIG, *first]
+    script = ["sh", start_script.PATH] if start_script.is_needed(layout) else []
+    return [*script, *(INTERCEPTOR if layout.disk_faults else ()), "synod", "serve", "--config", CONFIG, *first]
+
+
+@functools.cache
+def why_no_disk_faults(image: str) -> str:
+    """Return why containers of ``image`` cannot have their syncs intercepted, or an empty string if they can."""
+    program, *arguments = INTERCEPTOR
+    try:
+        docker("run", "--rm", "--network", "none", "--entrypoint", program, image, *arguments, "sync", "/etc/passwd")
+    except DriverError as error:
+        return f"disk faults need Linux 5.5 or later and an image of this release, and {image} failed: {error}"
+    return ""
 
 
 def container_config(layout: ClusterLayout, replica: ReplicaLayout) -> str:
@@ -230,10 +272,14 @@ def compose(layout: ClusterLayout) -> str:
             mounts.insert(0, f"./replica-{replica.replica}/config.toml:{CONFIG}:ro")
         if layout.protocol not in BUILT_IN:
             mounts.append(f"./protocol:{user_protocol.ROOT}:ro")
+        privileges = []
+        if start_script.is_needed(layout):
+            mounts.append(f"./replica-{replica.replica}/start.sh:{start_script.PATH}:ro")
+            privileges = ['    user: "0"', f"    cap_add: {json.dumps(start_script.CAPABILITIES)}"]
         lines += [
             f"  replica-{replica.replica}:",
             f"    image: {json.dumps(layout.replica_image)}",
-            *([f"    entrypoint: {json.dumps([program])}"] if layout.system == "etcd" else []),
+            *([f"    entrypoint: {json.dumps([program])}"] if program != "synod" else []),
             f"    container_name: {json.dumps(replica.unit)}",
             f"    labels: {label}",
             f"    command: {json.dumps(command)}",
@@ -241,6 +287,7 @@ def compose(layout: ClusterLayout) -> str:
             f"    volumes: {json.dumps(mounts)}",
             "    stop_grace_period: 15s",
             '    cap_drop: ["ALL"]',
+            *privileges,
             '    security_opt: ["no-new-privileges:true"]',
             "    networks:",
             "      replicas:",
@@ -391,7 +438,7 @@ def _process_of(layout: ClusterLayout, replica: ReplicaLayout) -> int:
 
 
 def _assert_free(replica: ReplicaLayout, address: str) -> None:
-    port = int(address.rpartition(":")[2])
+    _, port = split_address(address)
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

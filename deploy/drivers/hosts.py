@@ -24,11 +24,13 @@ from typing import Final, TypeVar
 
 from deploy import netem, user_protocol
 from deploy.drivers import docker as local
+from deploy.drivers import start_script
 from deploy.drivers.base import METRICS_PORT_OFFSET, PEER_PORT_OFFSET, Driver, DriverError, EngineUnreachable
 from deploy.drivers.docker import CLIENT_PORT, METRICS_PORT, PEER_PORT, DockerDriver
 from deploy.drivers.engine import docker
 from deploy.hosts import Host
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
+from replica.addresses import split_address
 from replica.textfiles import is_toml_name
 
 T = TypeVar("T")
@@ -45,6 +47,7 @@ class HostsDriver(Driver):
 
     device = DockerDriver.device
     python = DockerDriver.python
+    shapes_at_start = True
 
     def __init__(self) -> None:
         self._containers = DockerDriver()
@@ -75,7 +78,7 @@ class HostsDriver(Driver):
         hosts = [host for host in layout.hosts if "replicas" in host.runs and replica.region in {"", host.region}]
         failure = DriverError(f"no host runs replicas in {replica.region}")
         for host in sorted(hosts, key=lambda host: sum(each.engine == host.docker for each in layout.replicas)):
-            given = [_port(each.client) for each in layout.replicas if each.engine == host.docker]
+            given = [split_address(other.client)[1] for other in layout.replicas if other.engine == host.docker]
             try:
                 with self._calling(host.docker):
                     return host, free_client_port(host, given)
@@ -94,9 +97,18 @@ class HostsDriver(Driver):
                 _create_replica(layout, replica)
             if layout.system == "synod":
                 config = local.container_config(layout, replica).encode()
-                _copy(replica, {local.CONFIG: config, **user_protocol.protocol_files(layout.protocol)})
+                script = start_script.render(self, layout, replica).encode()
+                _copy(
+                    replica,
+                    {local.CONFIG: config, start_script.PATH: script, **user_protocol.protocol_files(layout.protocol)},
+                )
             docker("start", replica.unit, engine=replica.engine)
         replica.formatted = True
+
+    def save_shaping(self, folder: Path, layout: ClusterLayout, running: Sequence[ReplicaLayout]) -> None:
+        for replica in running if start_script.is_needed(layout) else ():
+            with self._calling(replica.engine):
+                _copy(replica, {start_script.PATH: start_script.render(self, layout, replica).encode()})
 
     def alive(self, folder: Path, replica: ReplicaLayout) -> bool:
         with self._calling(replica.engine):
@@ -211,10 +223,6 @@ def free_client_port(host: Host, given: Collection[int] = ()) -> int:
     raise DriverError(f"host {host.name} has no free port from {host.base_port} on: give it another base_port")
 
 
-def _port(address: str) -> int:
-    return int(address.rpartition(":")[2])
-
-
 def _ensure_network(layout: ClusterLayout, engine: str) -> None:
     name = local.network_name(layout)
     if not docker("network", "ls", "--quiet", "--filter", f"name={name}", engine=engine).strip():
@@ -227,11 +235,13 @@ def _create_replica(layout: ClusterLayout, replica: ReplicaLayout) -> None:
     docker("volume", "create", *local.label_flags(layout), replica.unit, engine=replica.engine)
     ports = {replica.client: CLIENT_PORT, replica.peer: PEER_PORT, replica.metrics: METRICS_PORT}
     program, *arguments = local.container_command(layout, replica)
+    privileges = ["--user=0", *(f"--cap-add={name}" for name in start_script.CAPABILITIES)]
     docker(
         *("create", "--name", replica.unit, *local.label_flags(layout), "--volume", f"{replica.unit}:/data"),
         *("--network", local.network_name(layout), "--ip", local.address_of(layout, replica)),
         *(f"--publish={address}:{port}" for address, port in ports.items() if address),
         *("--cap-drop", "ALL", "--security-opt", "no-new-privileges:true", "--no-healthcheck"),
+        *(privileges if start_script.is_needed(layout) else ()),
         *("--entrypoint", program, layout.replica_image, *arguments),
         engine=replica.engine,
     )

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from deploy import etcd
+from deploy import disk_faults, etcd
 from deploy.drivers.base import Driver, DriverError
 from deploy.layout import CERTIFICATES, ClusterLayout, ReplicaLayout
 from deploy.node_config import render
@@ -60,6 +60,10 @@ class ProcessDriver(Driver):
         command = (
             _etcd_command(home, layout, replica) if layout.system == "etcd" else _synod_command(folder, layout, replica)
         )
+        if layout.disk_faults:
+            if reason := disk_faults.unsupported_reason():
+                raise DriverError(reason)
+            command = disk_faults.intercepted(command, _sync_delay_file(folder, replica))
         command = wrap(replica, command)
         with _log(folder, replica).open("ab") as log, Path(os.devnull).open("rb") as nothing:
             replica.process = _spawn(command, nothing.fileno(), log.fileno())
@@ -73,7 +77,12 @@ class ProcessDriver(Driver):
     def _await_command_line(self, folder: Path, replica: ReplicaLayout) -> None:
         """Wait until the process shows its new command line, which is shortly after the spawn returns, or exits."""
         deadline = time.monotonic() + START_TIMEOUT_S
-        while not self.alive(folder, replica) and _exists(replica.process) and time.monotonic() < deadline:
+        while _exists(replica.process) and time.monotonic() < deadline:
+            command = _command_line(replica.process)
+            # A wrapper has yet to exec the replica, and the command line is empty while it does.
+            is_wrapper = disk_faults.INTERCEPTOR in command or "netns" in command
+            if self.alive(folder, replica) and command and not is_wrapper:
+                return
             time.sleep(POLL_S)
 
     def alive(self, folder: Path, replica: ReplicaLayout) -> bool:
@@ -110,6 +119,9 @@ class ProcessDriver(Driver):
 
     def resume(self, folder: Path, replica: ReplicaLayout) -> None:
         self._signal(folder, replica, signal.SIGCONT)
+
+    def delay_syncs(self, folder: Path, replica: ReplicaLayout, delay_s: float) -> None:
+        disk_faults.set_sync_delay(_sync_delay_file(folder, replica), delay_s)
 
     def log_tail(self, folder: Path, replica: ReplicaLayout, lines: int) -> list[str]:
         try:
@@ -163,6 +175,10 @@ def _config(folder: Path, replica: ReplicaLayout) -> Path:
 
 def _log(folder: Path, replica: ReplicaLayout) -> Path:
     return _home(folder, replica) / "log"
+
+
+def _sync_delay_file(folder: Path, replica: ReplicaLayout) -> Path:
+    return _home(folder, replica) / "sync-delay"
 
 
 def _spawn(command: list[str], source: int, sink: int) -> int:

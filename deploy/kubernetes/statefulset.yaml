@@ -46,6 +46,9 @@ spec:
               set -- --replica "$((${HOSTNAME##*-} + 1))"
               if [ -r "/etc/synod/ids/${HOSTNAME}" ]; then
                 set -- --replica "$(cat "/etc/synod/ids/${HOSTNAME}")" --join --set bootstrap=false
+                if [ -r /etc/synod/ids/cluster ]; then # the full name of a restored cluster
+                  set -- "$@" --cluster "$(cat /etc/synod/ids/cluster)"
+                fi
               fi
               exec synod serve "$@" --set "advertise.client=${HOSTNAME}.synod-replicas.${NAMESPACE}.svc:7001"
           env:

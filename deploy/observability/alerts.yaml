@@ -1,4 +1,5 @@
 # Prometheus alert rules (`rule_files`). They expect the job `synod`, with one target per replica.
+# docs/how-to/troubleshooting.md has a runbook entry for each alert.
 groups:
   - name: synod
     rules:
@@ -96,3 +97,73 @@ groups:
         annotations:
           summary: More than 5 % of operations are rejected.
           description: Queues are full, or a disk nearly is; the replicas' logs and `synod status` say which.
+      - alert: SynodSyncStalled
+        expr: synod_health{job="synod", check="sync_stall"} > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: Disk syncs on {{ $labels.instance }} hang, or take more than a second.
+          description: Check its disk. If that does not recover, use `synod member replace`.
+      - alert: SynodLowDiskSpace
+        expr: synod_health{job="synod", check="free_space"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The disk of {{ $labels.instance }} is nearly full.
+          description: Free space, or delete and compact, before the replica pauses.
+      - alert: SynodApplyLag
+        expr: synod_health{job="synod", check="apply_lag"} > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: Decided commands wait more than five seconds on {{ $labels.instance }}.
+          description: Its reads and watches are late. Look at its CPU and disk, and for large deletes.
+      - alert: SynodTokenFileUnreadable
+        expr: synod_health{job="synod", check="tokens"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The token file of {{ $labels.instance }} cannot be reloaded.
+          description: Removed tokens stay valid, and a restart would fail. Fix the file that `synod status` names.
+      - alert: SynodCertificateExpiring
+        expr: synod_health{job="synod", check="certificate_expiry"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A certificate of {{ $labels.instance }} expires soon.
+          description: Replace the file that `synod status` names. No restart is needed.
+      - alert: SynodCertificateInvalid
+        expr: synod_health{job="synod", check="certificate"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: A certificate of {{ $labels.instance }} is expired, not yet valid or unusable.
+          description: New connections may fail. Replace the file that its log names.
+      - alert: SynodPeerUnreachable
+        expr: synod_health{job="synod", check="peers"} > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: A peer is unreachable from {{ $labels.instance }}.
+          description: See `synod status` for the peer and the reason.
+      - alert: SynodLeaderOutsideRegion
+        expr: synod_health{job="synod", check="leader_region"} > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The leader {{ $labels.instance }} is outside the preferred region.
+          description: See `synod status` for what keeps the replicas there from leading.
+      - alert: SynodTimeoutsUnusual
+        expr: synod_health{job="synod", check="timeouts"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The protocol timeouts of {{ $labels.instance }} are very long, or overridden.
+          description: Store suitable ones with `synod protocol switch`, then remove any overrides.
+      - alert: SynodBackupOld
+        expr: time() - max by (job) (synod_backup_timestamp_seconds{job="synod"}) > 2 * 3600
+        for: 90m
+        labels: { severity: warning }
+        annotations:
+          summary: No backup has completed for hours, or ever.
+          description: See the log of synod-backup.service or of the CronJob synod-backup.

@@ -8,7 +8,8 @@
 runs the ``metadata`` workload from many processes, interleaved on Synod, SQLite (WAL, ``synchronous=FULL``) and
 PostgreSQL (fsync on, if installed), and then verifies that all acknowledged writes exist. ``append`` measures metric
 points per second from one program. ``found`` times searches by metric, and ``pages`` does so through the console and
-MLflow. ``mlflow`` times MLflow's client against the console and against ``mlflow server`` on PostgreSQL.
+MLflow. ``mlflow`` times MLflow's client against the console and against ``mlflow server`` on PostgreSQL. ``slow``
+measures the space and CPU time of points that arrive step by step, and ``many`` the reads of very long curves.
 
 All are sensitive to background load, so ratios within one run are more reliable than absolute numbers.
 """

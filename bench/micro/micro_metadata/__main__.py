@@ -1,4 +1,4 @@
-"""CLI of the metadata benchmarks: ``python -m bench.micro.micro_metadata scale|compare|append|found|pages|mlflow``."""
+"""CLI of the metadata benchmarks: ``python -m bench.micro.micro_metadata COMMAND``."""
 
 from __future__ import annotations
 
@@ -7,12 +7,23 @@ import json
 import sys
 from types import ModuleType
 
-from bench.micro.micro_metadata import append, compare, console_search, mlflow_api, scale, search
+from bench.micro.micro_metadata import (
+    append,
+    compare,
+    console_search,
+    many_points,
+    mlflow_api,
+    scale,
+    search,
+    slow_points,
+)
 
 COMMANDS: dict[str, ModuleType] = {
     "scale": scale,
     "compare": compare,
     "append": append,
+    "slow": slow_points,
+    "many": many_points,
     "found": search,
     "pages": console_search,
     "mlflow": mlflow_api,

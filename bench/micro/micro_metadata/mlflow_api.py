@@ -14,6 +14,8 @@ import statistics
 import subprocess
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
+from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -29,10 +31,16 @@ from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import ACTIVE, RunInfo
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, default_artifact_uri
-from replica.metadata.model import Point
+from replica.metadata.mlflow.mapping import RUN_NAME_TAG, default_artifact_uri, parse_param, run_fields
+from replica.metadata.model import RUN_TYPE, SERIAL_BITS, Execution, Point
+from replica.metadata.objects.params import write_params
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.lifecycle import define_built_in
 
 START_MS: Final = 1_700_000_000_000
+
+TRANSACTION_RUNS: Final = 9
+"""Runs that one transaction of the initial load holds."""
 
 CASES: Final[Mapping[str, tuple[str, int, dict[str, Any]]]] = {
     "log_metric": ("log_metric", 50, {}),
@@ -158,18 +166,26 @@ def _runs(count: int) -> Iterator[tuple[RunInfo, dict[str, float], dict[str, str
 async def _fill_synod(endpoints: str, count: int) -> None:
     async with connect_async(endpoints, timeout_s=60.0) as connection:
         store = MlflowStore(AsyncMetadata(connection), "")
-        await store.experiments.ensure("0")
-        left = enumerate(_runs(count), 1)
+        backend, experiment = store.metadata.backend, await store.experiments.ensure("0")
+        await define_built_in(backend, RUN_TYPE)
+        left = _runs(count)
+
+        async def build(batch: list[tuple[RunInfo, dict[str, float], dict[str, str]]], txn: TransactionBuilder) -> None:
+            typedef = await backend.types.type_in(txn, "execution", RUN_TYPE)
+            for info, metrics, params in batch:
+                identity = typedef.number << SERIAL_BITS | await backend.db.serial()
+                await backend.writer.create(txn, typedef, Execution(id=identity, type=RUN_TYPE, **run_fields(info)))
+                await backend.writer.link(txn, "member", identity, experiment.id)
+                write_params(backend.db, txn, identity, {name: parse_param(text) for name, text in params.items()})
+                await store.points.write(txn, identity, {name: [Point(0, metrics[name], START_MS)] for name in metrics})
 
         async def write() -> None:
-            for number, (info, metrics, params) in left:
-                run = await store.runs.insert(info, {})
-                await store.logger.log_params(info.run_id, params)
-                await store.points.append(run.id, {name: [Point(0, metrics[name], START_MS)] for name in metrics})
-                if number % 10_000 == 0:
-                    log(f"{number} runs are in Synod")
+            while batch := list(islice(left, TRANSACTION_RUNS)):
+                await backend.db.transact("import", partial(build, batch))
 
         await asyncio.gather(*(write() for _ in range(WRITERS)))
+        await backend.merger.merge_all()
+        log(f"{count} runs are in Synod")
 
 
 def _fill_postgresql(database: str, count: int) -> None:

@@ -170,10 +170,9 @@ async def audit(url: str) -> tuple[dict[str, int], list[str]]:
         md = AsyncMetadata(store)
         report = await check(store)
         runs = models = points = 0
-        async for _ in md.find_all("Train", at=report.revision):
+        async for run in md.find_all("Train", at=report.revision):
             runs += 1
+            points += sum(len(curve.points) for curve in await md.curves([run], at=report.revision))
         async for _ in md.find_all("Model", at=report.revision):
             models += 1
-        async for page in md.scan_prefix(md.keys.metrics, report.revision):
-            points += sum(len(msgspec.msgpack.decode(item.value)) for item in page)
         return {"runs": runs, "models": models, "points": points}, report.faults

@@ -62,6 +62,7 @@ def assert_from_its_regions(found: RunResult, topology: str) -> None:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 def test_generators_run_in_namespaces_and_are_cleaned_up(tmp_path: Path, clusters: list[Cluster]) -> None:
     if reason := namespaces_skip_reason():
         pytest.skip(reason)

@@ -136,6 +136,7 @@ def test_a_suite_runs_the_selected_protocols(tmp_path):
     assert labels == set(six.split(","))
 
 
+@pytest.mark.replica_failure("does not like the look of it")
 def test_a_failed_startup_is_recorded_with_its_logs(tmp_path):
     (tmp_path / "unwilling.py").write_text(UNWILLING)
     done, directory = short(tmp_path / "results", "--protocol", f"{tmp_path}/unwilling.py:PROTOCOL")
@@ -183,6 +184,7 @@ def test_list_shows_everything_available():
 
 
 @pytest.mark.slow
+@pytest.mark.replica_failure("forty proposals are enough")
 def test_a_crash_during_the_run_is_recorded_with_its_logs(tmp_path):
     (tmp_path / "mortal.py").write_text(MORTAL)
     done, directory = short(
@@ -198,6 +200,7 @@ def test_a_crash_during_the_run_is_recorded_with_its_logs(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.replica_failure("AssertionError")
 def test_a_planted_bug_gives_a_violation(tmp_path):
     (tmp_path / "zoo.py").write_text(PLANTED)
     done, directory = short(
@@ -279,6 +282,7 @@ def test_killing_the_leader_gives_a_gap_and_a_verdict(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+@pytest.mark.peers
 def test_etcd_is_measured_and_checked_like_synod(tmp_path):
     done, directory = short(
         tmp_path / "results", "--target", "synod", "--target", "etcd", "--workload", "transactions", "--sample", "0.2"
@@ -340,3 +344,10 @@ def test_a_scheduled_switch_is_reported_with_its_pause(tmp_path):
     assert (switch.error, run.verdict.answer, run.verdict.digests) == ("", "ok", "agree")
     assert 0 < switch.pause_ms <= 1e3 * run.summary.gap_s + 1e-3
     assert f"the longest pause was {switch.pause_ms:,.0f} ms" in done.output
+
+
+@pytest.mark.slow
+def test_a_scheduled_switch_may_set_any_timeouts_that_a_cluster_may_start_with(tmp_path):
+    fault = ("--fault", "1s switch raft commit_delay_s=1.5")
+    done, directory = short(tmp_path / "results", "--seconds", "20", "--rate", "20", *fault)
+    assert [switch.error for run in directory.runs for switch in run.faults] == [""], done.output

@@ -37,6 +37,7 @@ def synod(*arguments: str, status: int = 0) -> Any:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.heavy
 def test_a_backup_under_load_is_restored_with_the_same_keys_and_revisions(cluster: Cluster, tmp_path: Path) -> None:
     endpoints = ",".join(cluster.endpoints)
     with IncrementClient(cluster, "load", in_flight=8) as client:
@@ -97,8 +98,6 @@ def test_restore_rejects_a_non_empty_directory_and_a_damaged_backup(tmp_path: Pa
     assert (tmp_path / "full" / "kept").read_text() == "mine"
     with pytest.raises(ClusterError, match="is damaged"):
         restore_cluster(tmp_path / "bad", tmp_path / "new", base_port=0)
-    with pytest.raises(ClusterError, match="orders by object"):
-        restore_cluster(tmp_path / "bad", tmp_path / "new", protocol="epaxos", base_port=0)
     assert not (tmp_path / "new").exists()
 
 

@@ -69,6 +69,7 @@ def test_a_cluster_survives_all_lifecycle_commands(folder: str) -> None:
     assert not Path(folder).exists()
 
 
+@pytest.mark.replica_failure("exited with status 3")
 def test_a_port_in_use_is_one_clear_line(folder: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         cluster = Cluster.create(folder, base_port=0)
@@ -114,6 +115,7 @@ def test_a_replacement_whose_outcome_is_unknown_is_finished_by_another_call(
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.heavy
 def test_a_partition_holds_until_it_is_healed_also_over_a_restart(folder: str) -> None:
     done("cluster", "up", "--folder", folder, "--base-port", "0", "--fault-injection")
     cluster = Cluster.open(folder)

@@ -51,6 +51,18 @@ def fill(store: Store, disk: Path) -> int:
     raise AssertionError
 
 
+def once_accepted(call, argument):
+    """Retry a call while a running snapshot, which holds its data twice, uses up the test's small reserve."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
+        try:
+            return call(argument)
+        except StorageFull:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.05)
+
+
 def writes_again(store: Store) -> bool:
     try:
         store.put("again", VALUE)
@@ -61,6 +73,7 @@ def writes_again(store: Store) -> bool:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("protocol", ["multipaxos", "raft"])
+@pytest.mark.heavy
 def test_a_replica_accepts_writes_again_after_its_disk_is_freed(small_disk: Path, protocol: str) -> None:
     node = {"limits": {"storage_reserve_bytes": 12 * MIB}, "snapshot": {"every_bytes": 4 * MIB}}
     cluster = Cluster.create(small_disk / "cluster", replicas=1, protocol=protocol, base_port=0, node=node)
@@ -69,8 +82,8 @@ def test_a_replica_accepts_writes_again_after_its_disk_is_freed(small_disk: Path
         with connect(cluster.endpoints[0], timeout_s=60.0) as store:
             keys = fill(store, small_disk)
             for number in range(keys):
-                store.delete(f"k{number:05d}")
-            store.compact(store.status()[0].revision)
+                once_accepted(store.delete, f"k{number:05d}")
+            once_accepted(store.compact, store.status()[0].revision)
             deadline = time.monotonic() + TIMEOUT_S
             while not writes_again(store) or free_mib(small_disk) < 0.8 * DISK_MIB:
                 assert time.monotonic() < deadline, f"{free_mib(small_disk)} MiB are free"

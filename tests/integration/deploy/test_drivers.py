@@ -14,10 +14,10 @@ import pytest
 from click.testing import CliRunner, Result
 
 from deploy import Cluster, ClusterError, admin
-from deploy.drivers.docker import LABEL
+from deploy.drivers.docker import LABEL, why_no_disk_faults
 from replica.children import python_command
 from replica.cli import main
-from replica.client import connect
+from replica.client import SynodError, connect
 from tests.support.containers import (
     BASE,
     PROJECT,
@@ -143,6 +143,39 @@ class TestContainers:
 
     def volumes(self, cluster: Cluster) -> list[str]:
         return engine("volume", "ls", "--quiet", "--filter", f"label={LABEL}={cluster.layout.cluster}").split()
+
+    def test_a_container_acknowledges_nothing_while_its_disk_hangs(self, image: str, folder: Path) -> None:
+        assert not why_no_disk_faults(image)
+        cluster = Cluster.create(folder, replicas=1, driver="docker", image=image, base_port=0, disk_faults=True)
+        cluster.up()
+        with connect(cluster.endpoints[0], timeout_s=60.0) as store:
+            store.put("before", "1")
+            cluster.hang_disk(1)
+            with pytest.raises(SynodError):
+                store.put("during", "2", timeout_s=2.0)
+            cluster.kill(1)
+            cluster.heal_disk(1)
+            cluster.start(1)
+            store.put("after", "3")
+        assert cluster.stop(1)
+
+    def test_a_restarted_container_shapes_its_links_and_drops_its_privileges(
+        self, image: str, folder: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        # A route stands in for netem, which this kernel may lack. It needs the same privilege, and is lost as well.
+        monkeypatch.setattr("deploy.netem.probe_script", lambda: "true")
+        monkeypatch.setattr("deploy.netem.shape_script", lambda *_: "ip route add blackhole 192.0.2.1")
+        cluster = Cluster.create(folder, replicas=1, driver="docker", image=image, topology="wan3", base_port=0)
+        cluster.up(timeout_s=180.0)
+        container = cluster.layout.replica(1).unit
+        engine("restart", container)
+        cluster.wait_ready(timeout_s=180.0)
+        assert "blackhole 192.0.2.1" in engine("exec", container, "ip", "route")
+        status = engine("exec", container, "cat", "/proc/1/status")
+        assert "Uid:\t10001\t10001\t10001" in status
+        assert {int(line.split()[1], 16) for line in status.splitlines() if line.startswith("Cap")} == {0}
+        engine("exec", container, "python3", "/opt/synod/health.py", "127.0.0.1:7001")
+        cluster.restart(1, timeout_s=180.0)
 
     def test_the_image_is_not_root_and_has_no_build_tools(self, image: str) -> None:
         look = "id --user; command -v gcc || command -v make || command -v pip3 >/dev/null || true; ls /source /wheels"

@@ -15,6 +15,7 @@ from deploy import Cluster
 from deploy.restore_cli import restore_cluster
 from replica.client import Compacted, Store, connect
 from replica.kv.history_origin import REVISION_GAP
+from tests.faults.test_kill import digests_at_one_position
 from tests.support import idle_client
 from tests.support.releases import environment_of, released_sources
 
@@ -107,6 +108,7 @@ def test_clients_of_the_original_cluster_are_rejected_after_a_restore(tmp_path: 
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("release", ["present", "first"])
+@pytest.mark.heavy
 def test_clients_of_the_original_cluster_are_rejected_after_recovery_from_quorum_loss(
     tmp_path: Path, release: str
 ) -> None:
@@ -117,6 +119,7 @@ def test_clients_of_the_original_cluster_are_rejected_after_recovery_from_quorum
         endpoints = ",".join(cluster.endpoints)
         with connect(endpoints, timeout_s=60.0) as store:
             store.put("kept", "value")
+        digests_at_one_position(cluster)  # the quorum of that write need not include the survivor
         cluster.stop(3)
         with idle_program(endpoints, sources) as program:
             assert read_output(program) == [2, 3]

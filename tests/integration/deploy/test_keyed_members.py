@@ -16,6 +16,7 @@ from click.testing import CliRunner
 from deploy import Cluster, ClusterError
 from replica.cli import main
 from replica.client import NotCommitted, SynodError, connect
+from tests.support.marks import slow
 
 KEYS = 20
 
@@ -102,7 +103,8 @@ def synod(folder: Path, *arguments: str) -> str:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("protocol", ["abd", "wpaxos", "epaxos"])
+@pytest.mark.parametrize("protocol", [slow("abd"), slow("wpaxos"), "epaxos"])
+@pytest.mark.heavy
 def test_a_lost_disk_is_replaced_under_load_though_another_replica_is_killed_meanwhile(
     folder: Path, protocol: str
 ) -> None:

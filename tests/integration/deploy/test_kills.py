@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from deploy import Cluster
+from tests.support.marks import slow
 
 from .test_keyed_members import Load, folder
 
@@ -14,7 +15,8 @@ __all__ = ["folder"]
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("protocol", ["vpaxos", "wankeeper"])
+@pytest.mark.parametrize("protocol", ["vpaxos", slow("wankeeper")])
+@pytest.mark.heavy
 def test_killing_each_replica_in_turn_loses_no_write(folder: Path, protocol: str) -> None:
     cluster = Cluster.create(folder, protocol=protocol, base_port=0)
     cluster.up()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import shlex
 import shutil
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import pytest
 from deploy import Cluster
 from tests.support import kubelet, kubernetes
 from tests.support.containers import PROJECT, engine, namespaces_skip_reason
+from tests.support.docs import shell_blocks
 from tests.support.kubernetes import control_plane, needs_kubernetes, wait_for
 
 pytestmark = [needs_kubernetes, pytest.mark.skipif(not shutil.which("kubectl"), reason="kubectl is not on the PATH")]
@@ -24,7 +26,7 @@ PODS = ["synod-0", "synod-1", "synod-2"]
 
 CONTROLLERS = (
     "serviceaccount,statefulset,disruption,garbagecollector,endpointslice,nodelifecycle,"
-    "persistentvolume-binder,pvc-protection,pv-protection"
+    "persistentvolume-binder,pvc-protection,pv-protection,job,deployment,replicaset"
 )
 
 
@@ -43,6 +45,13 @@ class Kubectl:
         done = self.attempt(*arguments)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
+
+    def script(self, text, directory):
+        function = f'kubectl() {{ command {shlex.join(self._command)} --namespace={NAMESPACE} "$@"; }}\n'
+        done = subprocess.run(
+            ["sh", "-exc", function + text], cwd=directory, capture_output=True, text=True, check=False
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
 
     async def pods(self):
         listed = await self.kube.get(f"/api/v1/namespaces/{NAMESPACE}/pods")
@@ -114,13 +123,14 @@ async def run_on_a_node(directory, image, sandbox):
     kubelet.prepare_namespaces(directory)
     async with restricted_namespace(directory, flags=["--kubelet-preferred-address-types=InternalIP"]) as kubectl:
         await kubelet.start_node(kubectl.kube, directory / "images.tar", sandbox)
-        await create_volumes(kubectl.kube, len(PODS) + 1)
+        await create_volumes(kubectl.kube, len(PODS) + 2)
         kubectl("apply", "--warnings-as-errors", "-k", write_overlay(directory, image))
         try:
             await kubectl.wait_ready()
             kubectl.synod("synod-0", "put", "kept", "yes")
             await delete_the_leader(kubectl)
-            await replace_a_member(kubectl)
+            cluster = await restore_a_scheduled_backup(kubectl, directory, image)
+            await replace_a_member(kubectl, cluster)
         except AssertionError as error:
             error.add_note(kubectl("get", "pods,pvc,events", "-o", "wide"))
             error.add_note(
@@ -139,10 +149,10 @@ async def create_volumes(kube, count):
         await kube.create("/api/v1/persistentvolumes", {"metadata": {"name": path.name}, "spec": spec})
 
 
-def write_overlay(directory, image):
+def write_overlay(directory, image, resource="base"):
     name, _, tag = image.rpartition(":")
     shutil.copytree(PROJECT / "deploy" / "kubernetes", directory / "overlay" / "base")
-    overlay = {"resources": ["base"], "images": [{"name": "synod", "newName": name, "newTag": tag}]}
+    overlay = {"resources": [resource], "images": [{"name": "synod", "newName": name, "newTag": tag}]}
     (directory / "overlay" / "kustomization.yaml").write_text(json.dumps(overlay))
     return directory / "overlay"
 
@@ -157,9 +167,25 @@ async def delete_the_leader(kubectl):
     assert "written" in kubectl.synod(pod, "get", "meanwhile")
 
 
-async def replace_a_member(kubectl):
+async def restore_a_scheduled_backup(kubectl, directory, image):
+    """Run the CronJob once, follow the manual to fetch and restore its backup, and return the new identity."""
+    kubectl("apply", "--warnings-as-errors", "-k", write_overlay(directory / "backup", image, "base/backup"))
+    kubectl("patch", "cronjob", "synod-backup", "--patch", '{"spec": {"suspend": true}}')
+    kubectl("create", "job", "once", "--from=cronjob/synod-backup")
+    kubectl("wait", "job/once", "--for=condition=complete", "--timeout=300s")
+    kubectl.synod("synod-0", "put", "kept", "overwritten")
+    (directory / "deploy").symlink_to(PROJECT / "deploy")
+    kubectl.script(shell_blocks("how-to/backup.md", "Schedule backups")[1], directory)
+    kubectl.script(shell_blocks("how-to/backup.md", "Restore on Kubernetes")[0], directory)
+    kubectl("delete", "job/once", "deployment/synod-backups")
+    await kubectl.wait_ready()
+    assert "yes" in kubectl.synod("synod-2", "get", "kept")
+    return json.loads(kubectl.synod("synod-0", "status", "--json"))[0]["cluster"]
+
+
+async def replace_a_member(kubectl, cluster):
     """Follow the manual's steps for a pod whose volume is lost."""
-    kubectl("create", "configmap", "synod-ids", "--from-literal=synod-1=4")
+    kubectl("create", "configmap", "synod-ids", "--from-literal=synod-1=4", f"--from-literal=cluster={cluster}")
     kubectl("delete", "pvc/data-synod-1", "pod/synod-1")
     new = f"synod-1.synod-replicas.{NAMESPACE}.svc"
 
@@ -168,7 +194,12 @@ async def replace_a_member(kubectl):
             (await kubectl.pods()).get("synod-1", {}).get("status", {}).get("containerStatuses", [{}])[0].get("started")
         )
 
+    async def reachable():
+        probe = f"import socket; socket.create_connection(('{new}', 7001), 5).close()"
+        return not kubectl.attempt("exec", "synod-0", "--", "python3", "-c", probe).returncode
+
     await wait_for(started, "the new pod")
+    await wait_for(reachable, "its name in DNS")
     replace = ("member", "replace", "2", "--client", f"{new}:7001", "--peer", f"{new}:7101")
     said = kubectl("exec", "synod-0", "--", "synod", *replace, "--endpoints", "127.0.0.1:7001")
     assert "replica 4 has replaced replica 2" in said

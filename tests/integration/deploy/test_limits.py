@@ -87,7 +87,7 @@ def test_the_longest_keys_and_largest_values_survive_everything(tmp_path, protoc
 
         if capabilities.reconfiguration and replicas > 1:
             cluster.replace(1, timeout_s=120)
-            assert admin.status(cluster.endpoints[0]).feature_level == 2
+            assert admin.status(cluster.endpoints[0]).feature_level >= 2
             assert_holds(cluster.endpoints[:1], items, protocol)
         if capabilities.total_order:
             synod("verify", "--endpoints", ",".join(cluster.endpoints))

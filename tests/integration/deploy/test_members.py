@@ -14,6 +14,7 @@ from deploy import Cluster, ClusterError, admin
 from deploy.health import serving
 from replica.cli import main
 from replica.client import connect
+from tests.support.marks import slow
 
 
 class Clusters:
@@ -53,7 +54,7 @@ def read(cluster: Cluster) -> str:
 
 
 @pytest.mark.timeout(240)
-@pytest.mark.parametrize(("replicas", "down"), [(3, [3]), (5, [4, 5])])
+@pytest.mark.parametrize(("replicas", "down"), [(3, [3]), slow(5, [4, 5])])
 def test_a_live_member_is_replaced_with_the_maximum_number_of_replicas_down(
     clusters: Clusters, replicas: int, down: list[int]
 ) -> None:
@@ -87,6 +88,7 @@ def test_a_change_that_would_lose_the_election_quorum_is_rejected(clusters: Clus
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.heavy
 def test_explicit_quorum_sizes_follow_the_membership_and_can_be_set(clusters: Clusters) -> None:
     cluster = clusters.up(protocol="fpaxos", options={"q1": 2, "q2": 2})
     write(cluster, "of three")
@@ -139,6 +141,7 @@ def test_a_replica_that_starts_while_the_partition_ends_is_healed_with_the_other
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.heavy
 def test_a_client_that_was_idle_finds_members_that_have_all_been_replaced(clusters: Clusters) -> None:
     cluster = clusters.up()
     first = ",".join(cluster.endpoints)
@@ -164,6 +167,8 @@ def test_a_client_that_was_idle_finds_members_that_have_all_been_replaced(cluste
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("joining", [False, True])
+@pytest.mark.replica_failure("data directory was lost or wiped")
+@pytest.mark.heavy
 def test_a_replica_whose_data_was_deleted_says_so_in_a_line_and_never_serves(clusters: Clusters, joining: bool) -> None:
     cluster = clusters.up()
     write(cluster, "value")
@@ -189,7 +194,11 @@ def test_a_replica_that_waits_for_others_does_not_say_that_it_serves(clusters: C
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(("protocol", "snapshot"), [("multipaxos", True), ("raft", False), ("fpaxos", True)])
+@pytest.mark.parametrize(
+    ("protocol", "snapshot"), [("multipaxos", True), ("raft", False), slow("fpaxos", True), slow("bodega", True)]
+)
+@pytest.mark.replica_failure("belongs to cluster")
+@pytest.mark.heavy
 def test_survivors_of_quorum_loss_form_a_new_cluster(clusters: Clusters, protocol: str, snapshot: bool) -> None:
     options = {"q1": 4, "q2": 2} if protocol == "fpaxos" else {}
     cluster = clusters.up(5, protocol=protocol, options=options)

@@ -2,6 +2,7 @@
 
 import math
 import random
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +36,7 @@ from bench.results import (
 GOOD = RunVerdict(answer="ok", reason="", sampled=0.02, operations=400, digests="agree")
 
 
+@cache
 def latencies(mean_ms: float, *, region: str = "", kind: str = "write", seed: int = 1, count: int = 2000) -> Latencies:
     """A histogram of latencies around a mean, with a tail."""
     draw = random.Random(f"{seed}/{region}/{kind}")

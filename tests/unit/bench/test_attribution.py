@@ -10,6 +10,7 @@ from bench.runs.attribution import (
     Reading,
     _machine_cpu_s,
     counters_between,
+    critical_paths_ms,
     leader_of,
     quantile,
     quorum_of,
@@ -18,7 +19,9 @@ from bench.runs.attribution import (
     stages_between,
 )
 from bench.runs.networks import compare
+from deploy.layout import ClusterLayout, ReplicaLayout
 from deploy.topology import load_topology
+from replica.consensus.registry import BUILT_IN
 
 
 def stage(name: str, mean_ms: float) -> Stage:
@@ -50,6 +53,33 @@ def test_the_network_stage_is_the_round_trip_that_completes_the_quorum():
 def test_a_slow_local_disk_counts_as_sync_and_a_slow_peer_as_quorum():
     assert split([0.5, 0.5], decide=10.0, sync=9.5)["sync"] == 9.5
     assert split([0.5, 0.5], decide=10.0, sync=0.5)["quorum"] == 9.0
+
+
+def test_a_slow_probe_does_not_displace_a_measured_fsync():
+    result = split([1.1, 1.5], decide=1.0, sync=0.5)
+    assert (result["sync"], result["network"], result["quorum"]) == (0.5, 0.5, 0.0)
+
+
+def paths(protocol: str, *, down: int = 0, regions: tuple[str, ...] = ("a", "b", "c")) -> dict[int, float]:
+    probes = {1: {2: 10.0, 3: 50.0}, 2: {1: 10.0, 3: 60.0}, 3: {1: 50.0, 2: 60.0}}
+    replicas = [ReplicaLayout(replica=number, peer="", client="", region=regions[number - 1]) for number in probes]
+    readings = {number: Reading(replica=number, round_trips_ms=probes[number]) for number in probes.keys() - {down}}
+    return critical_paths_ms(
+        ClusterLayout(cluster="c", driver="process", protocol=protocol, replicas=replicas), readings
+    )
+
+
+@pytest.mark.parametrize(("protocol", "network_ms"), [("raft", 10), ("bodega", 50), ("chain", 60), ("abd", 20)])
+def test_the_network_stage_follows_the_critical_path_of_the_protocol(protocol, network_ms):
+    stages = stages_between(reading(0, 0.0), reading(10, 1.0), quorum=2, path_ms=paths(protocol)[1])
+    assert {part.name: part.mean_ms for part in stages}["network"] == network_ms
+
+
+def test_every_protocol_has_a_critical_path_unless_a_replica_is_down():
+    for protocol in sorted(set(BUILT_IN) - {"null"}):
+        assert 0 <= paths(protocol)[3] <= 120, protocol
+        assert 0 <= paths(protocol, regions=("", "", ""))[3] <= 120, protocol
+        assert paths(protocol, down=2) == {}
 
 
 def test_the_quorum_size_is_q2_or_a_majority():

@@ -30,7 +30,7 @@ def test_there_is_a_row_for_each_region_and_kind(tmp_path):
     ]  # fmt: skip
     assert {row["operations"] for row in rows} == {2000}
     assert {row["throughput"] for row in rows} == {2000 / 5}
-    assert rows[0]["p9999_ms"] == percentile_ms(merged_latencies(run, region="ohio", kind="read"), 99.99)
+    assert rows[0]["p99_ms"] == percentile_ms(merged_latencies(run, region="ohio", kind="read"), 99)
 
 
 def test_every_row_has_a_column_per_parameter(tmp_path):

@@ -30,6 +30,7 @@ from tests.support.nodes import eventually
         ("2s slow 1 → follower 0.2s", Fault(at_s=2, kind="slow", replica=1, peer="follower", delay_ms=200)),
         ("1s flaky 2 -> 1 0.3", Fault(at_s=1, kind="flaky", replica=2, peer=1, loss=0.3)),
         ("4s partition 1,2 for 2s", Fault(at_s=4, kind="partition", group=(1, 2), for_s=2)),
+        ("1s hung-disk 2 for 3s", Fault(at_s=1, kind="hung-disk", replica=2, for_s=3)),
         ("1s slow-disk leader 20ms", Fault(at_s=1, kind="slow-disk", replica="leader", delay_ms=20)),
         ("8s heal", Fault(at_s=8, kind="heal")),
         ("3s add", Fault(at_s=3, kind="add")),
@@ -58,6 +59,7 @@ def test_the_text_form_of_a_fault_is_parsed(text, fault):
         ("5s heal for 2s", "for_s"),
         ("5s remove 1 for 2s", "for_s"),
         ("5s remove", "replica"),
+        ("5s remove region ohio", "region"),
         ("5s switch", "protocol"),
     ],
 )
@@ -193,6 +195,15 @@ async def test_the_current_leader_is_killed_and_restarted_on_schedule(injected):
     assert event.until_s >= event.at_s + 0.02
 
 
+async def test_the_loss_of_a_region_is_one_event_for_all_its_replicas(injected):
+    cluster = FakeCluster()
+    cluster.layout.replica(1).region = cluster.layout.replica(3).region = "eu-west"
+    timeline = await play(cluster, "0s kill region eu-west for 0.01s", until=4)
+    await timeline.stop()
+    assert cluster.done == [("kill", 1), ("kill", 3), ("start", 1), ("start", 3)]
+    assert [(event.detail, event.error) for event in timeline.events()] == [("kill region eu-west", "")]
+
+
 async def test_active_faults_are_healed_at_the_end(injected):
     cluster = FakeCluster()
     timeline = await play(cluster, "0s pause 1", "0.01s kill 3")
@@ -309,3 +320,19 @@ def test_a_pause_is_attributed_only_to_a_switch_that_completed_in_time(until_s, 
     plan = plan_with("raft", "2s switch raft").plans[0]
     _summarize(plan, run, [SimpleNamespace(measured=collector.finish())], window, 0.0)
     assert said in fault_lines(run)[0]
+
+
+async def test_overlapping_disk_faults_add_up_in_the_kernel_and_heal_separately(injected):
+    cluster = FakeCluster()
+    faults = ["0s slow-disk 2 20ms", "0s hung-disk leader for 0.01s"]
+    with pytest.raises(FaultError, match="disk_faults"):
+        make_timeline(faults, cluster)
+    cluster.layout.disk_faults = True
+    cluster.slow_disk = lambda *setting: cluster.done.append(setting)
+    timeline = make_timeline(faults, cluster)
+    await timeline.start(time.monotonic())
+    await eventually(lambda: len(cluster.done) == 3, "the end of the hang")
+    await timeline.stop()
+    assert cluster.done == [(2, 0.02), (2, float("inf")), (2, 0.02), (2, 0)]
+    assert timeline.events()[1].detail == "hung disk of 2 (leader)"
+    assert not injected

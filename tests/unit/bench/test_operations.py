@@ -31,7 +31,7 @@ def key_numbers(source: OperationStream, count: int = MANY) -> list[int]:
     return result
 
 
-@pytest.mark.parametrize("name", available_workloads())
+@pytest.mark.parametrize("name", [name for name in available_workloads() if not load_workload(name).calls])
 def test_operations_are_deterministic_and_randomly_accessible(name):
     workload = load_workload(name)
     one = OperationStream(workload, seed=5, client=1, clients=3, region=1, regions=3, prefix=b"p/", fraction=0.1)

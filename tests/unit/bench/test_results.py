@@ -23,6 +23,7 @@ from bench.results import (
     write_manifest,
     write_run,
 )
+from bench.results.histograms import LATENCY_US_MAX, average_ms, decode_histogram, encode_histogram, new_histogram
 
 
 def a_run(identifier: str = "a-1", **fields: Any) -> RunResult:
@@ -134,3 +135,15 @@ def test_ratios_are_paired_by_repetition():
     assert result.mean == pytest.approx(3.0)
     assert result.low == pytest.approx(3.0)
     assert ratio([(0.0, 1.0)]) is None
+
+
+@pytest.mark.parametrize("count", [0, 1, 3, 2000])
+def test_means_and_percentiles_equal_those_of_the_histogram_library(count):
+    draw = random.Random(count)
+    recorded = new_histogram()
+    for _ in range(count):
+        recorded.record_value(int(LATENCY_US_MAX ** draw.random()))
+    for histogram in recorded, decode_histogram(encode_histogram(recorded)):
+        assert average_ms(histogram) == histogram.get_mean_value() / 1e3
+        for percentile in (0, 1, 50, 99.9, 100):
+            assert percentile_ms(histogram, percentile) == histogram.get_value_at_percentile(percentile) / 1e3

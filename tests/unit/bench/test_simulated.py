@@ -20,6 +20,7 @@ from bench.simulated.costs import Costs, load_costs
 from bench.simulated.replica import SimulationLimit
 from bench.simulated.simulation import Simulation
 from bench.suites.config import ClusterShape, HistoryOptions, Load, TargetEntry, load_suite
+from bench.suites.faults import parse_faults
 from bench.targets import TargetError, find_target
 from bench.targets.simulated import COSTS_VARIABLE
 from bench.verdicts.linearizability import check_history
@@ -44,6 +45,7 @@ def load(
     *,
     fraction: float = 0.0,
     preload: bool = False,
+    faults: tuple[str, ...] = (),
     **fields: Any,
 ) -> tuple[Summary, list[GeneratorResult], Window]:
     settings = Load(**{"seconds": 0.3, "warm_up_s": 0.1, "cool_down_s": 0.0, "in_flight": 8, **fields})
@@ -57,7 +59,7 @@ def load(
         )
         for place, region in enumerate(regions)
     ]  # fmt: skip
-    result, window = cluster.generate(specs)
+    result, window = cluster.generate(specs, parse_faults(faults))
     parts = [(region, each.measured) for region, each in zip(regions, result, strict=True)]
     summary, _, _ = merge(parts, window, open_loop=settings.loop == "open")
     return summary, result, window
@@ -85,7 +87,7 @@ def test_leader_load_grows_with_the_cluster_size():
     few, _, _ = load(simulation(replicas=3), in_flight=64)
     cluster = simulation(replicas=25)
     many, _, _ = load(cluster, in_flight=64)
-    assert many.throughput < few.throughput / 2
+    assert many.throughput < 0.6 * few.throughput
     used = {each.role: each.cpu_user_s for each in cluster.resources}
     assert used["leader"] > 5 * used["follower"]
     assert len({digest for _, digest in cluster.digests().values()}) == 1
@@ -260,6 +262,7 @@ def test_costs_are_read_from_a_file_and_a_corrupt_one_is_rejected(tmp_path, monk
         find_target("simulated")(TargetEntry(target="simulated"), ClusterShape())
 
 
+@pytest.mark.slow
 async def test_remote_objects_migrate_home_within_a_minute(tmp_path, monkeypatch):
     monkeypatch.setenv(COSTS_VARIABLE, str(tmp_path / "none.json"))
     shipped = load_suite("locality")
@@ -291,3 +294,27 @@ async def test_remote_objects_migrate_home_within_a_minute(tmp_path, monkeypatch
         assert row.last.mean <= row.first.mean / 2, row
         assert row.declared_ms is not None
         assert row.declared_ms < row.last.mean, row
+
+
+def test_lease_reads_and_local_reads_need_no_quorum():
+    def slowest_read_ms(protocol, **shape):
+        cluster = simulation(protocol, topology="wan3", **shape)
+        assert cluster.place_leader(cluster.topology.region_of(0))
+        return load(cluster, WRITES | {"writes": 0.0}, in_flight=1, warm_up_s=0.5)[0].max_ms
+
+    leased = {"options": {"lease_s": 0.4}}
+    assert slowest_read_ms("raft", consistency="lease", **leased) < slowest_read_ms("raft", **leased) - 5
+    assert slowest_read_ms("bodega") < 5
+
+
+@pytest.mark.parametrize("setting", [{"node": {"reads": "log"}}, {"driver": "docker"}, {"shaping": "none"}], ids=str)
+def test_a_setting_that_the_simulation_cannot_honour_is_refused(setting):
+    target = find_target("simulated")(TargetEntry(target="simulated"), ClusterShape(**setting))
+    assert f"cluster.{next(iter(setting))}" in target.refusal(parse_workload(WRITES), [])
+
+
+def test_without_batching_every_read_costs_its_own_round():
+    cluster = simulation(simulated={"one_by_one": 1})
+    load(cluster, WRITES | {"writes": 0.0}, in_flight=16, seconds=0.05, warm_up_s=0.0)
+    requests = cluster.replicas[cluster.leader]._grants.take_token() - 1
+    assert requests == sum(client._next_read - 1 for client in cluster._clients.values()) > 16

@@ -27,3 +27,12 @@ def test_results_of_an_earlier_release_are_reported_and_exported(archive, tmp_pa
         assert done.exit_code == 0, done.output
     assert "linearizable" in (directory / "report.html").read_text()
     assert all(float(row["run_p99_ms"]) > 0 for row in csv.DictReader(table.read_text().splitlines()))
+
+
+@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name)
+def test_every_run_of_an_earlier_release_is_read(archive, tmp_path):
+    with tarfile.open(archive) as tar:
+        tar.extractall(tmp_path, filter="data")
+    stored = read_results(tmp_path / "results")
+    assert not stored.problems
+    assert len(stored.runs) == len(list(tmp_path.glob("results/runs/*.json"))) > 0

@@ -312,6 +312,7 @@ def test_inline_plots_have_unique_ids_and_theme_colours():
     assert "fill: var(--ink); stroke: #0072b2" in text
 
 
+@pytest.mark.heavy
 def test_a_study_runs_and_writes_a_self_contained_page(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "costs.json").write_text("{}")

@@ -46,3 +46,32 @@ tests:
             exp_annotations:
               summary: 2 is paused because its disk is nearly full.
               description: Free space, or delete and compact. It resumes automatically.
+  - interval: 1m
+    input_series:
+      - series: synod_health{job="synod", instance="1", check="certificate_expiry"}
+        values: 0x9 1x30
+    alert_rule_test:
+      - { eval_time: 8m, alertname: SynodCertificateExpiring, exp_alerts: [] }
+      - { eval_time: 30m, alertname: SynodCertificateInvalid, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: SynodCertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: warning, job: synod, instance: "1", check: certificate_expiry }
+            exp_annotations:
+              summary: A certificate of 1 expires soon.
+              description: Replace the file that `synod status` names. No restart is needed.
+  - interval: 1m # a new member has seen no backup; the last one completes after two hours
+    input_series:
+      - series: synod_backup_timestamp_seconds{job="synod", instance="1"}
+        values: 0x119 7200x300
+      - series: synod_backup_timestamp_seconds{job="synod", instance="2"}
+        values: 0x420
+    alert_rule_test:
+      - { eval_time: 5h, alertname: SynodBackupOld, exp_alerts: [] }
+      - eval_time: 6h
+        alertname: SynodBackupOld
+        exp_alerts:
+          - exp_labels: { severity: warning, job: synod }
+            exp_annotations:
+              summary: No backup has completed for hours, or ever.
+              description: See the log of synod-backup.service or of the CronJob synod-backup.

@@ -17,6 +17,7 @@ import yaml
 
 from replica.node import errors
 from replica.node.config import load_config
+from replica.node.telemetry.health_state import Check
 from tests.integration.node.test_metrics import documented
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
@@ -35,6 +36,12 @@ def test_every_alert_has_a_severity_a_summary_and_a_description() -> None:
     for rule in rules():
         assert rule["labels"]["severity"] in {"critical", "warning"}
         assert rule["annotations"].keys() == {"summary", "description"}
+
+
+def test_every_health_check_has_an_alert_and_every_alert_a_runbook_entry() -> None:
+    page = (DEPLOY.parent / "docs" / "how-to" / "troubleshooting.md").read_text()
+    assert set(re.findall(r'check="(\w+)"', ALERTS.read_text())) == set(Check) - {Check.SERVING}  # that is synod_ready
+    assert set(re.findall(r"`(Synod[A-Z]\w+)`", page)) == {rule["alert"] for rule in rules()}
 
 
 def test_alerts_use_existing_metrics_and_take_rates_of_counters_only() -> None:
@@ -62,7 +69,7 @@ def test_systemd_accepts_the_unit() -> None:
     analyze = shutil.which("systemd-analyze")
     if analyze is None:
         pytest.skip("no systemd here")
-    done = subprocess.run([analyze, "verify", str(UNIT)], capture_output=True, text=True, check=False)
+    done = subprocess.run([analyze, "verify", *UNIT.parent.glob("synod*")], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
 
 

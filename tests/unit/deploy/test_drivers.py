@@ -66,6 +66,24 @@ def test_the_compose_file_matches_the_layout() -> None:
         assert made["labels"] == {LABEL: layout.cluster}, "unlabelled resources cannot be found later"
 
 
+def test_a_container_has_a_privileged_start_script_only_while_netem_shapes_it(tmp_path: Path) -> None:
+    layout, driver = in_containers(2), DockerDriver()
+    layout.topology, layout.shaped_by = "wan3", "netem"
+    layout.replicas[0].region, layout.replicas[1].region = "ohio", "california"
+    driver.write(tmp_path, layout)
+    script = tmp_path / "replica-1" / "start.sh"
+    link = load_topology("wan3").link_between("ohio", "california")
+    assert script.read_text().startswith(netem.shape_script("eth0", {layout.replicas[1].address: link}))
+    assert "NET_ADMIN" in compose(layout)
+    layout.places = [PlaceLayout(region="ohio", address=place_address(layout, 0), unit="clients")]
+    driver.save_shaping(tmp_path, layout, ())
+    assert layout.places[0].address in script.read_text()
+    layout.shaped_by = "transport"
+    driver.write(tmp_path, layout)
+    assert script.read_text().startswith("exec setpriv")
+    assert not {"user", "cap_add", "entrypoint"} & yaml.safe_load(compose(layout))["services"]["replica-1"].keys()
+
+
 def test_container_configurations_load_correctly(tmp_path: Path) -> None:
     layout = in_containers()
     DockerDriver().write(tmp_path, layout)

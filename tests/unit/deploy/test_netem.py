@@ -13,10 +13,10 @@ NEAR = OneWayLink(delay_ms=0.13, jitter_ms=0.0, jitter_shape="normal", loss=0.0,
 
 # What iproute2 6.1 shows on Linux 6.1 after the script of `test_each_peer_has_a_class…`.
 SHOWN = """[{"kind":"htb","handle":"1:","root":true,"refcnt":2,"options":{"r2q":10,"default":"0x1"}},\
-{"kind":"netem","handle":"10:","parent":"1:10","options":{"limit":100000,"delay":{"delay":0.0253,"jitter":0.0005,\
+{"kind":"netem","handle":"10:","parent":"1:10","options":{"limit":429,"delay":{"delay":0.0253,"jitter":0.0005,\
 "correlation":0},"loss-random":{"loss":0.01,"correlation":0},"rate":{"rate":2500000,"packetoverhead":0,\
 "cellsize":0,"celloverhead":0},"ecn":false,"gap":0}},\
-{"kind":"netem","handle":"11:","parent":"1:11","options":{"limit":100000,"delay":{"delay":0.00013,"jitter":0,\
+{"kind":"netem","handle":"11:","parent":"1:11","options":{"limit":83969,"delay":{"delay":0.00013,"jitter":0,\
 "correlation":0},"rate":{"rate":1250000000},"ecn":false,"gap":0}}]
 --filters--
 filter protocol ip pref 1 u32 chain 0
@@ -33,7 +33,7 @@ def test_each_peer_has_a_class_a_netem_and_a_filter_of_its_own() -> None:
     assert script[0] == "set -e"
     assert "tc qdisc add dev eth0 root handle 1: htb default 1" in script
     assert (
-        "tc qdisc replace dev eth0 parent 1:10 handle 10: netem limit 100000 delay 25300us 500us distribution normal "
+        "tc qdisc replace dev eth0 parent 1:10 handle 10: netem limit 429 delay 25300us 500us distribution normal "
         "loss 1.000000% rate 2500000bps" in script
     )
     assert "tc filter add dev eth0 parent 1: protocol ip prio 1 u32 match ip dst 10.201.1.12/32 flowid 1:10" in script
@@ -49,6 +49,15 @@ def test_added_peers_get_new_classes_and_existing_ones_stay() -> None:
 def test_an_unlimited_link_sets_a_rate_to_keep_packets_in_order() -> None:
     near = next(line for line in netem.shape_script("eth0", {"10.0.0.2": NEAR}).splitlines() if "netem" in line)
     assert near.endswith(f"delay 130us rate {netem.OPEN_BYTES_S}bps")
+
+
+@pytest.mark.parametrize("name", ["edge", "lan", "wan13"])
+def test_a_queue_holds_the_packets_in_flight_and_drains_in_about_a_second(name: str) -> None:
+    topology = load_topology(name)
+    for region in topology.regions.names:
+        link = topology.link_between(topology.regions.names[0], region)
+        drain_ms = 1000 * netem.queue_packets(link) * 1500 / (link.rate_bytes_s or netem.OPEN_BYTES_S)
+        assert 2 * link.delay_ms < drain_ms <= 1200
 
 
 def test_uniform_jitter_names_no_distribution() -> None:

@@ -1,0 +1,144 @@
+"""The benchmark suite that measures candidates, and the figures that the advisor takes from its runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from bench.results import RunResult, weighted_latencies
+from bench.suites.config import Suite, parse_suite
+
+from .candidates import Candidate
+from .prediction import CallLatencies, critical_region, weigh
+from .scenario import Scenario
+
+STEADY: Final = "steady"
+
+WARM_UP_S: Final = 3.0
+"""Time for clients to find their nearest replica, and for leases and logs to reach their holders."""
+
+FAILOVER_S: Final = 10.0
+"""Time after the loss of a region that does not count towards the latency without it: a call's timeout."""
+
+
+class RegionLoss(msgspec.Struct, frozen=True, kw_only=True):
+    """The measured effect of killing all replicas of a region."""
+
+    region: str
+    pause_ms: float | None
+    """The longest time in which no call completed."""
+    slowest_ms: float
+    failed_calls: int
+    mean_ms: float | None
+    """After the failover; None if some region's clients completed nothing."""
+
+
+class Measurement(msgspec.Struct, frozen=True, kw_only=True):
+    """The results of one candidate's runs."""
+
+    latencies: CallLatencies | None = None
+    repetitions_ms: dict[int, float] = {}
+    """The mean latency of each repetition."""
+    loss: RegionLoss | None = None
+    problem: str = ""
+    """Why the runs disqualify the candidate; empty if they do not."""
+
+
+def build_suite(
+    scenario: Scenario,
+    candidates: Sequence[Candidate],
+    *,
+    workload: str,
+    cluster: Mapping[str, str],
+    seconds: float,
+    repetitions: int,
+) -> Suite:
+    """Return a suite that runs each candidate healthy and, if that must be survived, without a region."""
+    load: dict[str, Any] = {"seconds": seconds, "warm_up_s": WARM_UP_S, "clients": dict(scenario.clients)}
+    load |= {"in_flight": scenario.users} if scenario.workload.calls else {"loop": "open", "rate": scenario.rate}
+    common: dict[str, Any] = {"workload": workload, "cluster": {"replicas": len(scenario.placement), **cluster}}
+    experiments = {STEADY: common | {"title": "All regions up", "load": load}}
+    targets = []
+    for candidate in candidates:
+        names = [STEADY]
+        if scenario.survive_regions:
+            region = critical_region(scenario, candidate)
+            names.append(f"loss-{scenario.regions.index(region) + 1}")
+            experiments[names[-1]] = common | {
+                "title": f"The replicas in {region} are killed",
+                "load": load | {"seconds": 1 + FAILOVER_S + max(2.0, seconds / 2)},
+                "faults": [{"kind": "kill", "region": region, "at_s": WARM_UP_S + 1}],
+                "repetitions": 1,
+            }
+        shape = {"leader": candidate.leader, "options": candidate.cluster_options}
+        targets.append(
+            {"protocol": candidate.protocol, "label": candidate.label, "cluster": shape, "experiments": names}
+        )
+    return parse_suite(
+        {
+            "name": "advice",
+            "summary": f"candidates for the workload {scenario.workload.name}",
+            "repetitions": repetitions,
+            "targets": targets,
+            "experiments": [{"name": name, **experiment} for name, experiment in experiments.items()],
+        }
+    )
+
+
+def summarize_runs(scenario: Scenario, candidate: Candidate, all_runs: Sequence[RunResult]) -> Measurement:
+    """Return a candidate's measurement. Any run that failed or was not verified disqualifies it."""
+    runs = [run for run in all_runs if run.deployment.label == candidate.label]
+    if problem := next(filter(None, map(_problem, runs)), ""):
+        return Measurement(problem=problem)
+    steady = [run for run in runs if run.experiment == STEADY]
+    region = critical_region(scenario, candidate)
+    loss = next((_loss(scenario, region, run) for run in runs if run.experiment != STEADY), None)
+    if not steady or (scenario.survive_regions and loss is None):
+        return Measurement(problem="its runs were skipped; the benchmark report says why")
+    if loss is not None and loss.mean_ms is None:
+        return Measurement(loss=loss, problem=f"it did not serve every region after the loss of {region}")
+    pooled = {region: _calls_ms(scenario, steady, region) for region in scenario.clients}
+    if silent := [region for region, by_call in pooled.items() if not by_call]:
+        return Measurement(problem=f"no call completed in {silent[0]}")
+    # A rare call that one repetition lacks gets its overall mean, so that all repetitions weigh the same mix.
+    repetitions_ms = {
+        run.repetition: weigh(scenario, {at: pooled[at] | _calls_ms(scenario, [run], at) for at in pooled}).mean_ms
+        for run in steady
+    }
+    return Measurement(latencies=weigh(scenario, pooled), repetitions_ms=repetitions_ms, loss=loss)
+
+
+def _problem(run: RunResult) -> str:
+    if run.failure is not None:
+        return f"a run failed: {run.failure.reason}"
+    if not run.verdict.good:
+        return f"a run {'violated consistency' if run.verdict.bad else 'could not be checked'}: {run.verdict.said}"
+    if run.experiment == STEADY and (failed := run.summary.failed + run.summary.unknown):
+        return f"{failed} calls failed with all regions up"
+    return next((f"a fault could not be injected: {fault.error}" for fault in run.faults if fault.error), "")
+
+
+def _calls_ms(scenario: Scenario, runs: Sequence[RunResult], region: str) -> dict[str, float]:
+    means = {}
+    for call in scenario.workload.shares:
+        parts = [weighted_latencies(run, region=region, kind=call) for run in runs]
+        if count := sum(part.samples for part in parts):
+            means[call] = sum(part.mean_ms * part.samples for part in parts) / count
+    return means
+
+
+def _loss(scenario: Scenario, region: str, run: RunResult) -> RegionLoss:
+    parts_ms = [
+        share * mean_ms
+        for client, share in scenario.clients.items()
+        if (mean_ms := run.series.mean_ms(client, WARM_UP_S + 1 + FAILOVER_S, run.measured_s[1])) is not None
+    ]
+    return RegionLoss(
+        region=region,
+        pause_ms=max((fault.pause_ms for fault in run.faults if fault.pause_ms is not None), default=None),
+        slowest_ms=run.summary.max_ms,
+        failed_calls=run.summary.failed + run.summary.unknown,
+        mean_ms=sum(parts_ms) if len(parts_ms) == len(scenario.clients) else None,
+    )

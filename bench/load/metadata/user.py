@@ -1,0 +1,45 @@
+"""One user of the metadata store, which makes one call at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import closing, suppress
+
+from bench.load.metadata.calls import ConsoleCalls, LibraryCalls, MlflowCalls, UserState
+from bench.load.metadata.console import ConsoleConnection
+from bench.workloads.calls import WRITING_CALLS
+from replica.client import SynodError
+from replica.metadata import Metadata
+from replica.metadata.tracking.fluent import connect
+
+
+class User:
+    """A user with its own connections to the store and to its region's console."""
+
+    def __init__(self, state: UserState) -> None:
+        self.state = state
+        self._store = connect(state.site.url, timeout_s=state.site.timeout_s, drain_s=0.0)
+        self._console = ConsoleConnection(state.site)
+        self._library = LibraryCalls(state, Metadata(self._store, prefix=state.site.prefix))
+        self._apis = {"mlflow": MlflowCalls(state, self._console), "console": ConsoleCalls(state, self._console)}
+
+    def perform(self, call: str) -> None:
+        """Make a call by its name, and wait until the store has acknowledged it."""
+        api, _, method = call.partition("_")
+        (getattr(self._apis[api], method) if api in self._apis else getattr(self._library, call))()
+
+    def warm_up(self, calls: Collection[str]) -> None:
+        """Start the runs that ``calls`` write to, and make each read once, so that no call pays for connecting."""
+        if {"start_run", "log_metrics", "log_model"}.intersection(calls):
+            with suppress(TimeoutError):  # the run goes on, and reaches a slow store later
+                self.perform("start_run")
+        if {"mlflow_start_run", "mlflow_log_metrics"}.intersection(calls):
+            self.perform("mlflow_start_run")
+        for call in calls:
+            if call not in WRITING_CALLS or call == "set_alias":  # the latter opens the session
+                self.perform(call)
+
+    def close(self) -> None:
+        """End the user's run and disconnect. The ledger shows whether the end was acknowledged."""
+        with closing(self._store), closing(self._console), suppress(SynodError, TimeoutError):
+            self._library.close()

@@ -1,0 +1,265 @@
+"""Mean latency of a write, a linearizable read and a local read, by protocol and client region.
+
+Each formula follows the messages on a request's critical path, and routes it as Synod's client does. Quorums come from
+the protocol's own quorum system. Replicas are not saturated, but a request may wait for *other* requests that are
+ordered before it; those arrive as Poisson processes (`mean_completion_ms`). Jitter, loss and bandwidth are ignored.
+
+A protocol without a formula of its own, such as a plug-in, gets the one that its capabilities suggest.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from itertools import pairwise
+from statistics import fmean
+from typing import Final
+
+import msgspec
+
+from deploy.topology import Topology
+from replica.client.session.routing import LINEARIZABLE_SHARE, is_clearly_nearer
+from replica.consensus.interface import Configuration, Member, Options, ProtocolSpec, parse_options
+from replica.consensus.membership import quorums_of
+
+from .rounds import fast_quorum
+
+__all__ = ["MODELLED", "LatencyModel", "Overheads", "RequestLatency", "Traffic", "configuration_of"]
+
+MODELLED: Final = frozenset(
+    {"bodega", "chain", "craq", "fpaxos", "mencius", "multipaxos", "null", "pigpaxos", "raft", "sdpaxos"}
+)
+"""The protocols whose formulas follow their code. All other predictions are rough."""
+
+INTEGRATION_STEPS: Final = 32
+
+
+class Overheads(msgspec.Struct, frozen=True, kw_only=True):
+    """Time that is not spent on a link."""
+
+    message_ms: float = 0.0
+    """Sending, receiving and handling one message."""
+    sync_ms: float = 0.0
+
+
+class Traffic(msgspec.Struct, frozen=True, kw_only=True):
+    """The load on the cluster. Rates are per second, by client region."""
+
+    writes: Mapping[str, float] = {}
+    reads: Mapping[str, float] = {}
+    callers: Mapping[str, float] = {}
+    """In a closed loop, the callers in each region. A caller's request never overlaps its own earlier ones."""
+    conflict: float = 0.0
+    """The fraction of commands that conflict with concurrent ones."""
+    locality: float = 0.0
+    """The fraction of commands on keys that the nearest replica owns. Any replica may own the other keys."""
+
+    def own_rate(self, rates: Mapping[str, float], region: str) -> float:
+        """Return the part of ``rates`` that comes from one caller in ``region``; 0 in an open loop."""
+        return rates.get(region, 0.0) / self.callers.get(region, math.inf)
+
+
+class RequestLatency(msgspec.Struct, frozen=True, kw_only=True):
+    """Mean latencies of one region's clients."""
+
+    write_ms: float
+    read_ms: float
+    local_read_ms: float
+    """A read at a known revision, which needs no quorum."""
+
+
+def configuration_of(protocol: str, placement: Sequence[str], options: Options) -> Configuration:
+    """Return the configuration of a new cluster whose replicas are in these regions."""
+    members = (Member(replica, region=region, zone=region) for replica, region in enumerate(placement, 1))
+    return Configuration(1, tuple(members), protocol, options)
+
+
+def mean_completion_ms(alone_ms: float, predecessors: Iterable[tuple[float, float]]) -> float:
+    """Return the mean latency of a request that takes ``alone_ms``, but completes no sooner than its predecessors.
+
+    Each source of predecessors has a rate λ per second, and the latency w that the latest possible one imposes; one
+    that is a ms older imposes w − a. So P(latency ≤ x) = exp(−Σ λ·max(0, w − x)) for x ≥ ``alone_ms``.
+    """
+    sources = [(rate / 1e3, worst_ms) for rate, worst_ms in predecessors if rate and worst_ms > alone_ms]
+    if not sources:
+        return alone_ms
+    step_ms = (max(worst_ms for _, worst_ms in sources) - alone_ms) / INTEGRATION_STEPS
+    midpoints = (alone_ms + (step + 0.5) * step_ms for step in range(INTEGRATION_STEPS))
+    return alone_ms + step_ms * sum(
+        1 - math.exp(-sum(rate * max(0.0, worst_ms - x) for rate, worst_ms in sources)) for x in midpoints
+    )
+
+
+class LatencyModel:
+    """One cluster in a steady state."""
+
+    def __init__(
+        self,
+        spec: ProtocolSpec,
+        configuration: Configuration,
+        topology: Topology,
+        *,
+        overheads: Overheads,
+        traffic: Traffic,
+        leader: str = "",
+        lost: str = "",
+    ) -> None:
+        """``leader`` is the leader's region, by default the first. The replicas in the region ``lost`` are down."""
+        self._name = spec.name
+        self._capabilities = spec.offers(parse_options(spec, configuration.options))
+        self._quorums = quorums_of(spec, configuration)
+        self._size = len(configuration.members)
+        self._topology, self._overheads, self._traffic = topology, overheads, traffic
+        self._regions = {
+            member.replica: member.region for member in configuration.members if not lost or member.region != lost
+        }
+        self._leader = min(self._regions, key=lambda replica: self._regions[replica] != leader)
+        self._decisions_ms: dict[int, float] = {}
+
+    def latency(self, region: str) -> RequestLatency:
+        """Return the latencies of a client in ``region``; infinite without a quorum."""
+        if self._capabilities.routing == "leader":
+            return self._through_leader(region)
+        replica = self._nearest(region)
+        trip_ms = self._client_trip_ms(region, replica)
+        write_ms = read_ms = self._command_ms(replica)
+        if self._name == "craq":
+            read_ms = self._craq_read_ms(region, replica)
+        elif self._capabilities.registers:
+            read_ms = self._quorum_ms(replica, self._quorums.phase1)
+        return RequestLatency(write_ms=trip_ms + write_ms, read_ms=trip_ms + read_ms, local_read_ms=trip_ms)
+
+    def replication_ms(self, replica: int) -> float:
+        """Return the time from a write's arrival at ``replica`` to its execution there. A leader is that replica."""
+        if self._capabilities.routing != "leader":
+            return self._command_ms(replica)
+        if self._capabilities.local_reads:  # a write waits for every replica
+            return max(self._decision_ms(replica), self._farthest_trip_ms(replica) + self._overheads.sync_ms)
+        return self._decision_ms(replica)
+
+    # ------------------------------------------------------------------------------------------------ links and quorums
+
+    def _nearest(self, region: str) -> int:
+        return min(self._regions, key=lambda replica: self._client_trip_ms(region, replica))
+
+    def _client_trip_ms(self, region: str, replica: int) -> float:
+        return self._topology.round_trip(region, self._regions[replica]) + 2 * self._overheads.message_ms
+
+    def _hop_ms(self, sender: int, receiver: int) -> float:
+        return 0.0 if sender == receiver else self._client_trip_ms(self._regions[sender], receiver) / 2
+
+    def _farthest_trip_ms(self, replica: int) -> float:
+        return max(2 * self._hop_ms(replica, peer) for peer in self._regions)
+
+    def _quorum_ms(self, replica: int, suffices: Callable[[AbstractSet[int]], bool]) -> float:
+        """Return the time until the replies to a broadcast suffice."""
+        replied: set[int] = set()
+        for hop_ms, peer in sorted((self._hop_ms(replica, peer), peer) for peer in self._regions):
+            replied.add(peer)
+            if suffices(replied):
+                return 2 * hop_ms
+        return math.inf
+
+    def _decision_ms(self, replica: int) -> float:
+        """Return the time from a proposal to its decision, at the proposer."""
+        if replica not in self._decisions_ms:
+            self._decisions_ms[replica] = self._quorum_ms(replica, self._quorums.phase2) + self._overheads.sync_ms
+        return self._decisions_ms[replica]
+
+    def _arrivals(self, *rates: Mapping[str, float]) -> list[tuple[int, float]]:
+        """Return the replica and the rate of each source of requests."""
+        return [(self._nearest(region), rate) for by_region in rates for region, rate in by_region.items()]
+
+    # ------------------------------------------------------------------------------------------------------- one leader
+
+    def _through_leader(self, region: str) -> RequestLatency:
+        leader, nearby, capabilities = self._leader, self._nearest(region), self._capabilities
+        leader_ms, nearby_ms = self._client_trip_ms(region, leader), self._client_trip_ms(region, nearby)
+        if not is_clearly_nearer(nearby_ms / 1e3, leader_ms / 1e3):
+            nearby, nearby_ms = leader, leader_ms
+        decision_ms = self.replication_ms(leader)
+        if capabilities.local_reads:
+            # A follower's read waits for the writes that it has accepted.
+            writes = self._traffic.writes
+            write_rate = 0.0 if nearby == leader else sum(writes.values()) - self._traffic.own_rate(writes, region)
+            read_ms = nearby_ms + mean_completion_ms(0.0, [(write_rate, decision_ms)])
+        elif capabilities.reads <= {"log"}:
+            read_ms = leader_ms + decision_ms
+        elif capabilities.follower_reads and nearby_ms <= LINEARIZABLE_SHARE * leader_ms:
+            read_ms = nearby_ms + self._read_index_ms(nearby)
+        else:
+            read_ms = leader_ms + self._read_index_ms(leader)
+        return RequestLatency(write_ms=leader_ms + decision_ms, read_ms=read_ms, local_read_ms=nearby_ms)
+
+    def _read_index_ms(self, reader: int) -> float:
+        """Return the time to obtain a read index. A follower's request counts as its acknowledgement."""
+        trip_ms = 2 * self._hop_ms(reader, self._leader)
+        return trip_ms + self._quorum_ms(self._leader, lambda acks: self._quorums.meets_every_phase1({reader, *acks}))
+
+    # --------------------------------------------------------------------------------------------- any replica proposes
+
+    def _command_ms(self, replica: int) -> float:
+        """Return the time from a command's arrival at ``replica`` to its execution there."""
+        formulas = {
+            "chain": self._chain_ms,
+            "craq": self._chain_ms,
+            "epaxos": self._epaxos_ms,
+            "mencius": self._mencius_ms,
+            "sdpaxos": self._sdpaxos_ms,
+        }
+        if self._name in formulas:
+            return formulas[self._name](replica)
+        if self._capabilities.registers:
+            return self._quorum_ms(replica, self._quorums.phase1) + self._decision_ms(replica)
+        if self._capabilities.routing == "head-tail":
+            return self._chain_ms(replica)
+        if self._capabilities.total_order:
+            return self._relayed_ms(replica, self._leader, replica)
+        local = 0.0 if self._name == "kpaxos" else self._traffic.locality  # its keys never move
+        anywhere_ms = fmean(self._relayed_ms(replica, owner, replica) for owner in self._regions)
+        return local * self._decision_ms(replica) + (1 - local) * anywhere_ms
+
+    def _relayed_ms(self, origin: int, proposer: int, learner: int) -> float:
+        """Return the time until ``learner`` knows a decision that ``origin`` has caused at ``proposer``."""
+        return self._hop_ms(origin, proposer) + self._decision_ms(proposer) + self._hop_ms(proposer, learner)
+
+    def _chain_ms(self, replica: int) -> float:
+        hops = pairwise([replica, *self._regions, replica])
+        return sum(self._hop_ms(*hop) for hop in hops) + len(self._regions) * self._overheads.sync_ms
+
+    def _craq_read_ms(self, region: str, replica: int) -> float:
+        """Return the time of a query to all members, and of the wait for the one query that may be in flight."""
+        query_ms = self._farthest_trip_ms(replica)
+        reads = self._traffic.reads
+        read_rate = sum(rate for at, rate in self._arrivals(reads) if at == replica)
+        offered = query_ms / 1e3 * (read_rate - self._traffic.own_rate(reads, region))
+        busy = offered / (offered + math.exp(-offered))
+        return query_ms * (1 + busy / 2)
+
+    def _epaxos_ms(self, replica: int) -> float:
+        fast_ms = self._quorum_ms(replica, lambda acks: len(acks) >= fast_quorum(self._size))
+        if math.isinf(fast_ms):
+            return 2 * self._decision_ms(replica) + self._overheads.sync_ms
+        return fast_ms + 2 * self._overheads.sync_ms + self._traffic.conflict * self._decision_ms(replica)
+
+    def _mencius_ms(self, replica: int) -> float:
+        """Return the wait for the skips of the earlier logs in this round, and of all logs in earlier rounds."""
+        alone_ms = max(self._relayed_ms(replica, peer, replica) for peer in self._regions if peer <= replica)
+        predecessors = []
+        for origin, rate in self._arrivals(self._traffic.writes, self._traffic.reads):
+            round_ms = max(self._relayed_ms(origin, peer, replica) for peer in self._regions)
+            predecessors.append((rate, round_ms - self._hop_ms(origin, replica)))
+        return mean_completion_ms(alone_ms, predecessors)
+
+    def _sdpaxos_ms(self, replica: int) -> float:
+        """Return the wait for the command, for its position, and for the commands at earlier positions."""
+        sequencer = self._leader
+        ordered_ms = self._relayed_ms(replica, sequencer, replica)
+        if self._size <= 3:  # the sequencer's vote and the local one are a majority
+            ordered_ms = 2 * self._hop_ms(replica, sequencer) + self._overheads.sync_ms
+        predecessors = []
+        for origin, rate in self._arrivals(self._traffic.writes, self._traffic.reads):
+            proposed_ms = self._hop_ms(replica, sequencer) - self._hop_ms(origin, sequencer)
+            predecessors.append((rate, proposed_ms + self._relayed_ms(origin, origin, replica)))
+        return mean_completion_ms(max(self._decision_ms(replica), ordered_ms), predecessors)

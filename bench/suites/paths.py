@@ -1,0 +1,39 @@
+"""Resolves the file names in a suite against the suite's directory."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any, Final
+
+from replica.textfiles import is_toml_name
+
+FILE_FIELDS: Final = frozenset({"workload", "topology", "hosts", "protocol"})
+
+_PARENT_FIELDS: Final = frozenset({"targets", "experiments", "cluster", "faults", "sweep"})
+
+
+def resolve_paths(value: Any, directory: Path, field: str = "") -> Any:
+    """Return a suite's TOML table, or the value of its ``field``, with the paths of files in ``directory``.
+
+    Other names are kept, and so are relative to the working directory.
+    """
+    if isinstance(value, list):
+        return [resolve_paths(item, directory, field) for item in value]
+    if isinstance(value, dict) and (not field or field in _PARENT_FIELDS):
+        swept = str(value.get("axis")).removeprefix("cluster.")
+        return {key: resolve_paths(item, directory, swept if key == "values" else key) for key, item in value.items()}
+    if not isinstance(value, str) or field not in FILE_FIELDS:
+        return value
+    if field == "protocol":
+        path, _, attribute = value.rpartition(":")
+        return f"{_locate(path, directory)}:{attribute}" if path.endswith(".py") else value
+    return _locate(value, directory) if field == "hosts" or is_toml_name(value) else value
+
+
+def _locate(name: str, directory: Path) -> str:
+    beside = directory / name
+    # A name that already works stays as it is, because labels and the check on resuming use it.
+    if not os.path.isfile(beside) or os.path.realpath(name) == os.path.realpath(beside):
+        return name
+    return str(beside.parent.resolve() / beside.name)

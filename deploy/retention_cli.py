@@ -1,0 +1,87 @@
+"""`synod retention`: turns automatic compaction on or off, by a policy in the replicated state."""
+
+from __future__ import annotations
+
+import click
+
+from deploy import admin
+from deploy.cli_options import ClusterTarget, cli_errors, target_options
+from replica.kv.retention import DEFAULT_KEEP_S, Retention
+
+
+@click.group()
+def retention() -> None:
+    """Turn automatic compaction on or off.
+
+    The policy is recorded in the store, and overrides the replicas' configuration. `synod status` shows it.
+    --endpoints may be local: or file:PATH. Without any cluster, the local store is meant.
+    """
+
+
+@retention.command()
+@target_options
+@click.option(
+    "--keep-s",
+    type=click.FloatRange(min=0, min_open=True),
+    metavar="SECONDS",
+    help=f"Keep the revisions of this long.  [default: {DEFAULT_KEEP_S:g}, unless --keep-revisions is given]",
+)
+@click.option("--keep-revisions", type=click.IntRange(1, 2**63 - 1), metavar="N", help="Keep the last N revisions.")
+@click.option("--force", is_flag=True, help="Accept that a metadata store of layout 1 or 2 loses its history.")
+@cli_errors()
+def on(target: ClusterTarget, *, keep_s: float | None, keep_revisions: int | None, force: bool) -> None:
+    """Compact old revisions from now on.
+
+    A revision stays readable while either bound keeps it. Existing revisions count as written now.
+    """
+    if not force and _has_old_metadata(target):
+        raise click.ClickException(
+            "compaction would remove the history of the metadata's objects; nothing was changed. "
+            "Run `synod md upgrade` first, which preserves it, or pass --force"
+        )
+    _record(target, Retention(keep_s or (0.0 if keep_revisions else DEFAULT_KEEP_S), keep_revisions or 0))
+    click.echo("automatic compaction is on")
+
+
+@retention.command()
+@target_options
+@cli_errors()
+def off(target: ClusterTarget) -> None:
+    """Keep all revisions from now on."""
+    _record(target, Retention())
+    click.echo("automatic compaction is off")
+
+
+def _record(target: ClusterTarget, policy: Retention) -> None:
+    if url := target.embedded_store():
+        from deploy.embedded_stores import set_retention
+
+        set_retention(url, policy)
+    else:
+        _, address = target.members().coordinator()
+        admin.set_retention(address, policy.keep_s, policy.keep_revisions, access=target.credentials())
+
+
+def _has_old_metadata(target: ClusterTarget) -> bool:
+    """Return True if the default prefix holds a metadata store whose history is only in old revisions."""
+    from deploy.embedded_stores import find_store
+    from replica.client import SynodError, connect
+    from replica.metadata import Metadata
+    from replica.metadata.storage.database import PREFIX
+    from replica.metadata.storage.keys import Keys
+
+    if url := target.embedded_store():
+        find_store(url)
+    access = admin.OPEN if url else target.credentials()
+    try:
+        with connect(
+            url or ",".join(target.endpoints or target.cluster().endpoints),
+            tls_authority=access.authority,
+            tls_certificate=access.certificate,
+            tls_key=access.key,
+            token=access.token,
+        ) as store:
+            exists = store.get(Keys(PREFIX).layout) is not None
+            return exists and "history" in Metadata(store).upgrade(dry_run=True).steps
+    except SynodError as error:
+        raise click.ClickException(f"cannot check the metadata's layout: {error}") from None

@@ -1,0 +1,74 @@
+"""`synod advise` on real clusters: it measures their links, and the commands that it prints work."""
+
+import json
+import shlex
+import subprocess
+
+import pytest
+
+import synod
+from deploy import Cluster
+from deploy.members import Members
+from replica.children import python_command
+
+pytestmark = pytest.mark.timeout(900)
+
+
+@pytest.fixture
+def shell(tmp_path, monkeypatch):
+    monkeypatch.delenv("SYNOD_CLUSTER", raising=False)
+
+    def run(line):
+        command = python_command("-m", "replica.cli", *shlex.split(line)[1:])
+        result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=900, check=False)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
+
+    yield run
+    for directory in filter(Cluster.exists, tmp_path.glob("data/*")):
+        Cluster.open(directory).down()
+
+
+def advise(shell, arguments):
+    return json.loads(shell(f"synod advise --for metadata --json {arguments}"))
+
+
+@pytest.mark.heavy
+def test_the_printed_commands_start_switch_and_restore_a_cluster(shell, tmp_path):
+    (start,) = advise(shell, "--topology wan3")["procedures"][0]["commands"]
+    shell(f"{start} --base-port 0")
+    endpoints = Cluster.open(tmp_path / "data/cluster").endpoints
+    with synod.connect(",".join(endpoints), timeout_s=60) as store:
+        store.put("key", b"value")
+
+    live = f"--endpoints {','.join(endpoints)}"
+    advice = advise(shell, f"{live} --protocol raft")
+    assert advice["scenario"]["topology"]["round_trip_ms"]["california.virginia"] >= 59
+    shell(*advice["procedures"][1]["commands"])
+    status = Members(endpoints).current()
+    assert (status.protocol, status.options["leader_region"]) == ("raft", advice["recommended"]["leader"])
+
+    for line in advise(shell, f"{live} --protocol craq")["procedures"][1]["commands"]:
+        shell(line)
+    restored = Cluster.open(tmp_path / "data/restored").endpoints
+    status = Members(restored).current()
+    assert (status.protocol, status.members[2].region) == ("craq", "california")
+    with synod.connect(",".join(restored), timeout_s=60) as store:
+        assert store.get("key").value == b"value"
+
+
+@pytest.mark.slow
+def test_a_cluster_without_regions_gets_a_leader_transfer(shell, tmp_path):
+    shell("synod cluster up --base-port 0")
+    for line in advise(shell, "--folder data/cluster --protocol raft --leader replica-2")["procedures"][1]["commands"]:
+        shell(line)
+    assert Cluster.open(tmp_path / "data/cluster").leader() == 2
+
+
+@pytest.mark.slow
+def test_measuring_includes_a_client_region_and_the_loss_of_a_region(shell):
+    arguments = "--topology offices --clients london --workload serving --measure --top 1 --repetitions 2"
+    measured = advise(shell, f"{arguments} --driver process")["recommended"]["measured"]
+    assert measured["latencies"]["regions_ms"]["london"] >= 15
+    assert measured["loss"]["region"] == "frankfurt"
+    assert measured["loss"]["mean_ms"] >= 76

@@ -1,0 +1,211 @@
+"""Tests of `synod backup` and `synod restore` on single stores: pipes, schedules, interruptions and the local store."""
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from deploy import Cluster, admin
+from replica.backup.online import merge_newest
+from replica.backup.retention import next_backup, prune
+from replica.cli import main
+from replica.client import connect
+from replica.client.port import PortOptions
+from replica.gateways.etcd import bolt
+from replica.kv.export import tombstone
+from replica.kv.operations import KeyValue
+from replica.metadata.tracking.local import LocalPort
+from replica.node.clients.access import hash_token
+from replica.node.seeding import Seed
+from replica.storage.data_directory import read_identity
+from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupWriter, write_backup
+from tests.support.containers import PROJECT
+from tests.support.nodes import shared_nodes
+
+ITEM = KeyValue(b"key", b"value", 1, 1, 1)
+
+
+def synod(command, status=0, **options):
+    result = CliRunner().invoke(main, command, catch_exceptions=False, **options)
+    assert result.exit_code == status, result.output
+    return result
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path / "home"))
+    monkeypatch.setattr("replica.cli.local_store._is_listening", lambda _endpoints: False)
+    write_backup(Path("backup"), BackupHeader(1, "c", 1, leases=((5, 600_000),)), [ITEM])
+    Path("1.toml").write_text('cluster = "c"\nreplica = 1\ndata = "lib/1"\nmembers = [{replica = 1, peer = "h:1"}]\n')
+
+
+def test_a_backup_is_piped_into_a_restore():
+    synod("restore backup --endpoints file:first")
+    assert "MiB freed" in synod("defrag --endpoints file:first").stdout
+    piped = synod("backup - --endpoints file:first").stdout_bytes
+    assert not Path("-").exists()
+    assert json.loads(synod("backup - --verify --json", input=piped).stdout)["leases"] == 1
+    assert "cut short" in synod("restore - -c 1.toml", 1, input=piped[:-1]).stderr
+    assert "will be open" in synod("restore - -c 1.toml", input=piped).stderr
+    assert "--replace" in synod("restore backup -c 1.toml", 1).stderr
+    assert "open" not in synod("restore backup -c 1.toml --replace --set security.tokens=tokens.toml").stderr
+    assert len({read_identity(data).cluster for data in Path("lib").iterdir()}) == 2
+
+
+@pytest.mark.parametrize(
+    "command", ["restore db --folder new --base-port 0", "restore db -c 1.toml", "backup --verify db"]
+)
+def test_an_etcd_snapshot_is_referred_to_migrate(command):
+    Path("db").write_bytes(bytes(16) + bolt.MAGIC.to_bytes(4, "little") + bytes(4076))
+    assert "synod migrate etcd" in synod(command, 1).stderr
+
+
+@pytest.mark.parametrize(
+    ("command", "status", "message"),
+    [
+        ("restore backup -c 1.toml --set protocol.name=abd", 1, "would drop the backup's leases"),
+        ("restore backup --replicas 5", 2, "needs --folder"),
+        ("restore backup --endpoints 127.0.0.1:1", 1, "on each of its hosts"),
+        ("backup new --endpoints local:typo", 1, "no local store"),
+        ("backup new --endpoints file:typo", 1, "not a data directory"),
+        ("defrag --endpoints local:typo", 1, "no store"),
+        ("backup - --keep 1", 2, "excludes"),
+        ("restore 1.toml --replace", 1, "nothing was restored"),
+    ],
+)
+def test_a_mistake_changes_nothing(command, status, message):
+    assert message in synod(command, status).stderr
+    assert sorted(path.name for path in Path().iterdir()) == ["1.toml", "backup"]
+
+
+def test_the_local_store_is_not_mistaken_for_a_cluster(monkeypatch):
+    synod("restore backup")
+    before = sorted(Path("home").rglob("*"))
+    with monkeypatch.context() as patch:
+        patch.setattr("replica.cli.local_store._is_listening", lambda _endpoints: True)
+        assert "--endpoints local:" in synod("restore backup --replace", 2).stderr
+    monkeypatch.setenv("SYNOD_CLUSTER", "stopped")
+    Cluster.create(Path("stopped"), replicas=1, base_port=0)
+    assert "--endpoints local:" in synod("restore backup --replace", 2).stderr
+    assert sorted(Path("home").rglob("*")) == before
+
+
+def test_a_second_restore_with_the_same_identity_is_pointed_out():
+    restore = "restore backup -c 1.toml --replace --set members=1=h:1,2=h:2"
+    assert "--label" not in synod(restore).stderr
+    assert "--label" in synod(restore).stderr
+    assert "--label" not in synod(f"{restore} --label second").stderr
+
+
+def test_a_backup_is_private_and_is_not_mixed_with_another_of_the_same_name():
+    header = BackupHeader(1, "c", 1)
+    Path(".new.partial").write_bytes(bytes(1000))
+    Path(".new.partial").chmod(0o644)
+    first = BackupWriter(Path("new"), header)
+    try:
+        with pytest.raises(BackupError, match="another backup"):
+            write_backup(Path("new"), header, [ITEM])
+        first.finish()
+    finally:
+        first.abandon()
+    assert "0 keys" in synod("backup new --verify").stdout
+    assert Path("new").stat().st_mode & 0o777 == 0o600
+
+
+def test_an_interrupted_restore_never_becomes_an_empty_store_or_displaces_one(monkeypatch):
+    def interrupted(command):
+        def interrupt(*_):
+            raise KeyboardInterrupt
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Seed, "fill", interrupt)
+            synod(command, 1)
+
+    interrupted("restore backup -c 1.toml")
+    assert "has not finished" in synod("format -c 1.toml", 2).stderr
+    synod("restore backup -c 1.toml")
+    identity = read_identity(Path("lib/1"))
+    interrupted("restore backup -c 1.toml --replace")
+    assert [read_identity(data) for data in Path("lib").iterdir()] == [identity]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_leaves_the_files_to_the_service_user():
+    Path("lib").mkdir()
+    os.chown("lib", 1234, 1234)
+    synod("restore backup -c 1.toml")
+    assert {path.stat().st_uid for path in Path("lib").rglob("*")} == {1234}
+
+
+def test_the_timers_command_keeps_the_last_backups_and_a_reader_gets_only_keys(tmp_path):
+    entries = (f'[[tokens]]\nname = "{r}"\nsha256 = "{hash_token(r)}"\nrole = "{r}"\n' for r in ("admin", "read"))
+    Path("tokens.toml").write_text("".join(entries))
+    line = (PROJECT / "deploy/systemd/synod-backup.service").read_text().split("env synod ")[1].splitlines()[0]
+    command = line.replace("/var/lib/", "").replace("${BACKUPS_KEPT}", "2") + " --json"
+    with shared_nodes(tmp_path, 1, security__tokens="tokens.toml") as url:
+        results = [
+            json.loads(synod(command, env={"SYNOD_ENDPOINTS": url, "SYNOD_TOKEN": token}).stdout)
+            for token in ("admin", "admin", "admin", "read")
+        ]
+    assert sorted(map(str, Path("synod-backups").glob("*.backup"))) == [result["file"] for result in results[1:]]
+    assert "only an administrator" in results[-1]["warnings"][0]
+
+
+def test_retention_spares_what_the_newest_backup_does_not_supersede(tmp_path):
+    def add(cluster, revision, behind=""):
+        with next_backup(tmp_path) as path:
+            with pytest.raises(BackupError, match="another backup"), next_backup(tmp_path):
+                pass
+            write_backup(path, BackupHeader(1, cluster, revision, behind=behind), [])
+            return len(prune(path, 1))
+
+    assert [add("c", 9), add("c", 0), add("other", 20), add("c", 20, "no quorum"), add("c", 9)] == [0, 0, 0, 0, 2]
+    assert Path("backup").exists()
+
+
+def test_without_revisions_a_cluster_that_came_back_empty_displaces_no_backup_with_keys(tmp_path):
+    def add(*items):
+        with next_backup(tmp_path) as path:
+            write_backup(path, BackupHeader(2, "c", 0, per_key=True), items)
+            return len(prune(path, 1))
+
+    assert [add(ITEM), add(), add(), add(ITEM)] == [0, 0, 1, 2]
+
+
+def test_the_newest_copy_of_a_key_wins_even_if_it_is_a_deletion():
+    only, old, deleted = (KeyValue(b"a", b"", 1, 1, 1), (1,)), (ITEM, (1,)), (tombstone(ITEM.key), (2,))
+    assert list(merge_newest([[old], [deleted], [only, old]])) == [only, deleted]
+
+
+@pytest.mark.heavy
+def test_the_local_store_is_backed_up_defragmented_and_restored():
+    try:
+        with connect("local:", timeout_s=60) as store:
+            store.put("key", "kept")
+            assert "the local store" in synod("backup local.backup --timeout 60").stderr
+            store.put("key", "lost")
+        assert "MiB freed" in synod("defrag").stdout
+        assert "--replace" in synod("restore local.backup", 1).stderr
+        synod("restore local.backup --replace")
+        with connect("local:", timeout_s=60) as store:
+            assert store.get("key").value == b"kept"
+            assert store.status(timeout_s=60)[0].cluster.startswith("embedded+")
+    finally:
+        with LocalPort("local:", PortOptions()).stopped():
+            pass
+
+
+@pytest.mark.heavy
+def test_a_recovery_that_is_refused_stops_no_replica(tmp_path):
+    cluster = Cluster.create(tmp_path / "cluster", replicas=2, protocol="mencius", base_port=0)
+    try:
+        cluster.up()
+        cluster.kill(2)
+        for survivor in (1, 2):
+            assert "synod backup" in synod(f"cluster recover {survivor} --accept-loss --folder cluster", 1).stderr
+            assert admin.status(cluster.endpoints[0], timeout_s=60).incarnation == 1
+    finally:
+        cluster.down(timeout_s=0)

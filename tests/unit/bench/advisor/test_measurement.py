@@ -1,0 +1,98 @@
+"""`synod advise --measure`, with made-up runs in place of the benchmark."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from bench.advisor import command
+from bench.results import Deployment, Failure, Latencies, RunResult, RunVerdict, Series, encode_histogram, new_histogram
+
+ARGUMENTS = "--for kv --workload writes --topology wan3 --clients ohio=3,virginia --measure --driver process"
+
+
+def run_of(target, experiment, repetition, latency_ms):
+    """Return a run in which Ohio takes half of ``latency_ms``, and the mean by share of clients is ``latency_ms``."""
+    run = RunResult(
+        id="run",
+        experiment=experiment,
+        repetition=repetition,
+        deployment=Deployment(target="synod", label=target.label),
+        verdict=RunVerdict(answer="ok"),
+        measured_s=(3, 19),
+    )
+    for region, factor, count in (("ohio", 0.5, 1000), ("virginia", 2.5, 10)):
+        histogram = new_histogram()
+        histogram.record_value(round(1e3 * factor * latency_ms), count)
+        run.latencies.append(Latencies(region=region, kind="write", origin="sent", hdr=encode_histogram(histogram)))
+        run.series.regions[region], run.series.region_mean_ms[region] = [1] * 19, [999.0] * 14 + [70.0] * 5
+    return run
+
+
+@pytest.fixture
+def bench(invoke, monkeypatch):
+    state = SimpleNamespace(runs=[], raft_loss={})
+
+    def measure(latencies_ms, arguments="--protocol multipaxos,raft --json"):
+        def execute(suite, settings, **options):
+            state.suite = suite
+            for target in suite.targets:
+                steady, loss = target.experiments
+                state.runs += [run_of(target, steady, *pair) for pair in enumerate(latencies_ms[target.protocol])]
+                state.runs.append(run_of(target, loss, 0, 70))
+                for field, value in state.raft_loss.items() if target.protocol == "raft" else ():
+                    setattr(state.runs[-1], field, value)
+
+        monkeypatch.setattr(command, "execute", execute)
+        monkeypatch.setattr(command, "read_results", lambda directory: state)
+        return invoke(f"{ARGUMENTS} {arguments}", picture="--json" not in arguments)
+
+    state.measure = measure
+    return state
+
+
+@pytest.mark.parametrize(
+    ("raft_ms", "tied", "recommended"),
+    [
+        ([30, 31, 30], ["raft"], "raft"),
+        ([20, 45, 30], ["raft", "multipaxos"], "multipaxos"),
+        ([39, 39, 39], ["raft", "multipaxos"], "multipaxos"),
+        ([50, 51, 50], ["multipaxos"], "multipaxos"),
+    ],
+)
+def test_only_a_difference_beyond_the_noise_decides(bench, raft_ms, tied, recommended):
+    advice = json.loads(bench.measure({"multipaxos": [40] * 3, "raft": raft_ms}).stdout)
+    assert [entry["protocol"] for entry in advice["ranking"] if entry["tied"]] == tied
+    assert advice["recommended"]["protocol"] == recommended
+
+
+def test_the_best_few_differ_and_lose_the_leaders_region(bench):
+    latencies_ms = {"multipaxos": [40, 40], "bodega": [80, 80]}
+    output = bench.measure(latencies_ms, "--protocol raft,multipaxos,bodega --top 2 --leader virginia").output
+    assert [target.protocol for target in bench.suite.targets] == ["multipaxos", "bodega"]
+    assert [fault["region"] for fault in bench.suite.experiments[1].faults] == ["virginia"]
+    assert "40.0 ms a call, measured" in output
+    assert "afterwards a call took 70 ms" in output
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        {"verdict": RunVerdict(answer="violation")},
+        {"verdict": RunVerdict(answer="unknown")},
+        {"failure": Failure(reason="crashed")},
+        {"series": Series()},
+    ],
+)
+def test_a_bad_run_disqualifies_the_fastest(bench, damage):
+    bench.raft_loss = damage
+    result = bench.measure({"multipaxos": [40, 40], "raft": [10, 10]})
+    assert (result.exit_code, json.loads(result.stdout)["recommended"]["protocol"]) == (1, "multipaxos")
+    assert "no recommendation" in bench.measure({"raft": [10, 10]}, "--protocol raft").output
+
+
+def test_runs_on_other_inputs_are_not_resumed(bench):
+    latencies_ms, arguments = {"raft": [10, 10]}, "--protocol raft --json --into out"
+    assert bench.measure(latencies_ms, arguments).exit_code == 0
+    assert bench.measure(latencies_ms, arguments).exit_code == 0
+    assert "choose another --into" in bench.measure(latencies_ms, f"{arguments} --topology wan5").output

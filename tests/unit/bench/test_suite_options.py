@@ -1,0 +1,124 @@
+"""Tests that a suite's files are found, and that its settings and options take effect or are refused."""
+
+import pytest
+from click.testing import CliRunner
+
+from bench import cli
+from bench.runs.planning import plan_suite
+from bench.suites.config import available_suites, load_suite, parse_suite
+from deploy.topology import TopologyError, load_topology
+
+TOPOLOGY = '[regions]\nnames = ["a", "b.c"]\n[round_trip_ms]\na.b.c = 64\n'
+
+
+@pytest.fixture
+def bench(monkeypatch, tmp_path):
+    """Return a function that gives the suite that a command would run, or else its error message."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("bench.targets.etcd.installed_version", lambda: "3.5")
+
+    def invoke(command):
+        suites = []
+        monkeypatch.setattr(cli, "execute", lambda suite, *_, **__: suites.append(suite))
+        output = CliRunner().invoke(cli.bench, command, catch_exceptions=False).output
+        return suites[0] if suites else output
+
+    return invoke
+
+
+def test_pairs_of_regions_need_no_quotes(tmp_path):
+    path = tmp_path / "net.toml"
+    path.write_text(TOPOLOGY + "[links.a.b.c]\nloss = 0.5\n")
+    link = load_topology(str(path)).link_between("b.c", "a")
+    assert (link.delay_ms, link.loss) == (32, 0.5)
+    path.write_text(TOPOLOGY + '"a.b.c" = 1')
+    with pytest.raises(TopologyError, match="given twice"):
+        load_topology(str(path))
+
+
+def test_files_are_found_beside_the_suite_and_then_in_the_working_directory(tmp_path, monkeypatch):
+    lab = tmp_path.resolve() / "lab"
+    lab.mkdir()
+    for name in ("net.toml", "load.toml", "machines", "mine.py", "../outer.toml", "wan3"):
+        (lab / name).touch()
+    (lab / "suite.toml").write_text("""
+        targets = [{ protocol = "mine.py:P", label = "net.toml", cluster = { topology = "net.toml" } }]
+        [[experiments]]
+        name = "e"
+        workload = "load.toml"
+        cluster = { topology = "net.toml", hosts = "machines" }
+        sweep = { axis = "cluster.topology", values = ["net.toml", "outer.toml", "wan3"] }
+    """)
+    for directory, prefix in ((tmp_path, f"{lab}/"), (lab, "")):
+        monkeypatch.chdir(directory)
+        suite = load_suite(str(lab / "suite.toml"))
+        (target,), (experiment,) = suite.targets, suite.experiments
+        assert (target.protocol, target.label) == (f"{prefix}mine.py:P", "net.toml")
+        assert target.cluster["topology"] == experiment.cluster.topology == f"{prefix}net.toml"
+        assert (experiment.workload, experiment.cluster.hosts) == (f"{prefix}load.toml", f"{prefix}machines")
+        assert experiment.sweep is not None
+        assert experiment.sweep.values == [f"{prefix}net.toml", "outer.toml", "wan3"]
+
+
+@pytest.mark.parametrize("name", ["demo", "metadata", "demo --leader b.c --clients a"])
+def test_a_suite_runs_on_another_topology(bench, tmp_path, name):
+    (tmp_path / "net.toml").write_text(TOPOLOGY)
+    assert {plan.shape.topology for plan in plan_suite(bench(f"suite {name} --topology net.toml")).plans} == {
+        "net.toml"
+    }
+
+
+def test_a_topology_that_a_sweep_would_override_is_refused(bench, tmp_path):
+    (tmp_path / "s.toml").write_text('[[experiments]]\nname="e"\nsweep={axis="cluster.topology", values=["lan"]}')
+    assert "sets the topology by point" in bench("suite s.toml --protocol raft --topology wan3")
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("run --target etcd --batch-max 1", "batch_max has no effect on etcd"),
+        ("run --target etcd --option q2=1", "options has no effect on etcd"),
+        ("run --target bare --target etcd --sync-mode thread", "sync_mode has no effect on bare or etcd"),
+        ("run --target instant --replicas 5", "replicas has no effect on instant"),
+        ("suite batching --target etcd", "batch_max has no effect on etcd"),
+        ("run --image mine", "--image needs"),
+        ("run --driver docker --etcd-image mine", "--etcd-image needs"),
+        ("run --check-perf", "--check-perf needs"),
+    ],
+)
+def test_an_option_that_no_target_honours_is_refused(bench, command, message):
+    assert message in bench(command)
+
+
+@pytest.mark.usefixtures("bench")
+@pytest.mark.parametrize(
+    ("target", "cluster", "reason"),
+    [
+        ("etcd", {"batch_max": 1}, "no setting cluster.batch_max"),
+        ("gateway", {"consistency": "log"}, "no reads by log"),
+        ("synod", {"consistency": "lease"}, "no reads by lease with these options"),
+        ("bare", {"driver": "docker"}, "only with --driver process"),
+        ("instant", {"topology": "wan3"}, "without a topology"),
+    ],
+)
+def test_a_target_that_cannot_honour_a_setting_is_skipped(target, cluster, reason):
+    targets = [{"protocol": "raft"}, {"target": target, "protocol": "raft", "cluster": cluster}]
+    (skipped,) = plan_suite(
+        parse_suite({"targets": targets, "experiments": [{"name": "e", "workload": "writes"}]})
+    ).skipped
+    assert reason in skipped.reason
+
+
+def test_a_suite_compares_a_tuned_synod_with_etcd(bench, tmp_path):
+    (tmp_path / "s.toml").write_text("""
+        targets = [{ target = "gateway" }, { target = "etcd", cluster = { options = { election-timeout = 2500 } } }]
+        experiments = [{ name = "e", cluster = { batch_max = 8, options = { lease_s = 0.4 } } }]
+    """)
+    for command in ("suite s.toml", "suite s.toml --target etcd"):
+        suite = bench(command)
+        assert not plan_suite(suite).skipped
+        assert suite.experiments[0].cluster.node == {}, "the gateway's setting must not reach other targets"
+
+
+def test_no_built_in_suite_is_refused(bench):
+    assert [bench(f"suite {name}").name for name in available_suites()] == available_suites()

@@ -1,0 +1,64 @@
+"""Tests of `synod certs --renew` and of the files that `synod serve --check-config` reads."""
+
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from deploy.certificates import CertificateAuthority
+from replica.cli import main
+from tests.support.certificates import redate
+
+CHECK = (
+    "serve --check-config --cluster c --replica 1 --data data --members 1=h:1 --set security.tokens=tokens.toml "
+    "--set security.peer.certificate=replica-1.pem --set security.peer.key=replica-1.key "
+    "--set security.peer.authority=authority.pem "
+    "--set security.client.certificate=replica-2.pem --set security.client.key=replica-2.key"
+)
+
+
+def synod(command, status=0):
+    result = CliRunner().invoke(main, command, catch_exceptions=False)
+    assert result.exit_code == status, result.output
+    return result.output
+
+
+@pytest.fixture(autouse=True)
+def files(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    synod("certs . --replica 1 --host one.example.org --host ::1 --client app")
+    synod("certs . --replica 2 --host 10.0.0.2")
+    Path("tokens.toml").write_text(f'[[tokens]]\nname = "a"\nsha256 = "{"0" * 64}"\nrole = "read"\n')
+
+
+@pytest.mark.parametrize("names", ["", "--replicas 2 --client app"])
+def test_a_renewal_keeps_each_replicas_hosts(tmp_path, names):
+    before = {path: path.read_bytes() for path in tmp_path.glob("*.pem")}
+    synod(f"certs . --renew {names}")
+    assert [path.name for path in before if path.read_bytes() == before[path]] == ["authority.pem"]
+    assert "lacks new" in synod("certs . --replica 2 --host new")
+    synod("certs . --replica 2 --host new --renew")
+    hosts_of = CertificateAuthority(tmp_path).hosts_of
+    assert (hosts_of(1), hosts_of(2)) == (["one.example.org", "::1"], ["10.0.0.2", "new"])
+
+
+def test_a_renewal_without_the_key_of_the_ca_does_not_replace_the_ca():
+    Path("authority.key").unlink()
+    assert "authority.key is missing" in synod("certs . --renew --replicas 2", 1)
+
+
+@pytest.mark.parametrize("name", ["replica-1.pem", "replica-2.key", "authority.pem", "tokens.toml"])
+def test_the_check_fails_for_a_junk_or_missing_file(name):
+    assert "is valid" in synod(CHECK)
+    Path(name).write_text("junk")
+    assert "security." in synod(CHECK, 2)
+    Path(name).unlink()
+    assert "security." in synod(CHECK, 2)
+
+
+def test_the_check_fails_for_an_expired_certificate_and_for_another_replicas_files(tmp_path):
+    assert "fails verification" in synod(CHECK.replace("replica-1", "replica-2"), 2)
+    redate(tmp_path / "replica-2.pem", -2, -1)
+    assert "expired" in synod(CHECK, 2)
+    synod("format --cluster other --replica 1 --data data --members 1=h:1")
+    assert "of cluster 'other'" in synod(CHECK, 2)
