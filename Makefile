@@ -14,17 +14,19 @@ VENV ?= .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
 # More than there are cores, up to four: many tests wait for replicas.
-WORKERS ?= $(shell "$(PYTHON)" -c 'import os; print(min(4, (os.cpu_count() or 1) + 1))')
+WORKERS ?= $(shell "$(PYTHON)" -c 'import os; print(min(4, (os.cpu_count() or 1) + 2))')
 # Protocols, driver, state machine, node, formats and public names, without their long randomized tests.
 QUICK_TESTS := $(addprefix tests/unit/,consensus driver kv node gateways transport storage/test_log.py \
 	test_golden.py test_promises.py test_documentation.py) \
 	$(foreach slow,chaos placement bundles quorums model long_keys determinism watch_events ranges,--ignore-glob='*_$(slow).py')
 PROTOCOL ?= multipaxos
+ALL_PROTOCOLS = $(shell $(BIN)/python -c 'from replica.consensus.registry import BUILT_IN; print(*sorted({*BUILT_IN} - {"null"}))')
 SEEDS ?= 0:1000
 JOBS ?= 2
 ZOO_ARGS ?=
 MUTANTS_ARGS ?=
 FUZZ_ARGS ?=
+PEERS_ARGS ?=
 
 # The generator has no wheels for Python 3.13 and later, and wants an older protobuf: it lives by itself.
 PROTOS_VENV ?= .venv-protos
@@ -37,13 +39,24 @@ help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 .PHONY: demo
-demo: $(VENV)/.stamp-demo ## the suite `quick`: clusters, loads, a leader killed, the verdict and a report
-	@$(BIN)/synod bench suite quick
+demo: $(VENV)/.stamp-demo ## real metadata calls from three regions under three protocols, faults, a verdict and a report
+	@$(BIN)/synod bench suite demo --brief
 
-.PHONY: test
-test: $(VENV)/.stamp-dev ## the quick and the integration tests
+.PHONY: test test-heavy
+test: ## the quick and the integration tests
+test-heavy: ## the most expensive tests that every change must pass, mostly faults of real processes
+test test-heavy: $(VENV)/.stamp-dev
 	@$(BIN)/python -m compileall -q synod replica bench deploy # once, and not in each of a thousand processes
-	@$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m "not slow and not emulator and not docker" $(PYTEST_ARGS)
+	@env -u PYTHONDONTWRITEBYTECODE SHORT_SWEEPS=1 $(BIN)/python -m pytest --tmpfs -n $(WORKERS) --dist worksteal \
+		-m "$(if $(filter test,$@),not heavy,heavy) and not slow and not peers and not emulator and not docker" $(PYTEST_ARGS)
+
+.PHONY: peers
+peers: $(VENV)/.stamp-dev $(VENV)/.stamp-peers ## install etcd, Kubernetes, MLflow, an S3 server and a browser into .peers (PEERS_ARGS=--help)
+	@$(BIN)/python scripts/install_peers.py $(PEERS_ARGS)
+
+.PHONY: test-peers
+test-peers: peers ## the tests against those programs and the last release; a skip is a failure
+	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest --peers -n 2 --dist loadfile $(PYTEST_ARGS)
 
 .PHONY: quick
 quick: $(VENV)/.stamp-dev ## lint and the core tests, in about a minute
@@ -100,14 +113,19 @@ protos: ## generate replica/wire from protos/
 	fi
 
 .PHONY: seeds
-seeds: $(VENV)/.stamp-dev ## a thousand simulated runs with 3 replicas and with 5, every fault (SEEDS=0:1000 JOBS=2)
-	@for replicas in 3 5; do \
-		$(BIN)/synod simulate --protocol $(PROTOCOL) --replicas $$replicas --seeds $(SEEDS) --jobs $(JOBS) || exit 1; \
-	done
+seeds: $(VENV)/.stamp-dev ## simulate every fault with 3 replicas and with 5 (PROTOCOL="raft abd" or all, SEEDS=0:1000 JOBS=2)
+	@status=0; for protocol in $(if $(filter all,$(PROTOCOL)),$(ALL_PROTOCOLS),$(PROTOCOL)); do for replicas in 3 5; do \
+		echo "$$protocol, $$replicas replicas"; \
+		$(BIN)/synod simulate --protocol $$protocol --replicas $$replicas --seeds $(SEEDS) --jobs $(JOBS) || status=1; \
+	done; done; exit $$status
 
 .PHONY: zoo
-zoo: $(VENV)/.stamp-dev ## plant every published bug and count the seeds until it is found (ZOO_ARGS="--jobs 2 raft")
-	@$(BIN)/python -m tests.simulation.zoo $(ZOO_ARGS)
+zoo: $(VENV)/.stamp-dev ## the share of the planted bugs that random seeds find (ZOO_ARGS="--seeds 0:100 --replicas 3 raft")
+	@$(BIN)/python -m tests.simulation.zoo --jobs $(JOBS) $(ZOO_ARGS)
+
+.PHONY: pins
+pins: $(VENV)/.stamp-dev ## renew the simulator seeds that are pinned in the tests and the manual
+	@RENEW_PINS=1 $(BIN)/python -m pytest -q --timeout 1800 tests/simulation $(PYTEST_ARGS)
 
 .PHONY: mutants
 mutants: $(VENV)/.stamp-mutants ## make the protocol wrong in 240 places and see who notices (MUTANTS_ARGS="--jobs 2")
@@ -120,7 +138,7 @@ fuzz: $(VENV)/.stamp-dev ## malformed and random input for the gRPC engine, and 
 
 .PHONY: clean
 clean: ## remove environments, caches and builds
-	rm -rf .venv .venv-* "$(VENV)" "$(PROTOS_VENV)" build dist .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
+	rm -rf .peers .venv .venv-* "$(VENV)" "$(PROTOS_VENV)" build dist .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # $(call environment,DIR,PYTHON): a virtual environment, or a clear message why there cannot be one.
@@ -140,8 +158,9 @@ $(VENV)/.stamp-%: pyproject.toml
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[$(EXTRAS_$*)]"
 	@touch $@
 
-EXTRAS_demo := bench
+EXTRAS_demo := bench,console
 EXTRAS_dev := bench,certs,console,dask,data,detection,etcd,examples,inspection,optuna,test,dev
+EXTRAS_peers := $(EXTRAS_dev),peers
 EXTRAS_docs := $(EXTRAS_dev),docs
 EXTRAS_mutants := $(EXTRAS_dev),mutation
 

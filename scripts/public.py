@@ -7,6 +7,7 @@ manual, a command, an entry point, a console route, a metric, or a field of a gR
 
 import argparse
 import ast
+import enum
 import importlib
 import importlib.util
 import inspect
@@ -67,7 +68,8 @@ def describe(value: Any) -> Listing:
             member = inspect.getattr_static(value, name)
             function = member.__func__ if isinstance(member, classmethod | staticmethod) else member
             members[name] = parameters(function) if callable(function) else None
-        return {"is": "class", "call": parameters(value), "members": members}
+        call = None if issubclass(value, enum.Enum) else parameters(value)  # differs among Python versions
+        return {"is": "class", "call": call, "members": members}
     return {"is": "function", "call": parameters(value)} if callable(value) else {"is": "value"}
 
 
@@ -155,6 +157,12 @@ def documented_imports() -> list[str]:
             if name.strip()
         }
     )
+
+
+def documented_modules() -> list[str]:
+    """Return the modules that a page names in backticks."""
+    named = {name for page in pages() for name in re.findall(r"`((?:replica|bench|deploy)(?:\.\w+)+)`", page)}
+    return sorted(name for name in named if (ROOT / f"{name.replace('.', '/')}.py").is_file())
 
 
 def documented_programs() -> list[str]:
@@ -266,6 +274,7 @@ def listing(modules: Iterable[str]) -> Listing:
         "entry points": {group: sorted(entries) for group, entries in project["entry-points"].items()},
         "extras": sorted(project["optional-dependencies"]),
         "modules to run": sorted(modules),
+        "modules named": documented_modules(),
         "imports shown": documented_imports(),
     }
 

@@ -4,6 +4,8 @@ import signal
 
 import pytest
 
+pytest_plugins = ["tests.support.peers", "tests.support.replica_logs.plugin", "tests.support.worker_tuning"]
+
 
 def pytest_configure():
     """Give child processes the default signal actions, even under `nohup` or in a shell's background job.

@@ -12,23 +12,64 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+# The steps of .ci/run, side by side.
 jobs:
-  test:
-    name: Python ${{ matrix.python }}
+  check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: make check
+
+  docs:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: make docs
+
+  test:
+    name: test, Python ${{ matrix.python }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.13"]
+        python: ["3.11", "3.13"] # the oldest and the newest in pyproject.toml
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # the upgrade tests check out earlier releases
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: ./.github/actions/setup
         with:
-          python-version: ${{ matrix.python }}
-          cache: pip
-          cache-dependency-path: pyproject.toml
-      - run: .ci/run
+          python: ${{ matrix.python }}
+      - run: make test test-heavy
+      - if: failure() || cancelled()
+        uses: ./.github/actions/keep-logs
+
+  peers:
+    name: peers, Python ${{ matrix.python }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.13"] # the oldest and the newest in pyproject.toml
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the upgrade tests check out earlier releases
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+        with:
+          python: ${{ matrix.python }}
+      - run: make test-peers
+      - if: failure() || cancelled()
+        uses: ./.github/actions/keep-logs

@@ -15,7 +15,9 @@ from replica.consensus.interface import Discard, Put
 from replica.consensus.registry import available, find_protocol
 from replica.driver import catch_up, manifest
 from replica.kv import importer, leases, machine, operations, sessions
+from replica.kv.auth import records as auth
 from replica.kv.layout import Changes
+from replica.node.cluster.upgrade import UpgradeState
 from replica.storage import data_directory
 from replica.storage.log import records
 from replica.storage.log.envelope import Envelope
@@ -23,6 +25,7 @@ from replica.storage.log.wal import decode_groups, encode_groups
 from replica.storage.snapshots import backup
 from replica.storage.snapshots import format as snapshots
 from replica.storage.state import generations
+from replica.storage.upgrade import Hold, Holds
 from replica.wire.v1 import admin_pb2, client_pb2, peer_pb2
 
 DEPTH_MAX = 6
@@ -53,6 +56,11 @@ def everything() -> Iterator[Golden]:
     yield Golden("storage/envelope", stored, lambda data: Envelope("log").open(KEY, data))
     writes = [Put("log", KEY, example(records.Incarnation)), Discard("log", b"", KEY)]
     yield Golden("storage/tail", encode_groups([writes]), decode_groups)
+    holds = Holds(frozenset({Hold(2, "a" * 16)}), frozenset({Hold(2, "b" * 16)}))
+    state = UpgradeState(
+        replica=1, disk="disk", epoch=EPOCH, reconfiguring=True, release_level=3, advertised_level=2, holds=holds
+    )
+    yield Golden("node/UpgradeState", msgspec.msgpack.encode(state), msgspec.msgpack.Decoder(UpgradeState).decode)
     for kind in (data_directory.Identity, generations.StateMarker):
         yield Golden(
             f"storage/json/{kind.__name__}",
@@ -78,6 +86,12 @@ _STORAGE: tuple[type[msgspec.Struct], ...] = (
 _STATE: tuple[type[msgspec.Struct], ...] = (
     Changes,
     sessions.Session,
+    sessions._OwnedSession,
+    auth.User,
+    auth.Role,
+    auth.Token,
+    auth.Login,
+    auth.Principal,
     importer.ImportState,
     leases.Lease,
     leases._Counters,
@@ -113,8 +127,13 @@ def _protocols() -> Iterator[Golden]:
 
 _CHOSEN: dict[type[msgspec.Struct], dict[str, Any]] = {
     operations.Compare: {"target": "value", "operand": b"operand"},
+    **{kind: {"digest": "d" * 64} for kind in (auth.Token, operations.RevokeToken, operations.AddLogin)},
+    **{
+        kind: {"password_hash": f"{auth.PASSWORD_SCHEME}:{'a' * 32}:{'b' * 64}"}
+        for kind in (operations.AddUser, operations.SetPassword)
+    },
 }
-"""Explicit values for fields that depend on each other."""
+"""Explicit values for fields that depend on each other, or must match a pattern."""
 
 
 def _structs(where: str, kinds: tuple[type[msgspec.Struct], ...]) -> Iterator[Golden]:

@@ -10,8 +10,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from bench.results import read_results
+from replica.cli import main
+from tests.support.marks import slow
 from tests.support.packages import PACKAGES, install
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -72,7 +75,8 @@ fraction = 0.5
 """
 
 
-@pytest.mark.parametrize("protocol", ["partitioned", f"{PACKAGES}/partitioned/partitioned/__init__.py:PROTOCOL"])
+@pytest.mark.parametrize("protocol", [slow("partitioned"), f"{PACKAGES}/partitioned/partitioned/__init__.py:PROTOCOL"])
+@pytest.mark.heavy
 def test_a_suite_measures_and_verifies_the_protocol_by_entry_point_and_by_path(environment, tmp_path, protocol):
     (tmp_path / "own.toml").write_text(SUITE)
     output = run(
@@ -91,12 +95,6 @@ def test_a_suite_measures_and_verifies_the_protocol_by_entry_point_and_by_path(e
 
 
 def test_without_the_package_there_is_no_such_protocol():
-    done = subprocess.run(
-        [sys.executable, "-m", "replica.cli", "simulate", "--protocol", "partitioned", "--seeds", "1"],
-        capture_output=True,
-        text=True,
-        cwd=ROOT,
-        check=False,
-    )
-    assert done.returncode == 2
+    done = CliRunner().invoke(main, ["simulate", "--protocol", "partitioned", "--seeds", "1"])
+    assert done.exit_code == 2
     assert "partitioned" in done.stderr

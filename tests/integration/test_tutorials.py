@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.docs import DOCS
+from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 
 
 def blocks(tutorial, language):
@@ -33,7 +34,7 @@ def run(tmp_path):
 
 def test_the_ml_engineer_logs_runs_and_promotes_a_model(run):
     run(sys.executable, "-c", "".join(blocks("ml-engineer.md", "python")))
-    assert run("synod", "md", "runs", "--endpoints", "local:").count("COMPLETE") == 3
+    assert run("synod", "md", "runs", "--endpoints", "local:", "--timeout", "60").count("COMPLETE") == 3
 
 
 @pytest.mark.slow

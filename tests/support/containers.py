@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 from deploy.image import EXTRAS, build_image
@@ -22,7 +23,8 @@ __all__ = [
 ]
 
 PROJECT = Path(__file__).parents[2]
-BASE = "python:3.11-slim-bookworm"
+PYTHON = "3.14"
+BASE = f"python:{PYTHON}-slim-bookworm"
 IMAGE = "synod:test"
 
 
@@ -45,7 +47,7 @@ def image_skip_reason() -> str:
         return reason
     if not engine("images", "--quiet", BASE):
         return f"no base image {BASE} on this machine (tests/support/base_image.sh pulls it, or makes a stand-in)"
-    return "" if sys.version_info[:2] == (3, 11) else "wheels for the image are collected by Python 3.11"
+    return ""
 
 
 def namespaces_skip_reason() -> str:
@@ -69,8 +71,10 @@ def build(scratch: Path) -> str:
 
 def collect_wheels(wheels: Path) -> Path:
     """Fill a directory with wheels of everything that the image installs, except Synod."""
-    collect = [sys.executable, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check"]
-    subprocess.run([*collect, "--wheel-dir", str(wheels), f".[{EXTRAS}]", "hatchling"], cwd=PROJECT, check=True)
-    for own in wheels.glob("synod-*.whl"):
-        own.unlink()
+    project = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]
+    extras = [requirement for name in EXTRAS.split(",") for requirement in project["optional-dependencies"][name]]
+    download = [sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check", f"--dest={wheels}"]
+    # The image has no compiler, so a dependency without a wheel must fail here too.
+    download += [f"--python-version={PYTHON}", "--only-binary=:all:"]
+    subprocess.run([*download, *project["dependencies"], *extras, "hatchling"], check=True)
     return wheels

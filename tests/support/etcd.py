@@ -287,6 +287,7 @@ class StreamClient:
         self, channel: Channel, path: str = "/etcdserverpb.Watch/Watch", answer: Any = pb.WatchResponse, **options: Any
     ) -> None:
         self.responses: asyncio.Queue[Any] = asyncio.Queue()
+        self.details = ""
         self._answer = answer
         self._call = channel.open(path, self, **options)
 
@@ -298,6 +299,10 @@ class StreamClient:
         """Send a complete request message."""
         self._call.send(request.SerializeToString())
 
+    def cancel(self) -> None:
+        """End the stream."""
+        self._call.cancel()
+
     async def next(self) -> Any:
         """Return the next response, or the status with which the stream ended."""
         async with asyncio.timeout(READY_S):
@@ -308,7 +313,8 @@ class StreamClient:
 
     def half_closed(self) -> None: ...
     def writable(self) -> None: ...
-    def ended(self, status: Any, _details: str, _trailers: Any, /) -> None:
+    def ended(self, status: Any, details: str, _trailers: Any, /) -> None:
+        self.details = details
         self.responses.put_nowait(status)
 
 
@@ -400,7 +406,7 @@ async def etcd_cluster(directory: Path, count: int) -> AsyncIterator[dict[str, i
                     *(program, "--name", name, "--data-dir", str(directory / name)),
                     *("--listen-client-urls", f"http://{client}", "--advertise-client-urls", f"http://{client}"),
                     *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
-                    *("--initial-cluster", initial, "--logger", "zap", "--log-level", "error"),
+                    *("--initial-cluster", initial, "--logger", "zap", "--log-level", "error", "--bcrypt-cost", "4"),
                     stdout=log,
                     stderr=log,
                 )

@@ -20,7 +20,7 @@ from tests.support.etcd import call, running_etcd
 
 needs_etcd = pytest.mark.skipif(
     not (shutil.which("etcd") and shutil.which("etcdctl")),
-    reason="etcd and etcdctl are not on the PATH (Debian: etcd-server, etcd-client)",
+    reason="needs etcd and etcdctl: run `make peers`",
 )
 
 

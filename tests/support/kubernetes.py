@@ -29,7 +29,7 @@ from replica.rpc import TlsFiles
 
 needs_kubernetes = pytest.mark.skipif(
     not (shutil.which("kube-apiserver") and shutil.which("kube-controller-manager")),
-    reason="kube-apiserver and kube-controller-manager are not on the PATH (conda-forge: kubernetes-server)",
+    reason="needs kube-apiserver and kube-controller-manager: run `make peers`",
 )
 
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"

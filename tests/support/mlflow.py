@@ -9,19 +9,18 @@ from pathlib import Path
 
 import pytest
 
-ENVIRONMENTS = {
-    "SYNOD_TEST_MLFLOW": "mlflow, scikit-learn and matplotlib",
-    "SYNOD_TEST_MLFLOW2": "mlflow<3",
-    "SYNOD_TEST_MLFLOW_TORCH": "mlflow, torch, transformers, accelerate and lightning",
-}
+from tests.support.peers import PEERS_DIRECTORY
 
 
-def mlflow_python(variable="SYNOD_TEST_MLFLOW"):
-    """Return the interpreter that an environment variable names, or skip the test."""
-    python = os.environ.get(variable)
-    if not python:
-        pytest.skip(f"set {variable} to a Python that has {ENVIRONMENTS[variable]}")
-    return python
+def find_mlflow_python(peer):
+    """Return the interpreter of ``mlflow``, ``mlflow2`` or ``mlflow-torch``, or None. A variable may name another."""
+    installed = str(PEERS_DIRECTORY / peer / "bin/python") if (PEERS_DIRECTORY / peer / ".installed").exists() else None
+    return os.environ.get(f"SYNOD_TEST_{peer.upper().replace('-', '_')}") or installed
+
+
+def mlflow_python(peer="mlflow"):
+    """Return a peer's interpreter, or skip the test."""
+    return find_mlflow_python(peer) or pytest.skip(f"needs MLflow: run `make peers PEERS_ARGS={peer}`")
 
 
 def client_environment(tracking_uri, **more):

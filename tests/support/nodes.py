@@ -3,14 +3,16 @@
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+import zlib
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
 import grpc.aio
 import msgspec
+from anyio.from_thread import start_blocking_portal
 
 from deploy.drivers.base import free_ports
 from replica.gateways import make_gateway
@@ -22,6 +24,8 @@ from replica.node.errors import NodeFailure
 from replica.node.replica import Replica
 from replica.node.telemetry.logs import make_logger
 from replica.wire import typed as wire
+from tests.support.clock import hide_stalls_from_protocols
+from tests.support.elections import elect_at_once
 
 WAIT_TIMEOUT_S = 30.0
 """How long a test waits for a condition on a busy machine. Not a performance bound."""
@@ -87,10 +91,15 @@ class Nodes:
     async def start(self, *replicas: int, **settings: Any) -> None:
         """Start the given replicas, or all of them."""
         names = replicas or tuple(self.members)
+        is_new_cluster = not replicas and len(names) > 1 and not any(self.root.glob("replica-*"))
         for replica in names:
             node = Replica(self.config(replica, **{"bootstrap": True, **settings}), quiet_logger(replica), make_gateway)
             await node.start()
             self.running[replica] = node
+        if is_new_cluster:
+            voters = list(self.running.values())
+            candidate = voters.pop(zlib.crc32(self.root.name.encode()) % len(voters))  # differs from test to test
+            await elect_at_once(candidate, voters)
 
     async def join(self, replica: int, peer: str, client: str) -> Replica:
         """Start a replica that waits to be added to the cluster."""
@@ -167,11 +176,24 @@ def _has_applied(node: Replica, position: int) -> bool:
 @asynccontextmanager
 async def nodes(root: Path, count: int = 3, **settings: Any) -> AsyncIterator[Nodes]:
     """Yield a cluster whose replicas are not started yet, and stop them on exit."""
+    hide_stalls_from_protocols()
     cluster = Nodes(root, count, {name.replace("__", "."): value for name, value in settings.items()})
     try:
         yield cluster
     finally:
         await cluster.stop()
+
+
+@contextmanager
+def shared_nodes(root: Path, count: int = 3, **settings: Any) -> Iterator[str]:
+    """Run a cluster on a thread of its own, so that a module's tests can share it. Yields its endpoints once ready."""
+    with (
+        start_blocking_portal() as portal,
+        portal.wrap_async_context_manager(nodes(root, count, **settings)) as cluster,
+    ):
+        portal.call(cluster.start)
+        portal.call(cluster.ready)
+        yield ",".join(client for _, client in cluster.members.values())
 
 
 def quiet_logger(replica: int) -> Any:
@@ -199,7 +221,7 @@ class RequestRejected(Exception):
 class RawSession:
     """A client stream to one replica that sends frames directly, one request at a time."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, token: str = "") -> None:
         self.address = address
         self.session = 0
         self.welcome = wire.ServerFrame.Welcome()
@@ -207,12 +229,14 @@ class RawSession:
         self.acknowledged = 0
         self._read_id = 0
         self._channel = grpc.aio.insecure_channel(address, options=[("grpc.max_receive_message_length", 16 << 20)])
-        self.call: Any = wire.session_stub(self._channel).Attach()
+        self.call: Any = wire.session_stub(self._channel).Attach(
+            metadata=[("authorization", f"Bearer {token}")] if token else None
+        )
 
     @classmethod
-    async def open(cls, address: str, **hello: Any) -> Self:
+    async def open(cls, address: str, token: str = "", **hello: Any) -> Self:
         """Attach, opening a session unless ``hello`` names one. Raises `RequestRejected`."""
-        session = cls(address)
+        session = cls(address, token)
         fields = {"wire_version": wire.WIRE_VERSION, "nonce": os.urandom(16), "client": "raw", **hello}
         try:
             await session.send(wire.ClientFrame(hello=wire.Hello(**fields)))

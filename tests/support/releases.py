@@ -6,9 +6,13 @@ dependencies of the current environment.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import os
 import subprocess
+import sys
 import tarfile
+from collections.abc import Iterator
 from io import BytesIO
 from pathlib import Path
 from typing import Final
@@ -21,7 +25,23 @@ RELEASED: Final = "eaaf47aa85c2e9c438fb01f4c3105fc2491a242e"
 LAST_AT_BASE_LEVEL: Final = "c2e782bc1c3212d5270841b6bb9173f7bc20d6f8"
 """The last release without feature levels."""
 
+PREVIOUS: Final = "a0e55ba456eed0b0a9eea3bd6e2f1b9852d1acba"
+"""The previous release, 0.3.0, to which a replica can be downgraded until the feature level rises."""
+
 _ROOT: Final = Path(__file__).resolve().parents[2]
+
+_CLI: Final = """
+import os, runpy
+spawn = os.posix_spawn
+def portable_spawn(*arguments, **options):
+    try:
+        return spawn(*arguments, **options)
+    except NotImplementedError:
+        return spawn(*arguments, **options | {"setsid": False, "setpgroup": 0})
+os.posix_spawn = portable_spawn
+runpy.run_module("replica.cli", run_name="__main__")
+"""
+"""Runs ``synod``. The first release spawns replicas with ``setsid``, which some builds of Python lack."""
 
 
 def released_sources(directory: Path, commit: str = RELEASED) -> Path:
@@ -35,6 +55,32 @@ def released_sources(directory: Path, commit: str = RELEASED) -> Path:
     with tarfile.open(fileobj=BytesIO(archive)) as sources:
         sources.extractall(directory, filter="data")
     return directory
+
+
+def run_cli(sources: Path, *arguments: str | Path) -> str:
+    """Run the ``synod`` command of the release in ``sources``, and return its output."""
+    command = [sys.executable, "-c", _CLI, *map(str, arguments)]
+    done = subprocess.run(
+        command, cwd=sources, env=environment_of(sources), capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@contextlib.contextmanager
+def using_release(sources: Path) -> Iterator[None]:
+    """Make the replica processes that start inside the context run the release in ``sources``."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(sources)
+        patch.setenv("PYTHONPATH", str(sources))
+        yield
+
+
+def imitate_release(patch: pytest.MonkeyPatch, level: int) -> None:
+    """Make the in-process replicas that start under ``patch`` negotiate as a release of that feature level."""
+    patch.setattr("replica.node.cluster.links.SUPPORTED_LEVEL", level)
+    patch.setattr("replica.node.persistence.replica_storage.advertised_level", lambda _identity: level)
+    patch.setattr("replica.node.cluster.upgrade.Upgrader.run", lambda _self: asyncio.sleep(0))
 
 
 def environment_of(sources: Path | None) -> dict[str, str]:

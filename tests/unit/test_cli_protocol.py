@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from click.testing import CliRunner
 
 from replica.cli.protocol import protocol
@@ -44,6 +45,7 @@ def test_only_code_lines_are_counted_and_shared_parts_list_their_users(tmp_path)
     assert (shared.lines, shared.uses, shared.used_by) == (1, set(), ["mine"])
 
 
+@pytest.mark.heavy
 def test_the_listing_names_every_protocol_and_its_dependencies():
     output = CliRunner().invoke(protocol, ["--lines"], catch_exceptions=False).output
     assert "vpaxos                     placement, wpaxos" in output

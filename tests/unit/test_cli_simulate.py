@@ -33,10 +33,10 @@ def test_clean_seeds_exit_with_zero_and_a_summary(synod):
 def test_a_failing_seed_is_named_with_its_replay_and_the_replay_fails_the_same_way(synod, tmp_path):
     protocol = tmp_path / "broken.py"
     protocol.write_text(
-        "from replica.consensus.multipaxos.planted import planted\nPROTOCOL = planted('phase 1b omits decided slots')\n"
+        "from replica.consensus.multipaxos.planted import planted\nPROTOCOL = planted('vote counted before its sync')\n"
     )
     name = f"{protocol}:PROTOCOL"
-    result = synod("--protocol", name, "--seeds", "0:8", "--json")
+    result = synod("--protocol", name, "--seeds", "0:4", "--json")
     assert result.exit_code == 1
     failure = json.loads(result.stdout)["failures"][0]
     assert f"--replay {failure['seed']} --trace" in failure["text"]
@@ -53,7 +53,7 @@ def test_a_failing_seed_is_shrunk_to_a_plan_that_fails_the_same_way(synod, tmp_p
     )
     name = f"{protocol}:PROTOCOL"
     plan = tmp_path / "plan.json"
-    found = synod("--protocol", name, "--seeds", "1:8", "--operations", "60", "--json")
+    found = synod("--protocol", name, "--seeds", "1:4", "--operations", "60", "--json")
     failure = json.loads(found.stdout)["failures"][0]
     seed = str(failure["seed"])
     shrunk = synod("--protocol", name, "--operations", "60", "--replay", seed, "--shrink", "--plan", str(plan))

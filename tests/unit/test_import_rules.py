@@ -37,14 +37,26 @@ IMPURE = {
 
 ALLOWED = {
     "replica.consensus": {"msgspec"},
-    "replica.driver": {"msgspec", "replica.consensus.frontiers", "replica.consensus.interface"},
+    "replica.driver": {
+        "msgspec",
+        "replica.consensus.frontiers",
+        "replica.consensus.interface",
+        "replica.consensus.membership",
+        "replica.consensus.timing",
+    },
     "replica.kv": {"msgspec", "sortedcontainers"},
+    "replica.peering": {
+        "msgspec",
+        *(f"replica.consensus.{name}" for name in ("frontiers", "interface", "membership")),
+        *(f"replica.driver.{name}" for name in ("catch_up", "manifest", "protocol_driver")),
+        *(f"replica.storage.{name}" for name in ("log.records", "peer_disks", "rollback")),
+    },
 }
 """What a pure package may import beside the rest of the standard library and itself."""
 
 EXEMPT = {
     "replica.consensus": {
-        "registry.py": {"importlib", "importlib.metadata", "importlib.util"},
+        "registry.py": {"importlib", "importlib.util", "replica.plugins"},
         "planting.py": {"importlib"},
     }
 }
@@ -109,12 +121,15 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.children",
         "replica.extras",
         "replica.textfiles",
+        "replica.passwords",
         "replica.platforms",
+        "replica.atomic_files",
     )
     for path in sorted((ROOT / "replica/metadata").rglob("*.py")):
         # These use the package that reads and writes data; the port of the local store names the client's frames.
         with_files = {"contents.py", "store.py", "sync.py", "files.py", "locations.py", "sources.py", "artifacts.py"}
-        door = ("replica.datasets.content",) if path.name in with_files else ()
+        with_files |= {"stored_files.py", "file_check.py", "relocation.py", "file_storage.py", "deleter.py"}
+        door = ("replica.datasets.content",) if path.name in with_files or path.parent.name == "backup" else ()
         door += ("replica.wire.typed",) if path.name == "local.py" else ()
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8")) if module[:8] == "replica."}
         assert all(module.startswith(allowed + door) for module in modules), path
@@ -125,6 +140,7 @@ def test_the_grpc_engine_imports_no_other_package():
     pure = {"bounds.py", "connection.py", "frames.py", "headers.py", "sending.py", "status.py", "stream.py"}
     for path in sorted((ROOT / "replica/rpc").rglob("*.py")):
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8"))}
+        modules -= {"replica.addresses"}  # needs only the standard library
         assert not any(module.partition(".")[0] in {"replica", "bench", "deploy"} for module in modules), path
         assert path.name not in pure or not modules & IMPURE, path
 

@@ -1,10 +1,11 @@
 """Compatibility tests: the names, signatures, commands, flags and fields of each release still work.
 
-`formats/public.json` is the listing that `scripts/public.py` made of the latest release; earlier ones lie beside it.
+`formats/public-VERSION.json` is the listing that `scripts/public.py` made of a release.
 """
 
 import importlib.util
 import json
+import re
 import runpy
 from pathlib import Path
 
@@ -108,6 +109,36 @@ def test_released_names_exist_and_accept_the_same_arguments(package, names):
             else:
                 lost += [f"{name}.{member} {each}" for each in lost_calls(call, now["members"][member])]
     assert lost == []
+
+
+def undocumented(names, pages):
+    """Return the exported names that no release had, and that no page shows as code or lists in a reference."""
+    manual = "\n".join(pages)
+    generated = set(re.findall(r"<!-- generate: api ([\w.]+)", manual))
+    shown = set(re.findall(r"\w+", " ".join(re.findall(r"```.*?```|`[^`\n]+`", manual, re.DOTALL))))
+    return [
+        f"{package}.{name}"
+        for package in sorted(names.keys() - generated)
+        for name in names[package]
+        if name not in shown and not any(name in release["names"].get(package, ()) for release in RELEASES.values())
+    ]
+
+
+def test_a_new_exported_name_is_documented(now):
+    pages = [path.read_text(encoding="utf-8") for path in (ROOT / "docs").rglob("*.md")]
+    assert undocumented(now["names"], pages) == [], "document these, or import them from their modules instead"
+
+
+def test_an_undocumented_name_is_noticed():
+    names = {"deploy": ["Cluster", "Fleet", "Rack"], "synod": ["fresh"]}
+    pages = ["A Fleet has a `Rack(size)` and a `FleetName`.", "<!-- generate: api synod -->"]
+    assert undocumented(names, pages) == ["deploy.Fleet"]
+
+
+def test_every_release_in_the_changelog_is_recorded():
+    versions = re.findall(r"^## \[([\d.]+)\]", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), re.MULTILINE)
+    assert {f"public-{version}.json" for version in versions} == set(RELEASES)
+    assert (ROOT / "tests/formats/releases" / versions[0] / "files.tar.xz").is_file()
 
 
 def lost_flags(before, now):

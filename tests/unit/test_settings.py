@@ -144,10 +144,10 @@ def test_the_console_accepts_allowed_hosts_as_urls():
     assert hosts >= {"console.example", "other.example", "plain.example"}
 
 
-def test_member_commands_explain_that_they_ignore_synod_endpoints(tmp_path):
+def test_member_commands_prefer_a_named_directory_to_synod_endpoints(tmp_path):
     result = synod("member", "list", "--folder", str(tmp_path), env={"SYNOD_ENDPOINTS": "here:7001"})
     assert result.exit_code == 1
-    assert "--endpoints here:7001" in result.stderr
+    assert "holds no cluster" in result.stderr
 
 
 @pytest.mark.parametrize(("value", "shows"), [("1", True), ("yes", True), ("0", False), ("false", False), ("", False)])

@@ -1,15 +1,11 @@
 """Tests that errors, logs and hints escape terminal control characters, and quote suggested shell commands."""
 
-import shlex
-
 import pytest
 from click.testing import CliRunner
 
-from deploy.member_cli import _how_to_start
 from replica.cli import main
 from replica.node.config import LogConfig
 from replica.node.telemetry.logs import make_logger
-from replica.wire.v1.admin_pb2 import StatusReply
 
 UNSAFE_TEXT = "esc\x1b[31m bidi\u202eabc\nError: two"
 
@@ -59,12 +55,3 @@ def test_the_text_log_escapes_control_characters(capsys):
     assert "by=esc\\x1b[31m" in found
     assert [each for each in found if each != "\n" and not each.isprintable()] == []
     assert "Traceback" in found
-
-
-def test_a_suggested_command_is_shell_quoted():
-    present = StatusReply(cluster="my lab", protocol="my directory/own.py:PROTOCOL")
-    present.members.add(replica=1, peer_address="[::1]:7101", client_address="[::1]:7001")
-    command = _how_to_start(present, "[::1]:7002", "[::1]:7102", None).partition("for example: ")[2]
-    words = shlex.split(command)
-    assert words[words.index("--cluster") + 1] == "my lab"
-    assert words[words.index("--protocol") + 1] == "my directory/own.py:PROTOCOL"

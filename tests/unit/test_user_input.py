@@ -148,8 +148,7 @@ def test_a_new_replica_rejects_a_directory_as_its_cluster_identity(tmp_path):
     assert result.exit_code == 2
     assert "--cluster NAME" in result.stderr
     assert synod(*arguments, SYNOD_CLUSTER="prod/eu").exit_code == 0
-    (tmp_path / "data").mkdir()
-    (tmp_path / "data" / "FORMAT").touch()  # already formatted, so any name is accepted
+    assert synod("format", *arguments[2:], "--cluster", str(tmp_path)).exit_code == 0  # from then on it is accepted
     assert synod(*arguments, SYNOD_CLUSTER=str(tmp_path)).exit_code == 0
 
 

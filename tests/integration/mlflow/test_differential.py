@@ -21,7 +21,7 @@ from replica.metadata.check import check
 from tests.integration.mlflow.random_calls import RandomCalls
 from tests.support.mlflow import console_process, mlflow_python
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.peers, pytest.mark.timeout(3600)]
 
 SEED = int(os.environ.get("SYNOD_TEST_MLFLOW_SEED", "1"))
 CALLS = 1000

@@ -1,10 +1,9 @@
 """Two default MLflow servers are imported into one store, and MLflow's client reads the same from both sides.
 
-The second server is MLflow 2 if ``SYNOD_TEST_MLFLOW2`` is set.
+The second server is MLflow 2 if the peer ``mlflow2`` is installed.
 """
 
 import json
-import os
 import re
 import shutil
 import signal
@@ -20,7 +19,7 @@ import synod
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from replica.cli import main
 from replica.metadata.check import check
-from tests.support.mlflow import console_process, mlflow_python, run_script
+from tests.support.mlflow import console_process, find_mlflow_python, mlflow_python, run_script
 from tests.support.replica_process import replica_process
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
@@ -107,7 +106,7 @@ def compare(source, after, renamed):
 
 def test_two_databases_are_read_back_through_mlflows_client(tmp_path):
     newer = mlflow_python()
-    pythons = {"one": newer, "two": os.environ.get("SYNOD_TEST_MLFLOW2", newer)}
+    pythons = {"one": newer, "two": find_mlflow_python("mlflow2") or newer}
     sources = [fill(python, tmp_path / label, label) for label, python in pythons.items()]
     root = str(tmp_path / "root")
     with replica_process(tmp_path / "replica") as endpoint, synod.connect(endpoint) as store:

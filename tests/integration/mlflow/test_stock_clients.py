@@ -31,14 +31,14 @@ def served(tmp_path, monkeypatch):
         cluster.down(timeout_s=5.0)
 
 
-@pytest.fixture(params=["SYNOD_TEST_MLFLOW", "SYNOD_TEST_MLFLOW2"])
+@pytest.fixture(params=[pytest.param("mlflow", marks=pytest.mark.peers), "mlflow2"])
 def python(request):
     return mlflow_python(request.param)
 
 
 @pytest.fixture
 def torch_python():
-    return mlflow_python("SYNOD_TEST_MLFLOW_TORCH")
+    return mlflow_python("mlflow-torch")
 
 
 def test_an_mlflow_program_and_the_native_api_see_each_others_runs_and_models(python, served, tmp_path):

@@ -6,6 +6,7 @@ import pytest
 from click.testing import CliRunner
 
 from replica.cli import main
+from replica.consensus.registry import BUILT_IN
 from replica.verification import Header, Recorder
 
 
@@ -94,3 +95,20 @@ def test_out_of_budget_exits_with_three(tmp_path):
     result = CliRunner().invoke(main, ["check", str(path), "--budget", "100"])
     assert result.exit_code == 3
     assert "unknown" in result.output
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("protocol", sorted(BUILT_IN))
+def test_the_simulated_history_of_every_protocol_is_accepted(protocol, tmp_path):
+    path = str(tmp_path / "history.jsonl")
+    size = ["--operations", "40", "--faults", "none", "--replicas", "1" if protocol == "null" else "3"]
+    for command in (["simulate", "--protocol", protocol, "--replay", "1", "--history", path, *size], ["check", path]):
+        result = CliRunner().invoke(main, command)
+        assert result.exit_code == 0, result.output
+
+
+@pytest.mark.heavy
+def test_revisions_guide_the_search_among_keys_that_transactions_connect(tmp_path):
+    path = str(tmp_path / "history.jsonl")
+    CliRunner().invoke(main, ["simulate", "--protocol", "epaxos", "--replay", "1", "--history", path])
+    assert CliRunner().invoke(main, ["check", path, "--budget", "3000"]).exit_code == 0

@@ -1,0 +1,196 @@
+"""A sample request and a budget for every route of MLflow's API, and the entities that the samples name."""
+
+import json
+import re
+from contextlib import asynccontextmanager
+from string import Template
+from typing import NamedTuple
+
+import httpx
+
+from replica.console import Settings, create_app
+from replica.console.artifacts.root import ArtifactRoot
+from replica.console.artifacts.tree import RunTrees
+from replica.console.mlflow.api import MlflowApi
+
+API = "/api/2.0/mlflow/"
+FILES = "/api/2.0/mlflow-artifacts/artifacts"
+FILE = FILES + "/{path:path}"
+
+
+class Sample(NamedTuple):
+    """A request, and the most that it may cost a warm console. ``$name`` is a value of the `Scenario`."""
+
+    rounds: int
+    requests: int
+    fields: dict
+    after: str = ""
+    """A route to call first."""
+
+
+EXPERIMENT, EXPERIMENTS = {"experiment_id": "$experiment"}, {"experiment_ids": ["$experiment"]}
+RUN, LOGGED, MODEL = {"run_id": "$run"}, {"model_id": "$logged"}, {"name": "$name"}
+VERSION = MODEL | {"version": "1"}
+TAG, PARAM = {"key": "k", "value": "new"}, {"key": "p", "value": "1e-3"}
+OLD_TAGS = {"tags": [{"key": "k", "value": "old"}]}
+POINT = {"key": "m", "value": 1, "timestamp": 5, "step": 5}
+HISTORY = RUN | {"metric_key": "m"}
+DATASET = {"dataset": {"name": "d", "digest": "1", "source_type": "s", "source": "s"}}
+MLMODEL = json.dumps({"run_id": "r", "artifact_path": "a", "utc_time_created": "t", "flavors": {}})
+DIRECTORY = "$experiment/$run/artifacts"
+
+READS = {
+    "GET experiments/get": Sample(1, 4, EXPERIMENT),
+    "GET experiments/get-by-name": Sample(1, 4, {"experiment_name": "$name"}),
+    "GET experiments/search": Sample(1, 3, {"filter": "name LIKE '$name%'", "order_by": "name"}),
+    "POST experiments/search": Sample(1, 4, {"filter": "name = '$name' AND tags.k = 'old'"}),
+    "POST experiments/search-datasets": Sample(1, 3, EXPERIMENTS),
+    "GET runs/get": Sample(1, 10, RUN),
+    "POST runs/search": Sample(1, 12, EXPERIMENTS | {"order_by": ["metrics.m"], "run_view_type": "ALL"}),
+    "GET metrics/get-history": Sample(1, 5, HISTORY),
+    "GET metrics/get-history-bulk": Sample(1, 7, HISTORY | {"run_id": ["$run", "f" * 32]}),
+    "GET metrics/get-history-bulk-interval": Sample(1, 10, {"run_ids": ["$run", "f" * 32], "metric_key": "m"}),
+    "POST logged-models/search": Sample(1, 13, EXPERIMENTS | {"order_by": [{"field_name": "name"}]}),
+    "GET logged-models/{model_id}": Sample(1, 12, LOGGED),
+    "GET logged-models/{model_id}/artifacts/directories": Sample(1, 6, LOGGED),
+    "GET registered-models/get": Sample(1, 18, MODEL),
+    "GET registered-models/search": Sample(1, 17, {"filter": "name LIKE '$name%'"}),
+    "GET registered-models/get-latest-versions": Sample(1, 11, MODEL),
+    "POST registered-models/get-latest-versions": Sample(1, 11, MODEL | {"stages": ["None"]}),
+    "GET registered-models/alias": Sample(1, 7, MODEL | {"alias": "best"}),
+    "GET model-versions/get": Sample(1, 7, VERSION),
+    "GET model-versions/search": Sample(1, 8, {"filter": "name = '$name'", "order_by": "version_number"}),
+    "GET model-versions/get-download-uri": Sample(1, 5, VERSION),
+    "GET artifacts/list": Sample(1, 14, RUN),
+    "GET /get-artifact": Sample(1, 7, RUN | {"path": "old.txt"}),
+    f"GET {FILES}": Sample(1, 9, {"path": DIRECTORY}),
+    f"GET {FILE}": Sample(1, 2, {"path": f"{DIRECTORY}/old.txt"}),
+    "GET /api/3.0/mlflow/server-info": Sample(0, 0, {}),
+    "GET /version": Sample(0, 0, {}),
+    "GET /health": Sample(0, 0, {}),
+}
+
+WRITES = {
+    "POST experiments/create": Sample(1, 3, {"name": "$name-created", "tags": [TAG]}),
+    "POST experiments/update": Sample(1, 3, EXPERIMENT | {"new_name": "$name-renamed"}),
+    "POST experiments/delete": Sample(3, 12, EXPERIMENT),
+    "POST experiments/restore": Sample(3, 12, EXPERIMENT, after="POST experiments/delete"),
+    "POST experiments/set-experiment-tag": Sample(1, 4, EXPERIMENT | TAG),
+    "POST experiments/delete-experiment-tag": Sample(1, 4, EXPERIMENT | TAG),
+    "POST runs/create": Sample(
+        1, 4, EXPERIMENT | {"run_name": "child", "tags": [{"key": "mlflow.parentRunId", "value": "$run"}]}
+    ),
+    "POST runs/update": Sample(1, 9, RUN | {"status": "FINISHED", "end_time": 9}),
+    "POST runs/delete": Sample(1, 2, RUN),
+    "POST runs/restore": Sample(1, 2, RUN, after="POST runs/delete"),
+    "POST runs/log-metric": Sample(1, 3, RUN | POINT),
+    "POST runs/log-parameter": Sample(1, 4, RUN | PARAM),
+    "POST runs/set-tag": Sample(1, 3, RUN | TAG),
+    "POST runs/delete-tag": Sample(1, 3, RUN | TAG),
+    "POST runs/log-batch": Sample(1, 12, RUN | {"metrics": [POINT | LOGGED], "params": [PARAM], "tags": [TAG]}),
+    "POST runs/log-model": Sample(1, 3, RUN | {"model_json": MLMODEL}),
+    "POST runs/log-inputs": Sample(1, 5, RUN | {"datasets": [DATASET]}),
+    "POST runs/outputs": Sample(1, 3, RUN | {"models": [LOGGED]}),
+    "POST logged-models": Sample(1, 10, EXPERIMENT | {"name": "second", "params": [PARAM], "tags": [TAG]}),
+    "PATCH logged-models/{model_id}": Sample(1, 10, LOGGED | {"status": "LOGGED_MODEL_READY"}),
+    "DELETE logged-models/{model_id}": Sample(1, 3, LOGGED),
+    "PATCH logged-models/{model_id}/tags": Sample(1, 4, LOGGED | {"tags": [TAG]}),
+    "DELETE logged-models/{model_id}/tags/{tag_key:path}": Sample(1, 4, LOGGED | {"tag_key": "k"}),
+    "POST logged-models/{model_id}/params": Sample(1, 4, LOGGED | {"params": [PARAM]}),
+    "POST registered-models/create": Sample(1, 14, {"name": "$name-created", "tags": [TAG]}),
+    "POST registered-models/rename": Sample(1, 40, MODEL | {"new_name": "$name-renamed"}),
+    "PATCH registered-models/update": Sample(1, 25, MODEL | {"description": "new"}),
+    "DELETE registered-models/delete": Sample(7, 57, MODEL),
+    "POST registered-models/set-tag": Sample(1, 8, MODEL | TAG),
+    "DELETE registered-models/delete-tag": Sample(1, 8, MODEL | TAG),
+    "POST registered-models/alias": Sample(1, 8, VERSION | {"alias": "best"}),
+    "DELETE registered-models/alias": Sample(1, 6, MODEL | {"alias": "best"}),
+    "POST model-versions/create": Sample(1, 15, MODEL | RUN | LOGGED | {"source": "models:/$logged"}),
+    "PATCH model-versions/update": Sample(1, 14, VERSION | {"description": "new"}),
+    "POST model-versions/transition-stage": Sample(
+        1, 22, VERSION | {"stage": "Staging", "archive_existing_versions": True}
+    ),
+    "DELETE model-versions/delete": Sample(1, 14, VERSION),
+    "POST model-versions/set-tag": Sample(1, 8, VERSION | TAG),
+    "DELETE model-versions/delete-tag": Sample(1, 8, VERSION | TAG),
+    f"PUT {FILE}": Sample(2, 13, {"path": f"{DIRECTORY}/new.txt"}),
+    f"DELETE {FILE}": Sample(4, 33, {"path": f"{DIRECTORY}/old.txt"}),
+}
+
+SAMPLES = READS | WRITES
+
+
+def served_routes():
+    """Return the routes that the API's routers serve."""
+    api = MlflowApi(None, RunTrees(ArtifactRoot("unused")))
+    dispatch = api.routes[0].endpoint
+    return [
+        *(f"{method} {path.removeprefix(API)}" for method, path, _ in api.handlers()),
+        *(f"GET {route.path}" for route in api.routes if route.endpoint != dispatch),
+        "GET /api/3.0/mlflow/server-info",
+    ]
+
+
+class Scenario:
+    """An experiment, a run with a file, a logged model, and a registered model with two versions."""
+
+    def __init__(self, name):
+        self.values = {"name": name}
+
+    async def create(self, client):
+        """Create the entities, and return the scenario."""
+
+        async def call(route, **changes):
+            return (await self.send(client, route, **changes)).raise_for_status().json()
+
+        values = self.values
+        values["experiment"] = (await call("POST experiments/create", **MODEL, **OLD_TAGS))["experiment_id"]
+        values["run"] = (await call("POST runs/create", run_name="first", **OLD_TAGS))["run"]["info"]["run_id"]
+        logged = await call("POST logged-models", name="first", params=[], **OLD_TAGS)
+        values["logged"] = logged["model"]["info"]["model_id"]
+        await call("POST runs/log-metric", step=0, value=3)
+        await call("POST registered-models/create", **MODEL, **OLD_TAGS)
+        for _ in range(2):
+            await call("POST model-versions/create", **OLD_TAGS)
+        await call("POST registered-models/alias", version="2")
+        await call(f"PUT {FILE}", path=f"{DIRECTORY}/old.txt")
+        return self
+
+    async def send(self, client, route, **changes):
+        """Send a route's sample request, with some fields changed."""
+        fields = json.loads(Template(json.dumps(SAMPLES[route].fields | changes)).substitute(self.values))
+        method, path = route.split()
+        path = re.sub(r"{(\w+)(:path)?}", lambda match: fields.pop(match[1]), path)
+        arguments = {"params" if method == "GET" else "json": fields}
+        return await client.request(method, path if path.startswith("/") else API + path, **arguments)
+
+
+@asynccontextmanager
+async def api_client(root, connect, endpoints="memory:"):
+    """Yield an HTTP client of a console in this process."""
+    app = create_app(Settings(endpoints=endpoints, artifacts=str(root), timeout_s=60), connect=connect)
+    async with (
+        app.router.lifespan_context(app),
+        httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://127.0.0.1") as client,
+    ):
+        yield client
+
+
+async def assert_budgets(client, meter, extra_requests=0):
+    """Call every route on a warm console, and assert what its whole HTTP request costs."""
+    scenario = await Scenario("warm").create(client)
+    for route in ("POST runs/log-inputs", *READS):
+        await scenario.send(client, route)
+    for number, route in enumerate(sorted(served_routes(), key=WRITES.__contains__)):
+        sample = SAMPLES[route]
+        if route in WRITES:
+            with meter.elsewhere():
+                scenario = await Scenario(f"case{number}").create(client)
+        if sample.after:
+            await scenario.send(client, sample.after)
+        with meter.measure() as cost:
+            response = await scenario.send(client, route)
+        assert response.is_success, (route, response.text)
+        assert cost.rounds <= sample.rounds, (route, cost)
+        # Any write may request the next block of serial numbers, without waiting for it.
+        assert cost.requests <= sample.requests + (route in WRITES) + extra_requests, (route, cost)

@@ -1,0 +1,104 @@
+"""Tests that each command imports only the core's dependencies and those of the extra that its page names."""
+
+import inspect
+import re
+from functools import cache
+from importlib import metadata
+from pathlib import Path
+
+import click
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from replica.cli import main
+from tests.support.imports import ImportGraph
+
+ROOT = Path(__file__).resolve().parents[2]
+
+COMMANDS = {
+    "synod advise": ("bench", "benchmarks"),
+    "synod bench": ("bench", "benchmarks"),
+    "synod certs": ("certs", "security"),
+    "synod console": ("console", "console"),
+    "synod data check": ("detection", "error-detection"),
+    "synod data evaluate": ("detection", "error-detection"),
+    "synod data publish": ("data", "datasets"),
+    "synod data read": ("data", "datasets"),
+    "synod demo": ("console", "console"),
+    "synod model": ("bench", "benchmarks"),
+}
+"""The extra of a command or group, and the page that names it. All other commands need none."""
+
+FEATURES = {
+    "deploy.certificates:CertificateAuthority": ("certs", "security"),
+    "replica.dask_pool:DaskPool": ("dask", "many-hosts"),
+    "replica.datasets.content.data:Data": ("data", "datasets"),
+    "replica.datasets.content.file_store:_put": ("data", "datasets"),
+    "replica.gateways.etcd.http1:": ("etcd", "etcd"),
+    "replica.metadata.transfer.parquet:": ("data", "import"),
+}
+"""The same for code that only an option or a kind of input reaches."""
+
+distributions_of = cache(metadata.packages_distributions)
+
+
+@cache
+def installed_with(distribution, *extras):
+    """Return the distributions that installing one with these extras brings, itself included."""
+    installed = {canonicalize_name(distribution)}
+    try:
+        requirements = metadata.requires(distribution) or ()
+    except metadata.PackageNotFoundError:
+        return installed
+    for requirement in map(Requirement, requirements):
+        if not requirement.marker or any(requirement.marker.evaluate({"extra": extra}) for extra in ("", *extras)):
+            installed |= installed_with(requirement.name, *requirement.extras)
+    return installed
+
+
+def callbacks(command=main, path="synod"):
+    """Yield the command line, module and top-level function of every command and group."""
+    function = inspect.unwrap(command.callback)
+    yield path, function.__module__, function.__qualname__.partition(".")[0]
+    context = click.Context(command)
+    for name in command.list_commands(context) if isinstance(command, click.Group) else ():
+        yield from callbacks(command.get_command(context, name), f"{path} {name}")
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.heavy
+def test_every_command_needs_only_its_extra():
+    graph, missing = ImportGraph(ROOT), {}
+    for path, module, function in callbacks():
+        extras = [extra for prefix, (extra, _) in COMMANDS.items() if f"{path} ".startswith(f"{prefix} ")]
+        skipped = tuple(feature for feature, (extra, _) in FEATURES.items() if extra not in extras)
+        packages = graph.third_party(module, function, skipped)
+        assert "click" in packages, path
+        for package, chain in packages.items():
+            providers = map(canonicalize_name, distributions_of().get(package, [package]))
+            if installed_with("synod", *extras).isdisjoint(providers):
+                missing.setdefault(package, f"{path}: {chain}")
+    assert not missing, "\n".join(missing.values())
+
+
+def test_the_pages_name_the_extras():
+    for extra, page in (*COMMANDS.values(), *FEATURES.values()):
+        text = (ROOT / f"docs/how-to/{page}.md").read_text(encoding="utf-8")
+        assert re.search(rf"extra\s`{extra}`|`{extra}`\sextra", text), (extra, page)
+
+
+def test_a_lazy_import_through_another_package_is_found(tmp_path):
+    sources = {
+        "cli.py": "from app import table\ndef export(): table.write()\ndef show(): table.optional()",
+        "app/__init__.py": "",
+        "app/table.py": "def write(): from .heavy.text import escape\ndef optional():\n with extra('a'): import arrow",
+        "app/heavy/__init__.py": "with extra('heavy'): import fuzzy",
+        "app/heavy/text.py": "import re\ndef escape(): pass",
+    }
+    (tmp_path / "app/heavy").mkdir(parents=True)
+    for name, source in sources.items():
+        (tmp_path / name).write_text(source)
+    graph = ImportGraph(tmp_path)
+    assert list(graph.third_party("cli", "export")) == ["fuzzy"]
+    assert graph.third_party("cli", "show") == {}
