@@ -58,10 +58,13 @@ nav:
       - Operate:
           - how-to/cluster.md
           - how-to/members.md
+          - how-to/backup.md
           - how-to/switch-protocol.md
+          - how-to/local-reads.md
           - how-to/disks.md
           - how-to/security.md
           - how-to/monitoring.md
+          - how-to/troubleshooting.md
           - how-to/large-requests.md
       - Program:
           - how-to/client.md
@@ -71,8 +74,10 @@ nav:
           - how-to/tracking.md
           - how-to/mlflow.md
           - how-to/import.md
+          - how-to/move-and-back-up.md
           - how-to/metadata.md
           - how-to/console.md
+          - how-to/space.md
           - how-to/datasets.md
           - how-to/error-detection.md
           - how-to/model-inspection.md
@@ -94,6 +99,7 @@ nav:
       - reference/mlflow.md
       - reference/protocols.md
       - reference/performance.md
+      - reference/stability.md
   - Internals:
       - internals/architecture.md
       - internals/consensus.md
