@@ -72,6 +72,7 @@ nav:
           - how-to/kubernetes.md
       - Machine learning:
           - how-to/tracking.md
+          - how-to/compute-cluster.md
           - how-to/mlflow.md
           - how-to/import.md
           - how-to/move-and-back-up.md
