@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, TypeVar
 
@@ -41,6 +42,18 @@ def id_of(ref: Ref) -> int:
         return as_int(identity, "an id", least=1)
     except InvalidValue:
         raise InvalidValue(f"expected an object or its id, not a value of type {type(ref).__name__}") from None
+
+
+def run_id_of(ref: Ref | str) -> int:
+    """Like `id_of`, and accept an id as text, as a flag, a file or the environment gives it. Raises `InvalidValue`."""
+    if not isinstance(ref, str):
+        return id_of(ref)
+    if re.fullmatch(r"[1-9][0-9]{0,17}", ref.strip()) is None:
+        raise InvalidValue(
+            f"{ref[:80]!r} is not the id of a run, which is a number. To resume by a name of your choice, use "
+            "start_run(key=...)"
+        )
+    return int(ref)
 
 
 def as_tuple(value: Iterable[T], what: str) -> tuple[T, ...]:

@@ -8,9 +8,12 @@ Points are stored under their execution or artifact, on condition that it exists
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
-from itertools import starmap
+from decimal import Decimal
+from itertools import chain, starmap
+from numbers import Real
 from operator import attrgetter
 from typing import Annotated, Any, Final, TypeAlias, cast
 
@@ -22,6 +25,7 @@ from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, Got, Simple, Trans
 from replica.metadata.arguments import as_dict, as_int, as_tuple, id_of
 from replica.metadata.errors import InvalidValue, NotFound, resumed_elsewhere
 from replica.metadata.metrics.merger import Merger
+from replica.metadata.metrics.names import flatten_metric
 from replica.metadata.metrics.rows import Chunk, RowWriter, pack_rows
 from replica.metadata.metrics.series import STEP_MAX, SeriesReader
 from replica.metadata.metrics.summaries import SummaryStore, WriterSummary, merge_summaries, summarize
@@ -93,7 +97,7 @@ class PointStore:
         """Like `log_metrics`, but raise `RunLost` if the fencing token is given and stale."""
         chunks: list[Chunk] = []
         count = 0
-        for name, given in as_dict(metrics, "metrics").items():
+        for name, given in chain.from_iterable(starmap(flatten_metric, as_dict(metrics, "metrics").items())):
             validate_metric_name(name)
             windows: dict[int, list[Point]] = {}
             for point in _to_points(name, as_tuple(given, "points")):
@@ -312,6 +316,15 @@ class PointStore:
 
 
 def validate_step(step: object) -> int:
+    """Convert a whole number of any numeric type, or an array or tensor of one, to a step. Raises `InvalidValue`."""
+    if type(step) is not int:
+        with suppress(TypeError, ValueError, RuntimeError):  # it has several elements
+            step = step.numpy() if hasattr(step, "numpy") and not hasattr(step, "item") else step  # TensorFlow
+            step = step.item() if hasattr(step, "item") else step
+        if isinstance(step, Real | Decimal) and not isinstance(step, int):
+            if not math.isfinite(step) or step != math.floor(step):
+                raise InvalidValue(f"a step must be a whole number, not {step}; log a fractional epoch as a metric")
+            step = math.floor(step)
     return as_int(step, "a step", least=-STEP_MAX, most=STEP_MAX)
 
 

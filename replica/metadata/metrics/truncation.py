@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
+from itertools import filterfalse
 
 import msgspec
 
@@ -16,6 +17,7 @@ from replica.kv.operations import Simple
 from replica.metadata.metrics import columns, envelopes
 from replica.metadata.metrics.conversion import ChunkConverter
 from replica.metadata.metrics.merger import Merger
+from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.metrics.points import WRITES_MAX, LayoutUpgraded, PointStore
 from replica.metadata.metrics.rewrite import Rewrite, run_rewrite
 from replica.metadata.metrics.summaries import (
@@ -59,7 +61,7 @@ class PointTruncator:
         stored = await self._db.read_prefix(self._keys.summaries_of(rewrite.owner), rewrite.revision)
         long_sequences: set[bytes] = set()
         for name, summary in combine_writers(stored).items():
-            if summary.step >= step:
+            if summary.step >= step and not is_system_metric(name):
                 long_sequences |= await self._truncate_metric(rewrite, name, step)
         await rewrite.flush()
         for sequence in sorted(long_sequences):
@@ -93,7 +95,7 @@ class PointTruncator:
         return {column.sequence for column in listed if column.size == columns.COLUMN_POINTS}
 
     async def _truncate_chunks(self, identity: int, step: int, fence: int, revision: int) -> None:
-        for name in await self._points.metric_names(identity, at=revision):
+        for name in filterfalse(is_system_metric, await self._points.metric_names(identity, at=revision)):
             begin = self._keys.metric(identity, name)
             changes: list[Simple] = []
             kept: WriterSummary | None = None

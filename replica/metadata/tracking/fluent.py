@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import os
-import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Unpack
@@ -12,7 +11,7 @@ from typing import Any, Unpack
 from replica.client import AsyncStore, Store
 from replica.client.options import OptionFields, Options, make_options
 from replica.client.port import scheme_of
-from replica.metadata.arguments import as_text, id_of, path_to_text
+from replica.metadata.arguments import as_text, path_to_text, run_id_of
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, NotFound
 from replica.metadata.metrics.points import validate_step
@@ -34,6 +33,7 @@ from replica.metadata.tracking.settings import LOCAL_URL, local_store
 from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.sync_run import SyncRun
 from replica.metadata.tracking.system_metrics import SystemMonitor
+from replica.metadata.tracking.uncaught import LAST_STATEMENT
 from replica.passwords import environment_token
 
 
@@ -83,9 +83,11 @@ def start_run(
     params: object = None,
     experiment: str = "default",
     tags: Mapping[str, str | None] | None = None,
-    parent: SyncRun | Ref | None = None,
-    resume: Ref | None = None,
+    parent: SyncRun | Ref | str | None = None,
+    resume: Ref | str | None = None,
     step: int | None = None,
+    reopen: bool = False,
+    mask_secrets: bool = True,
     endpoints: str | None = None,
     artifacts: str | os.PathLike[str] | None = None,
     storage_options: Mapping[str, Any] | None = None,
@@ -105,11 +107,12 @@ def start_run(
         params: a mapping, dataclass or argparse namespace; nested values get dotted names.
         parent: the parent run.
         resume: the id of a failed or cancelled run to continue instead; its points from ``step`` on are removed.
+        reopen: resume the run even if it is complete.
         endpoints: as for `connect`.
         artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or a local directory.
         storage_options: passed to fsspec.
         offline: contact nothing, and leave the run for ``synod md sync``; by default ``SYNOD_OFFLINE``.
-        reclaim, machine, ttl_s, exit_timeout_s: see `AsyncMetadata.execution`.
+        mask_secrets, reclaim, machine, ttl_s, exit_timeout_s: see `AsyncMetadata.execution`.
     """
     if offline is None:
         offline = os.environ.get("SYNOD_OFFLINE", "").lower() not in {"", "0", "false", "no", "off"}
@@ -123,11 +126,12 @@ def start_run(
     arguments: dict[str, Any] = {
         "name": None if name is None else validate_name("a name", name),
         "contexts": [validate_name("the name of an experiment", experiment)],
-        "parent": parent.ref if isinstance(parent, SyncRun) else None if parent is None else id_of(parent),
-        "resumed": None if resume is None else id_of(resume),
+        "parent": parent.ref if isinstance(parent, SyncRun) else None if parent is None else run_id_of(parent),
+        "resumed": None if resume is None else run_id_of(resume),
+        "reopen": reopen,
         "step": None if step is None else validate_step(step),
         "tags": validate_tags(tags),
-        "params": validate_params(params),
+        "params": validate_params(params, mask_secrets=mask_secrets),
         "properties": provenance(),
         "machine": SystemMonitor() if machine else None,
     }
@@ -139,7 +143,12 @@ def start_run(
             ttl_s=ttl_s,
             reclaim=reclaim,
             config=run_config(
-                metadata.backend, exit_timeout_s, offline=offline, location=location, options=storage_options
+                metadata.backend,
+                exit_timeout_s,
+                offline=offline,
+                location=location,
+                options=storage_options,
+                mask_secrets=mask_secrets,
             ),
             deferrable=resume is None,
             **arguments,
@@ -155,8 +164,7 @@ def _start_on(store: Store, prefix: str, make: Callable[[AsyncMetadata], Run]) -
     """Start a run that releases its connection when it ends."""
 
     def finish_at_exit() -> None:
-        # In an interactive session the last exception says nothing about the run.
-        run.finish(None if hasattr(sys, "ps1") else getattr(sys, "last_value", None))
+        run.finish(LAST_STATEMENT.error())
 
     def release() -> None:
         atexit.unregister(finish_at_exit)
@@ -168,6 +176,7 @@ def _start_on(store: Store, prefix: str, make: Callable[[AsyncMetadata], Run]) -
     store.call(survive_exit)
     run = SyncRun(Metadata(store, prefix=prefix), make, on_end=release)
     run._start()
+    LAST_STATEMENT.track()
     atexit.register(finish_at_exit)
     return run
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from replica.client.errors import PermissionDenied, StorageFull
-from replica.metadata.arguments import as_dict, as_text, as_tuple, id_of, storable_text
+from replica.metadata.arguments import as_dict, as_text, as_tuple, id_of, run_id_of, storable_text
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, WrongState
 from replica.metadata.metrics.points import validate_step
@@ -42,6 +42,7 @@ def run_config(
     offline: bool = False,
     location: str = "",
     options: Mapping[str, Any] | None = None,
+    mask_secrets: bool = True,
 ) -> RunConfig:
     """Validate the settings of a run. Raises `InvalidValue`."""
     timeout_s: object = live.EXIT_TIMEOUT_S if exit_timeout_s is None else exit_timeout_s
@@ -53,6 +54,7 @@ def run_config(
         offline=offline,
         location=location,
         storage_options=options,
+        mask_secrets=mask_secrets,
     )
 
 
@@ -76,13 +78,14 @@ class RunManager:
         name: str | None = None,
         properties: Mapping[str, Any] | None = None,
         custom: Mapping[str, Any] | None = None,
-        parent: Ref | None = None,
+        parent: Ref | str | None = None,
         tags: Mapping[str, str | None] | None = None,
         machine: bool = False,
         ttl_s: float = TTL_S,
         params: object = None,
         reclaim: bool = False,
         exit_timeout_s: float | None = None,
+        mask_secrets: bool = True,
     ) -> Run:
         """Return a run as a context manager. It is ``RUNNING`` in the block, and publishes its outputs at the end.
 
@@ -104,6 +107,7 @@ class RunManager:
                 cancelled or deleted meanwhile.
             exit_timeout_s: how long the end of the block waits for an unreachable store (30 s) before it leaves the
                 result in the spool for ``synod md sync``.
+            mask_secrets: store parameters such as ``hf_token`` as ``REDACTED``, with a warning.
 
         Raises:
             RunLost: at the end of the block, if this process no longer owns the run. Nothing was published.
@@ -128,35 +132,37 @@ class RunManager:
             name=None if name is None else validate_name("a name", name),
             properties=as_dict(properties, "properties"),
             custom=validate_custom(custom),
-            parent=None if parent is None else id_of(parent),
+            parent=None if parent is None else run_id_of(parent),
             tags=validate_tags(tags),
             machine=SystemMonitor() if machine else None,
             ttl_s=ttl_s,
-            params=validate_params(params),
+            params=validate_params(params, mask_secrets=mask_secrets),
             reclaim=reclaim,
-            config=run_config(self._backend, exit_timeout_s),
+            config=run_config(self._backend, exit_timeout_s, mask_secrets=mask_secrets),
         )
 
     def resume(
         self,
-        ref: Ref,
+        ref: Ref | str,
         *,
         step: int | None = None,
         machine: bool = False,
         ttl_s: float = TTL_S,
         reclaim: bool = False,
         exit_timeout_s: float | None = None,
+        reopen: bool = False,
     ) -> Run:
         """Continue an unfinished, failed or cancelled run: ``async with md.resume(run, step=1200) as run``.
 
         The previous process is fenced off, and the outputs that it declared are lost. What it left in this host's spool
-        is uploaded first. With ``step``, the points from that step on are removed. Entering the block raises
-        `WrongState` if the run is complete.
+        is uploaded first. With ``step``, the points from that step on are removed; without, default steps
+        continue after the last one. Entering the block raises `WrongState` if the run is complete, unless ``reopen``.
         """
         return Run(
             self._backend,
             type="",
-            resumed=id_of(ref),
+            resumed=run_id_of(ref),
+            reopen=reopen,
             step=None if step is None else validate_step(step),
             machine=SystemMonitor() if machine else None,
             ttl_s=ttl_s,
@@ -177,11 +183,11 @@ class RunManager:
         identity = id_of(ref)
         return (await read_params(self._db, [identity], await self._db.at(at)))[identity]
 
-    async def log_params(self, ref: Ref, params: object) -> None:
+    async def log_params(self, ref: Ref, params: object, *, mask_secrets: bool = True) -> None:
         """Add or replace parameters of an execution in any state, 200 to a transaction. Raises `NotFound`."""
         identity = id_of(ref)
         await self._backend.types.expect_kind(identity, "execution")
-        for batch in batches(validate_params(params)):
+        for batch in batches(validate_params(params, mask_secrets=mask_secrets)):
 
             async def build(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
                 await txn.require_object(self._db.keys, identity)

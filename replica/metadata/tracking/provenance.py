@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import getpass
 import os
-import re
 import shlex
 import socket
 import subprocess
@@ -14,13 +13,10 @@ from contextlib import suppress
 from typing import Any, Final
 
 from replica.metadata.arguments import storable_text
+from replica.metadata.tracking.redaction import redact_arguments
 
 COMMAND_CHARACTERS_MAX: Final = 8000
 GIT_TIMEOUT_S: Final = 2.0
-
-_SECRET_FLAG: Final = re.compile(
-    r"-*(?:[\w.-]*[_.-])?(?:token|password|secret|(?:api|access|secret)[_-]?key)", re.IGNORECASE
-)
 
 
 def provenance() -> dict[str, Any]:
@@ -40,14 +36,7 @@ def provenance() -> dict[str, Any]:
 
 def command_line(arguments: Sequence[str]) -> str:
     """Quote a command for a shell, with the values of flags such as ``--hf-token`` masked."""
-    masked = []
-    hide = False
-    for each in arguments:
-        flag, equals, _ = each.partition("=")
-        secret = _SECRET_FLAG.fullmatch(flag) is not None
-        masked.append("REDACTED" if hide else f"{flag}=REDACTED" if secret and equals else each)
-        hide = secret and not equals and each.startswith("-")
-    return storable_text(shlex.join(masked))[:COMMAND_CHARACTERS_MAX]
+    return storable_text(shlex.join(redact_arguments(arguments)))[:COMMAND_CHARACTERS_MAX]
 
 
 def _git(directory: str, *arguments: str) -> str | None:

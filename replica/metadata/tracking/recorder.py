@@ -16,6 +16,7 @@ import msgspec
 from replica.client import Options
 from replica.metadata.arguments import as_dict, as_text
 from replica.metadata.errors import InvalidValue
+from replica.metadata.metrics.names import flatten_metric
 from replica.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
@@ -23,6 +24,7 @@ from replica.metadata.objects.tags import TAGS_MAX, validate_tags
 from replica.metadata.space.deleter import validate_retention
 from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, copy_files, store_files
 from replica.metadata.tracking.records import Header, LoggedFile, Params, Points, Tags
+from replica.metadata.tracking.redaction import REDACTED, redact
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import LogKind, LogWriter
 
@@ -42,9 +44,10 @@ class RunConfig(msgspec.Struct, frozen=True, kw_only=True):
     offline: bool = False
     location: str = ""
     storage_options: Mapping[str, Any] | None = None
+    mask_secrets: bool = True
 
 
-def validate_params(config: object) -> dict[str, Any]:
+def validate_params(config: object, *, mask_secrets: bool = True) -> dict[str, Any]:
     """Flatten parameters, with one warning for those that cannot be kept as they are. Raises `InvalidValue`."""
     params, problems = flatten(config)
     if len(params) > PARAMS_MAX:
@@ -52,7 +55,19 @@ def validate_params(config: object) -> dict[str, Any]:
     if problems:
         more = f"; and {len(problems) - PROBLEMS_SHOWN} more" if len(problems) > PROBLEMS_SHOWN else ""
         logger.warning("parameters: %s%s", "; ".join(problems[:PROBLEMS_SHOWN]), more)
-    return params
+    return _mask_secrets(params) if mask_secrets else params
+
+
+def _mask_secrets(params: dict[str, Any]) -> dict[str, Any]:
+    masked = {name: redact(name, value) for name, value in params.items()}
+    if names := [name for name, value in params.items() if masked[name] is not value and masked[name] != value]:
+        logger.warning(
+            "parameters: secrets in %s%s are stored as %s. To store them as they are, pass mask_secrets=False",
+            ", ".join(map(repr, names[:PROBLEMS_SHOWN])),
+            f" and {len(names) - PROBLEMS_SHOWN} more" if len(names) > PROBLEMS_SHOWN else "",
+            REDACTED,
+        )
+    return masked
 
 
 class Recorder:
@@ -92,13 +107,24 @@ class Recorder:
         # The exact types are tested first: this runs in the training loop, where the general checks would dominate.
         if type(step) is not int or not -STEP_MAX <= step <= STEP_MAX:
             step = validate_step(step)
-        known, checked = self._metric_names, {}
+        known = self._metric_names
+        checked: dict[str, float] = {}
         for name, value in (values if type(values) is dict else as_dict(values, "values")).items():
-            if type(value) is float and type(name) is str and name in known:
+            if type(value) is float and type(name) is str and name in known and name not in checked:
                 checked[name] = value
-                continue
+            else:
+                self._add_values(checked, name, value, skip_invalid=skip_invalid)
+        if checked:
+            self.log.append(Points(step, time.time_ns() // 1_000_000, checked))
+        return step
+
+    def _add_values(self, checked: dict[str, float], key: object, given: object, *, skip_invalid: bool) -> None:
+        known = self._metric_names
+        for name, value in flatten_metric(key, given):
             try:
                 valid = name if type(name) is str and name in known else validate_metric_name(name)
+                if valid in checked:
+                    raise InvalidValue(f"the metric {valid!r} has a second value once nested names are joined")
                 checked[valid] = validate_metric_value(valid, value)
             except InvalidValue as error:
                 if not skip_invalid:
@@ -107,9 +133,6 @@ class Recorder:
                 continue
             if len(known) < NAMES_CACHED_MAX:
                 known.add(valid)
-        if checked:
-            self.log.append(Points(step, time.time_ns() // 1_000_000, checked))
-        return step
 
     def params(self, params: Mapping[str, Any]) -> None:
         """Append parameters that `validate_params` returned. Raises `InvalidValue`."""

@@ -14,6 +14,7 @@ import msgspec
 from replica.client import Put
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, RunLost, WrongState, resumed_elsewhere
+from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.model import COMPLETE, RUNNING, Execution, now_ms
 from replica.metadata.storage.keys import trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -31,7 +32,9 @@ class ResumedRun(NamedTuple):
     contexts: list[int]
 
 
-async def resume_run(backend: Backend, identity: int, lease: int, step: int | None) -> ResumedRun:
+async def resume_run(
+    backend: Backend, identity: int, lease: int, step: int | None, *, reopen: bool = False
+) -> ResumedRun:
     """Set an execution running again under a lease, and remove its points from ``step`` on. Raises `WrongState`."""
     # Lock out earlier releases, which ignore the fence.
     await backend.db.upgrade_layout()
@@ -45,8 +48,8 @@ async def resume_run(backend: Backend, identity: int, lease: int, step: int | No
         before = await backend.writer.read_for_update(txn, identity)
         if not isinstance(before, Execution):
             raise InvalidValue(f"{before.label} is not an execution")
-        if before.state == COMPLETE:
-            raise WrongState(f"{before.label} is {COMPLETE}, so its outputs are published and it cannot be resumed")
+        if before.state == COMPLETE and not reopen:
+            raise already_complete(before)
         contexts = [trailing_id(item.key) for item in await txn.get_prefix(backend.keys.edges_of(identity, b"mc"))]
         earlier = await txn.get(key)
         versions[txn.revision] = 1 if earlier is None else earlier.version + 1
@@ -70,6 +73,18 @@ async def resume_run(backend: Backend, identity: int, lease: int, step: int | No
         version = versions[max(revision for revision in versions if revision < fence)]
         fence = await _end_truncation(backend, identity, fence, version)
     return ResumedRun(execution, fence, contexts)
+
+
+def already_complete(run: Execution) -> WrongState:
+    """Return the error for resuming a complete run."""
+    return WrongState(f"{run.label} is {COMPLETE}, so it cannot be resumed; pass reopen=True to continue it anyway")
+
+
+async def next_step(backend: Backend, identity: int) -> int:
+    """Return the step after the greatest one of a run that this client has just resumed; 0 if it has no points."""
+    revision = await backend.summaries.with_summaries(backend.db.newest_revision, None)
+    (summaries,) = await backend.summaries.read([identity], None, revision)
+    return max((summary.step + 1 for summary in summaries if not is_system_metric(summary.name)), default=0)
 
 
 async def _end_truncation(backend: Backend, identity: int, fence: int, version: int) -> int:

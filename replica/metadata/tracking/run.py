@@ -36,7 +36,7 @@ from replica.metadata.tracking.recorder import Recorder, RunConfig, validate_par
 from replica.metadata.tracking.records import Begin, End, Header, Input
 from replica.metadata.tracking.recovery import recover_before_resume
 from replica.metadata.tracking.registry import model_aliases
-from replica.metadata.tracking.resume import NO_FENCE, resume_run
+from replica.metadata.tracking.resume import NO_FENCE, next_step, resume_run
 from replica.metadata.tracking.settings import LOCAL_URL, logger
 from replica.metadata.tracking.signals import SIGTERM, raised_by_handler
 from replica.metadata.tracking.system_metrics import SystemMonitor
@@ -77,6 +77,7 @@ class Run:
         reclaim: bool = False,
         config: RunConfig | None = None,
         deferrable: bool = False,
+        reopen: bool = False,
     ) -> None:
         """With ``deferrable`` the run starts even if the store is unreachable, and is created there later."""
         backend = self._backend = store if isinstance(store, Backend) else store.backend
@@ -94,7 +95,7 @@ class Run:
         )
         self._config = config or RunConfig(options=backend.db.store.options, exit_timeout_s=EXIT_TIMEOUT_S)
         self._heartbeat = Heartbeat(backend, ttl_s, reclaim=reclaim)
-        self._resumed, self._step = resumed, step
+        self._resumed, self._step, self._reopen = resumed, step, reopen
         self._next_step = step or 0
         self._machine = machine
         self._params = params
@@ -173,7 +174,7 @@ class Run:
             owner.close(uploaded=True)
             raise
         if self._machine is not None:
-            self._machine.start(header.created_ms or now_ms(), self.log)
+            self._machine.start(header.created_ms or now_ms(), self._log_system_metrics)
         return self
 
     async def _create(self) -> tuple[Execution, int]:
@@ -185,7 +186,11 @@ class Run:
             else:
                 await recover_before_resume(backend, self._resumed)
                 lease = await prepare_run(backend, self._heartbeat.grant)
-                self._execution, fence, contexts = await resume_run(backend, self._resumed, lease, self._step)
+                self._execution, fence, contexts = await resume_run(
+                    backend, self._resumed, lease, self._step, reopen=self._reopen
+                )
+                if self._step is None:
+                    self._next_step = await next_step(backend, self._resumed)
                 self._begin = Begin(type=self._execution.type, contexts=[*contexts])
                 await staging.roll_back(backend.db, self._resumed)
         except BaseException:
@@ -196,8 +201,8 @@ class Run:
 
     # --------------------------------------------------------------------------------------------------------- logging
 
-    async def log(self, step: int, values: Mapping[str, float]) -> None:
-        """Log points of metrics. They go to the spool; this never waits for the store.
+    async def log(self, step: int, values: Mapping[str, Any]) -> None:
+        """Log points of metrics; nested ones get dotted names. They go to the spool; this never waits for the store.
 
         Raises:
             WrongState: the run has ended.
@@ -205,18 +210,25 @@ class Run:
         """
         self.record_points(step, values)
 
+    async def _log_system_metrics(self, seconds: int, values: Mapping[str, float]) -> None:
+        self.recorder().points(seconds, values)  # not `log`, which would move the default step
+
     def record_points(self, step: int, values: Mapping[str, float]) -> None:
         """Like `log`, but not a coroutine."""
         self._next_step = self.recorder().points(step, values) + 1
 
-    def log_metrics(self, metrics: Mapping[str, float], step: int | None = None) -> None:
+    def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
         """Like `log`, but skip an invalid value with one warning. The default step is the last one plus 1."""
         step = self._next_step if step is None else step
         self._next_step = self.recorder().points(step, metrics, skip_invalid=True) + 1
 
-    def log_params(self, params: object) -> None:
-        """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names."""
-        self.recorder().params(validate_params(params))
+    def log_params(self, params: object, *, mask_secrets: bool | None = None) -> None:
+        """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names.
+
+        Secrets such as ``hf_token`` are masked, unless ``mask_secrets`` is False here or at the start of the run.
+        """
+        masked = self._config.mask_secrets if mask_secrets is None else mask_secrets
+        self.recorder().params(validate_params(params, mask_secrets=masked))
 
     def set_tags(self, tags: Mapping[str, str | None]) -> None:
         """Set tags of the run; None removes one."""
@@ -546,15 +558,15 @@ class Run:
         return self._handle
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _as_worker, (self._current_handle(), self._execution)
+        return _as_worker, (self._current_handle(), self._execution, self._next_step)
 
 
-def _as_worker(handle: RunHandle, execution: Execution | None) -> Run:
+def _as_worker(handle: RunHandle, execution: Execution | None, step: int = 0) -> Run:
     """Rebuild a pickled run."""
     header = handle.header
     backend = Backend(AsyncStore(header.url, handle.config.options), prefix=header.prefix, actor=header.actor)
     kind = RUN_TYPE if execution is None else execution.type
-    run = Run(backend, type=kind, ttl_s=0)
+    run = Run(backend, type=kind, ttl_s=0, step=step, config=handle.config)
     run._key, run._handle, run._execution = header.key, handle, execution
     return run
 

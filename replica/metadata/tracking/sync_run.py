@@ -73,17 +73,17 @@ class SyncRun:
         """True once the run has ended with its result left in the spool, for ``synod md sync``."""
         return self._started.pending
 
-    def log(self, step: int, values: Mapping[str, float]) -> None:
+    def log(self, step: int, values: Mapping[str, Any]) -> None:
         """See `Run.log`."""
         self._started.record_points(step, values)
 
-    def log_metrics(self, metrics: Mapping[str, float], step: int | None = None) -> None:
+    def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
         """See `Run.log_metrics`."""
         self._started.log_metrics(metrics, step)
 
-    def log_params(self, params: object) -> None:
+    def log_params(self, params: object, *, mask_secrets: bool | None = None) -> None:
         """See `Run.log_params`."""
-        self._started.log_params(params)
+        self._started.log_params(params, mask_secrets=mask_secrets)
 
     def set_tags(self, tags: Mapping[str, str | None]) -> None:
         """See `Run.set_tags`."""

@@ -269,7 +269,8 @@ class _Importer:
         """Add the missing parameters; an earlier import may have been interrupted."""
         ours = {} if identity in self._imported else await self._metadata.params(identity)
         missing = {name: unescape_floats(value) for name, value in params.items() if name not in ours}
-        for batch in batches(validate_params(missing)):  # not `log_params`: a logged model has parameters too
+        # Not `log_params`: a logged model has parameters too.
+        for batch in batches(validate_params(missing, mask_secrets=False)):
 
             async def build(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
                 await txn.require_object(self._metadata.keys, identity)

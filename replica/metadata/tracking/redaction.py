@@ -1,0 +1,89 @@
+"""Redaction of secrets in a run's parameters and command line: by their name, or by their form within a text."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+REDACTED: Final = "REDACTED"
+
+_WORD_BOUNDARY: Final = re.compile(r"[\W_]+|(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
+_SUFFIX: Final = r"(?:_?\d+|_value|_str|_string)?$"
+_SECRET_NAME: Final = re.compile(
+    r"(?:passwords?|passwd|passphrase|secrets?|credentials?|authorization|(?:db|user|smtp|sql)_(?:pass|pwd)"
+    r"|(?:api|access|secret|private|account|auth|app|license|signing|encryption|subscription|wandb|openai|hf)_?keys?"
+    r"|(?:api|access|auth)_tokens)" + _SUFFIX
+)
+_TOKEN_NAME: Final = re.compile(r"(?:^|_|hf|api|auth|access)token" + _SUFFIX)
+_VOCABULARY_NAME: Final = re.compile(
+    r"(?:^|_)(?:[bes]o[stdi]|pad|padding|unk|unknown|oov|sep|separator|delimiter|cls|class|mask|blank|start|end|stop"
+    r"|special|prefix|middle|suffix|image|video|audio|lang|placeholder|initializer|sentinel|first|last|next|per|max|min"
+    r"|num|n)_token"
+)
+_SPECIAL_TOKEN: Final = re.compile(r"<[^<>]{0,30}>|\[[A-Za-z_]{1,20}\]|\s*")
+_SECRET_SECTION: Final = re.compile(r"(?:^|[._])(?:secrets|credentials|passwords|api_?keys)\.", re.IGNORECASE)
+
+_URL_PASSWORD: Final = re.compile(r"(://[^\s:/]*:)[^\s/]+(?=@)")
+_ISSUED_KEY: Final = re.compile(
+    r"\b(?:(?:hf_|gh[pousr]_|sk-)[A-Za-z0-9]{30,}|(?:github_pat_|glpat-|sk-proj-|sk-ant-)[\w-]{20,})"
+)
+_ASSIGNED_NAME: Final = re.compile(r"""(?<![\w.-])(?:([\w.-]++)(?:=|['"]: ?)|(--[\w.-]++) (?!-))""")
+_ASSIGNED_VALUE: Final = re.compile(r"""(['"])((?:(?!\1).)*)|[^\s&;,(){}'"]*""")
+_LITERALS: Final = frozenset({"none", "null", "true", "false"})
+
+
+def is_secret(name: str, value: object) -> bool:
+    """Return True if a scalar is a secret, given the name of its parameter or flag."""
+    if value is None or isinstance(value, bool) or value == "" or str(value).lower() in _LITERALS:
+        return False
+    words = _WORD_BOUNDARY.sub("_", name).strip("_").lower()
+    if _SECRET_NAME.search(words):
+        return True
+    if not isinstance(value, str):
+        return False  # a numeric token is an index into a vocabulary
+    if _SECRET_SECTION.search(name):
+        return True
+    return bool(_TOKEN_NAME.search(words) and not _VOCABULARY_NAME.search(words)) and not _SPECIAL_TOKEN.fullmatch(
+        value
+    )
+
+
+def redact(name: str, value: Any) -> Any:
+    """Return a named JSON value with the secrets in it masked."""
+    if isinstance(value, dict):
+        return {key: redact(f"{name}.{key}", inner) for key, inner in value.items()}
+    if isinstance(value, list):
+        items = [redact(name, item) for item in value]
+        return redact_arguments(items) if all(isinstance(item, str) for item in items) else items
+    if is_secret(name, value):
+        return REDACTED
+    return _redact_text(value) if isinstance(value, str) else value
+
+
+def redact_arguments(arguments: Sequence[str]) -> list[str]:
+    """Mask the values of flags such as ``--hf-token X`` and ``db.password=X``."""
+    masked = []
+    for previous, argument in zip(["", *arguments], arguments, strict=False):
+        flag, _, value = argument.partition("=")
+        if previous.startswith("-") and "=" not in previous and is_secret(previous, argument):
+            masked.append(REDACTED)
+        else:
+            masked.append(_redact_text(f"{flag}={REDACTED}" if is_secret(flag, value) else argument))
+    return masked
+
+
+def _redact_text(text: str) -> str:
+    """Mask passwords in URLs, keys of well-known issuers, and ``name=value`` as in a query, JSON or a ``repr``."""
+    text = _ISSUED_KEY.sub(REDACTED, _URL_PASSWORD.sub(rf"\1{REDACTED}", text))
+    parts, copied = [], 0
+    for assignment in _ASSIGNED_NAME.finditer(text):
+        name = assignment[1] or assignment[2]
+        if assignment.start() >= copied and is_secret(name, REDACTED):
+            value = _ASSIGNED_VALUE.match(text, assignment.end())
+            assert value is not None
+            start, end = value.span(2 if value[1] else 0)
+            if is_secret(name, text[start:end]):
+                parts += [text[copied:start], REDACTED]
+                copied = end
+    return "".join([*parts, text[copied:]])

@@ -1,0 +1,66 @@
+"""An interactive session that ends with a run unfinished: its last statement decides the run's state."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+import synod
+from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from tests.support.trainings import TIMEOUT_S
+
+START = "import synod; run = synod.start_run(offline=True, endpoints='memory:')"
+CRASH = "raise MemoryError('batch')"
+FAILED, COMPLETE = ("FAILED", "MemoryError: batch"), ("COMPLETE", "")
+
+KERNEL = """
+import os, sys
+from jupyter_client.manager import KernelManager
+
+os.chdir(os.environ["HOME"])
+manager = KernelManager(transport="ipc", ip="kernel", shutdown_wait_time=120)
+manager.start_kernel()
+client = manager.client()
+try:
+    client.start_channels()
+    client.wait_for_ready()
+    for cell in sys.argv[1:]:
+        client.execute(cell, reply=True, stop_on_error=False)
+    client.execute_interactive("'an editor lists the variables'", store_history=False)
+    manager.restart_kernel()
+finally:
+    client.stop_channels()
+    manager.shutdown_kernel(now=True)
+"""
+
+
+def result_of(directory, arguments, typed=""):
+    environment = os.environ | {"HOME": str(directory), "SYNOD_SPOOL": str(directory / "spool")}
+    subprocess.run([sys.executable, *arguments], input=typed, text=True, env=environment, timeout=TIMEOUT_S, check=True)
+    (spooled,) = spooled_runs([directory / "spool"])
+    with synod.connect("memory:") as store:
+        store.call(lambda inner: upload_run(synod.AsyncMetadata(inner).backend, spooled))
+        run = synod.Metadata(store).get(spooled.id)
+    return run.state, run.error
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"), [([START, CRASH, "", "exit()"], FAILED), ([START, CRASH, "x = 1"], COMPLETE)]
+)
+def test_pythons_prompt_is_closed(tmp_path, lines, expected):
+    assert result_of(tmp_path, ["-i"], "\n".join([*lines, ""])) == expected
+
+
+@pytest.mark.parametrize(
+    ("cells", "expected"),
+    [
+        ([START, CRASH], FAILED),
+        pytest.param([f"{START}; {CRASH}", ""], FAILED, marks=pytest.mark.slow),
+        pytest.param([START, CRASH, "x = 1"], COMPLETE, marks=pytest.mark.slow),
+        pytest.param([CRASH, START], COMPLETE, marks=pytest.mark.slow),
+        pytest.param([START, "raise KeyboardInterrupt"], ("CANCELED", "KeyboardInterrupt: "), marks=pytest.mark.slow),
+    ],
+)
+def test_a_kernel_is_restarted(tmp_path, cells, expected):
+    assert result_of(tmp_path, ["-c", KERNEL, *cells]) == expected

@@ -1,0 +1,90 @@
+"""Secrets in parameters are masked, and a tokenizer's tokens are not."""
+
+import json
+import math
+from argparse import Namespace
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from replica.metadata.tracking.recorder import validate_params
+from replica.metadata.tracking.redaction import redact
+
+SECRET_NAMES = """hf_token HF_TOKEN hfToken token use_auth_token hub_token tokenizer.token wandb.api_key OPENAI_API_KEY
+APIKey aws_secret_access_key client-secret db.password PGPASSWORD private_key headers.Authorization api_key_2"""
+PLAIN_NAMES = """eos_token tokenizer.pad_token padToken max_tokens max_new_tokens tokenizer eos_token_id token_file
+decoder_start_token special_tokens cost_per_token sort_key key forward_pass password_file secretary"""
+
+
+class Client:
+    def __repr__(self):
+        return "Client(retries=3, api_key='a hunter2')"
+
+
+@pytest.mark.parametrize("name", SECRET_NAMES.split())
+def test_a_secret_is_masked_with_a_warning(name, caplog):
+    assert validate_params({name: "hunter2"}) == {name: "REDACTED"}
+    (warning,) = caplog.messages
+    assert name in warning
+    assert "mask_secrets=False" in warning
+    assert "hunter2" not in warning
+
+
+def test_other_parameters_are_kept(caplog):
+    params = dict.fromkeys(PLAIN_NAMES.split(), "word")
+    params |= {"hf_token": None, "use_auth_token": True, "api_key": "", "think_token": "<think>", "yes_token": 17}
+    params |= {
+        "url": "http://host:80/a@b?x=1",
+        "bounds": [math.nan],
+        "clip": math.nan,
+        "text": "eos_token='x' token=None",
+    }
+    assert json.dumps(validate_params(params)) == json.dumps(params)
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize(
+    "config",
+    [
+        {"hub": Namespace(auth={"token": "hunter2"})},
+        {"loggers": [{"name": "a", "options": {"api_key": "hunter2"}}]},
+        {"secrets": {"hub": "hunter2"}},
+        {"api_keys": ["hunter2"]},
+        {"hf_token": b"hunter2"},
+        {"argv": ["--hf-token", "hunter2"]},
+        {"command": "train --hf-token hunter2 --lr 1"},
+        {"overrides": ["+db.password=a hunter2"]},
+        {"database": "postgresql://me:a@hunter2@host/db"},
+        {"data": "https://host/file?a=1&access_token=hunter2"},
+        {"json": '{"hub": {"token": "hunter2"}}'},
+        {"client": Client()},
+        {"login": "hf_" + "hunter2" * 5},
+    ],
+    ids=lambda config: next(iter(config)),
+)
+def test_a_secret_is_found_inside_a_value(config):
+    assert "hunter2" not in str(validate_params(config))
+    assert "hunter2" in str(validate_params(config, mask_secrets=False))
+
+
+@settings(derandomize=True, deadline=None)
+@given(
+    st.lists(st.sampled_from(["token", "a", "=", "'", '"', ": ", "://", ":", "@", " ", "--", "\n", "é"])).map("".join)
+)
+def test_a_text_changes_only_by_masking(text):
+    masked = redact("note", text)
+    assert masked == text or "REDACTED" in masked
+    assert all(part in text for part in masked.split("REDACTED"))
+
+
+def test_masking_can_be_switched_off_for_a_run_or_a_call(lab):
+    with lab.execution("Train", params={"a_token": "a"}) as masked:
+        masked.log_params({"b_token": "b"})
+        masked.log_params({"c_token": "c"}, mask_secrets=False)
+    lab.log_params(masked, {"d_token": "d"})
+    assert list(lab.params(masked).values()) == ["REDACTED", "REDACTED", "c", "REDACTED"]
+    with lab.execution("Train", params={"a_token": "a"}, mask_secrets=False) as plain:
+        plain.log_params({"b_token": "b"})
+    lab.log_params(plain, {"c_token": "c"}, mask_secrets=False)
+    assert list(lab.params(plain).values()) == ["a", "b", "c"]
