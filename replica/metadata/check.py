@@ -428,6 +428,7 @@ class _Checker:
 
         await self._visit_all(self.keys.params, owned)
         await self._visit_all(self.keys.cursors, owned)
+        await self._visit_all(self.keys.attempts, owned)
         await self._visit_all(self.keys.summaries, summary)
         await self._visit_all(self.keys.tags, tag)
         await self._visit_all(self.keys.values, entry)

@@ -81,6 +81,7 @@ class ObjectDeleter:
             return [item.key async for page in self._db.scan_prefix(prefix, revision, keys_only=True) for item in page]
 
         prefixes = [keys.tags_of(identity), keys.params_of(identity), keys.cursors_of(identity)]
+        prefixes.append(keys.attempts_of(identity))
         if identity in self._long_histories:
             self._long_histories.remove(identity)
             prefixes.append(keys.past_states_of(identity))

@@ -162,6 +162,7 @@ class Keys:
         self.audit = content + b"a/"
         self.params = content + b"f/"
         self.cursors = content + b"b/"
+        self.attempts = content + b"K/"
         self.stagings = content + b"u/"
 
     def type(self, kind: str, name: str) -> bytes:
@@ -320,6 +321,17 @@ class Keys:
 
     def cursors_of(self, owner: int) -> bytes:
         return self.cursors + hexadecimal(owner) + b"/"
+
+    def attempts_of(self, owner: int) -> bytes:
+        return self.attempts + hexadecimal(owner) + b"/"
+
+    def attempt(self, owner: int, key: str) -> bytes:
+        """One attempt of a run, by the key of its spool."""
+        return self.attempts_of(owner) + b"a" + key.encode()
+
+    def rank_claims(self, owner: int, rank: int) -> bytes:
+        """The prefix of the processes that have joined a run's attempts with this rank."""
+        return self.attempts_of(owner) + b"r" + hexadecimal(rank)
 
     def staging(self, owner: int) -> bytes:
         """The list of keys that a run has staged for outputs it has not yet published."""

@@ -50,7 +50,7 @@ def validate_artifact_name(name: object) -> str:
 def store_files(record: LoggedFile, path: Path, header: Header, options: Mapping[str, Any] | None = None) -> LoggedFile:
     """Upload a file or directory to the record's location. Returns the record with URI, digest and manifest."""
     store = header.store or prefix_tag(header.prefix) + UNASSIGNED
-    directory = upload_directory(store, header.id or header.key, record.external_id)
+    directory = upload_directory(store, header.ref, record.external_id)
     location = f"{(record.location or artifact_location()).rstrip('/')}/{directory}"
     stored = _upload(path, location, record, options)
     properties = record.properties | stored.properties

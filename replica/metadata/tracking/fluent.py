@@ -15,18 +15,22 @@ from replica.metadata.arguments import as_text, path_to_text, run_id_of
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, NotFound
 from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import RUN_TYPE, Artifact, Ref
+from replica.metadata.model import RUN_TYPE, Artifact, Ref, now_ms
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.database import PREFIX
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata
+from replica.metadata.tracking.attempts import KEY_TAG, external_id_for
 from replica.metadata.tracking.connections import CONNECTIONS
 from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.launch import detect_launch, validate_label
 from replica.metadata.tracking.manager import TTL_S, run_config
 from replica.metadata.tracking.provenance import provenance
+from replica.metadata.tracking.ranks import RANK_TAG
 from replica.metadata.tracking.recorder import validate_params
+from replica.metadata.tracking.records import Attempt
 from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.settings import LOCAL_URL, local_store
@@ -86,7 +90,10 @@ def start_run(
     parent: SyncRun | Ref | str | None = None,
     resume: Ref | str | None = None,
     step: int | None = None,
+    key: str | int | None = None,
     reopen: bool = False,
+    rank: int | None = None,
+    attempt: str | int | None = None,
     mask_secrets: bool = True,
     endpoints: str | None = None,
     artifacts: str | os.PathLike[str] | None = None,
@@ -106,7 +113,12 @@ def start_run(
         name: need not be unique.
         params: a mapping, dataclass or argparse namespace; nested values get dotted names.
         parent: the parent run.
-        resume: the id of a failed or cancelled run to continue instead; its points from ``step`` on are removed.
+        resume: the id of a failed or cancelled run to continue instead.
+        key: a name of your choice, such as a job id. The experiment's run with this key is resumed, or else created.
+        step: where a resumed run continues; its points from there on are removed. By default, after its last step.
+        rank: with ``key`` or ``resume``, rank 0 owns the run and the others join it as workers. By default it comes
+            from the environment of torchrun, Slurm or Open MPI.
+        attempt: a name that all ranks share and that changes with each restart; by default from that environment.
         reopen: resume the run even if it is complete.
         endpoints: as for `connect`.
         artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or a local directory.
@@ -116,10 +128,12 @@ def start_run(
     """
     if offline is None:
         offline = os.environ.get("SYNOD_OFFLINE", "").lower() not in {"", "0", "false", "no", "off"}
-    if resume is None and step is not None:
-        raise InvalidValue("step= is the step at which a resumed run continues, so it needs resume=")
+    if resume is None and key is None and step is not None:
+        raise InvalidValue("step= is the step at which a resumed run continues, so it needs resume= or key=")
+    if resume is not None and key is not None:
+        raise InvalidValue("resume= and key= both name the run to continue; pass one of them")
     if resume is not None and offline:
-        raise InvalidValue("a run cannot be resumed offline: that needs the store")
+        raise InvalidValue("a run cannot be resumed offline by its id: that needs the store. key= works offline")
     location = "" if artifacts is None else as_text("the location of artifacts", path_to_text(artifacts))
     if location and "://" not in location:
         location = os.path.abspath(os.path.expanduser(location))
@@ -127,14 +141,23 @@ def start_run(
         "name": None if name is None else validate_name("a name", name),
         "contexts": [validate_name("the name of an experiment", experiment)],
         "parent": parent.ref if isinstance(parent, SyncRun) else None if parent is None else run_id_of(parent),
-        "resumed": None if resume is None else run_id_of(resume),
-        "reopen": reopen,
         "step": None if step is None else validate_step(step),
         "tags": validate_tags(tags),
         "params": validate_params(params, mask_secrets=mask_secrets),
         "properties": provenance(),
         "machine": SystemMonitor() if machine else None,
     }
+    launch = detect_launch(os.environ, rank, attempt)
+    continued: int | str | None = None if resume is None else run_id_of(resume)
+    if key is not None:
+        key = arguments["tags"][KEY_TAG] = validate_label("the key of a run", key)
+        continued = external_id_for(experiment, key)
+    if continued is not None:
+        arguments["attempt"] = Attempt(
+            run=continued, launch=launch, time_ms=now_ms(), step=arguments["step"], reopen=bool(reopen)
+        )
+    elif launch.rank:
+        arguments["tags"][RANK_TAG] = str(launch.rank)
 
     def make(metadata: AsyncMetadata) -> Run:
         return Run(
@@ -155,8 +178,7 @@ def start_run(
         )
 
     run = CONNECTIONS.acquire(_url(endpoints), _own_options(), lambda store: _start_on(store, prefix, make))
-    if resume is not None:
-        run.set_tags(arguments["tags"])
+    run._started.worker()  # a rank that has not joined yet keeps trying, even if it logs nothing
     return run
 
 

@@ -72,8 +72,13 @@ async def prepare_run(backend: Backend, grant: Callable[[], Awaitable[int]] | No
     return (await asyncio.gather(lease, *others))[0]
 
 
-async def create_run(backend: Backend, begin: Begin, lease: int) -> Execution:
-    """Create a ``RUNNING`` execution with its edges and tags. With ``lease`` 0 it has no heartbeat yet."""
+async def create_run(
+    backend: Backend, begin: Begin, lease: int, extend: Callable[[TransactionBuilder, int], None] | None = None
+) -> Execution:
+    """Create a ``RUNNING`` execution with its edges and tags. With ``lease`` 0 it has no heartbeat yet.
+
+    ``extend`` adds to the transaction, given the run's id.
+    """
     for name in built_in_types(begin):
         await define_built_in(backend, name)
     experiments = {each: await backend.db.serial() for each in begin.contexts if isinstance(each, str)}
@@ -111,6 +116,8 @@ async def create_run(backend: Backend, begin: Begin, lease: int) -> Execution:
         txn.put(running)
         if lease:
             txn.put(liveness, lease=lease)
+        if extend is not None:
+            extend(txn, created.id)
         return created
 
     return await backend.db.transact("begin execution", build)
@@ -152,6 +159,12 @@ async def require_owned_run(backend: Backend, txn: TransactionBuilder, header: H
     await txn.require_present(key, lambda: missing)
     await require_fence(backend, txn, header.id, header.turn)
     return found
+
+
+async def read_owned_run(backend: Backend, header: Header) -> Execution:
+    """Read a run as of this client's last request. Raises `RunLost` if it was deleted or resumed."""
+    txn = TransactionBuilder(backend.db, reading=True, revision=backend.db.newest_revision)
+    return await require_owned_run(backend, txn, header)
 
 
 def is_unfinished(run: Execution) -> bool:

@@ -18,6 +18,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.model import CANCELED, RUN_TYPE, Artifact, Execution, now_ms
 from replica.metadata.tracking.files import UploadFailed
+from replica.metadata.tracking.handover import recover_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig
 from replica.metadata.tracking.records import Cursor, End, Header
@@ -96,6 +97,10 @@ class Owner:
 
     async def _upload(self) -> Cursor:
         async with self._uploading:
+            if self.uploader.header.attempt is not None and not self.uploader.header.id:
+                await recover_attempts(
+                    self.uploader.backend, self.uploader.header, self._config.storage_options, self.uploader.note_answer
+                )
             await self.uploader.register()
             self.recorder.identify(self.uploader.header)
             await self._upload_workers()
@@ -210,7 +215,8 @@ class Owner:
                     await self.within(self._upload_workers(), timeout_s)
                     await self._upload_files()
         except RunLost:
-            uploaded = True  # nothing more can be done with the log
+            # Nothing more can be done with the log, unless it holds an outage's backlog for a backfill.
+            uploaded = not (self.unreachable and self.uploader.header.attempt is not None)
             raise
         finally:
             self.close(uploaded=uploaded)

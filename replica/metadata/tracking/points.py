@@ -12,6 +12,7 @@ import msgspec
 from replica.client import Delete, Put
 from replica.kv.operations import Simple
 from replica.metadata.backend import Backend
+from replica.metadata.errors import RunLost
 from replica.metadata.metrics.points import CHUNK_POINTS
 from replica.metadata.metrics.rows import Chunk
 from replica.metadata.metrics.summaries import WriterSummary, merge_summaries, summarize
@@ -19,7 +20,7 @@ from replica.metadata.model import Point
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.keys import WINDOW_STEPS, hexadecimal
 from replica.metadata.storage.reads import ReadSet
-from replica.metadata.tracking.records import Points
+from replica.metadata.tracking.records import Header, Points
 
 WRITES_MAX: Final = 244
 """Operations in one transaction, in addition to the cursor and the run's conditions."""
@@ -29,6 +30,15 @@ METRIC_WRITES: Final = 8
 
 _step: Final = attrgetter("step")
 _written = msgspec.msgpack.Decoder(WriterSummary)
+
+
+def with_absolute_step(record: Points, header: Header) -> Points:
+    """Resolve a default step that was logged before the attempt reached the store. Raises `RunLost`."""
+    if not record.relative:
+        return record
+    if header.attempt is None or header.attempt.first_step is None:
+        raise RunLost(f"a later attempt of execution {header.id} has taken the default steps of this one")
+    return Points(header.attempt.first_step + record.step, record.time_ms, record.values)
 
 
 def to_chunks(records: Sequence[Points], skip: int) -> Iterator[Chunk]:

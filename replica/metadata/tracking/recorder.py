@@ -102,7 +102,9 @@ class Recorder:
             for log in self.logs:
                 log.identify(header)
 
-    def points(self, step: int, values: Mapping[str, float], *, skip_invalid: bool = False) -> int:
+    def points(
+        self, step: int, values: Mapping[str, float], *, skip_invalid: bool = False, relative: bool = False
+    ) -> int:
         """Append metric values and return the step. An invalid value raises `InvalidValue`, or is skipped."""
         # The exact types are tested first: this runs in the training loop, where the general checks would dominate.
         if type(step) is not int or not -STEP_MAX <= step <= STEP_MAX:
@@ -115,7 +117,7 @@ class Recorder:
             else:
                 self._add_values(checked, name, value, skip_invalid=skip_invalid)
         if checked:
-            self.log.append(Points(step, time.time_ns() // 1_000_000, checked))
+            self.log.append(Points(step, time.time_ns() // 1_000_000, checked, relative))
         return step
 
     def _add_values(self, checked: dict[str, float], key: object, given: object, *, skip_invalid: bool) -> None:
@@ -256,7 +258,7 @@ class Recorder:
                 log.reader.remove()
         if not left:
             return
-        run = f"run {self.header.id or self.header.key}"
+        run = f"run {self.header.ref}"
         what = "some artifacts are" if uploaded else "its last records are"
         if not saved or self.header.url == "memory:":
             logger.error("%s: %s neither in the store nor safe in the spool, and may be lost", run, what)

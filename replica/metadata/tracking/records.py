@@ -1,4 +1,4 @@
-"""The records of the spool (a run's on-disk buffer), version 1: MessagePack structs that only gain optional fields."""
+"""The records of the spool (a run's on-disk buffer): MessagePack structs that only gain optional fields."""
 
 from __future__ import annotations
 
@@ -7,6 +7,10 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 FORMAT: Final = 1
+ATTEMPT_FORMAT: Final = 2
+"""The format of a log with an `Attempt`, which a reader of format 1 would upload without resuming the run."""
+
+FORMATS: Final = (FORMAT, ATTEMPT_FORMAT)
 
 
 class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -23,6 +27,33 @@ class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """An id, or the external id of a run that may not have one yet."""
     tags: dict[str, str | None] = {}
     time_ms: int = 0
+
+
+class Launch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One start of a job's processes, and the place of a process in it."""
+
+    rank: int = 0
+    name: str = ""
+    """The same in all ranks."""
+    unique: bool = False
+    """No other launch has this name."""
+    restarts: dict[str, int] = {}
+    """How often each launcher has restarted the job, outermost first."""
+
+
+class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A process's request to resume a run, or as a rank other than 0, to join it."""
+
+    run: int | str
+    """An id, or the external id of a run that is created unless it exists."""
+    launch: Launch
+    time_ms: int
+    step: int | None = None
+    reopen: bool = False
+    owner: str = ""
+    """Once the attempt is in the store: the key of the spool of its rank 0."""
+    first_step: int | None = None
+    """Once the attempt is in the store: its first default step."""
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,14 +75,22 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     format: int = FORMAT
     store: str = ""
     """The id of the store; empty until the run has reached it."""
+    attempt: Attempt | None = None
+
+    @property
+    def ref(self) -> int | str:
+        """The run's id, or until it has one, its external id."""
+        return self.id or (self.key if self.attempt is None else self.attempt.run)
 
 
-class Points(msgspec.Struct, frozen=True, array_like=True, tag=0):
+class Points(msgspec.Struct, frozen=True, array_like=True, tag=0, omit_defaults=True):
     """The metric values of one `log` call."""
 
     step: int
     time_ms: int
     values: dict[str, float]
+    relative: bool = False
+    """The step counts from `Attempt.first_step`, which was not known yet."""
 
 
 class Params(msgspec.Struct, frozen=True, array_like=True, tag=1):

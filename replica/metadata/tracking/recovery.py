@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -46,7 +46,11 @@ def spooled_runs(paths: Iterable[Path] = ()) -> list[SpooledRun]:
     for path in list(paths) or [spool_root()]:
         headers = (*path.glob(f"*-*/{HEADER_FILE}"), *path.glob(f"*/*-*/{HEADER_FILE}"))
         found += [_inspect(each) for each in sorted({header.parent.parent for header in headers})]
-    return sorted(found, key=_started_ms)
+    owners: dict[tuple[int | str, str], list[int]] = {}
+    for run in found:
+        if run.header is not None and (attempt := run.header.attempt) is not None and not attempt.launch.rank:
+            owners.setdefault((attempt.run, attempt.launch.name), []).append(attempt.time_ms)
+    return sorted(found, key=lambda run: _upload_order(run, owners))
 
 
 def _inspect(directory: Path) -> SpooledRun:
@@ -62,9 +66,19 @@ def _inspect(directory: Path) -> SpooledRun:
             continue
         if run.header is None or header.id:
             run.header, run.id = header, header.id
-        if log.kind == "owner" and log.is_live():
+        waits_to_join = header.attempt is not None and not header.id
+        if (log.kind == "owner" or waits_to_join) and log.is_live():
             run.status = "running"
     return run
+
+
+def _upload_order(run: SpooledRun, owners: Mapping[tuple[int | str, str], list[int]]) -> tuple[int, int]:
+    """Sort by start time, with each rank right after the rank 0 of its launch."""
+    attempt = None if run.header is None else run.header.attempt
+    if attempt is None:
+        return _started_ms(run), 0
+    starts = owners.get((attempt.run, attempt.launch.name), [attempt.time_ms])
+    return min(starts, key=lambda time_ms: abs(time_ms - attempt.time_ms)), attempt.launch.rank
 
 
 def _started_ms(run: SpooledRun) -> int:
@@ -72,7 +86,7 @@ def _started_ms(run: SpooledRun) -> int:
     return 0 if header is None else header.begin.time_ms if header.begin else header.created_ms
 
 
-async def upload_run(backend: Backend, run: SpooledRun) -> None:
+async def upload_run(backend: Backend, run: SpooledRun, *, storage_options: Mapping[str, Any] | None = None) -> None:
     """Upload a waiting run and delete what is committed. Problems are recorded in ``run``, and its logs stay.
 
     Raises:
@@ -80,7 +94,7 @@ async def upload_run(backend: Backend, run: SpooledRun) -> None:
     """
     if run.status != "waiting" or run.header is None:
         return
-    uploader = Uploader(backend, run.header, report=run.problems.append)
+    uploader = Uploader(backend, run.header, report=run.problems.append, storage_options=storage_options, replay=True)
     run.status = "failed"
     try:
         complete = [await _upload_log(uploader, log, run) for log in logs_in(run.directory)]
@@ -106,7 +120,7 @@ async def _upload_log(uploader: Uploader, log: Log, run: SpooledRun) -> bool:
     except (SynodError, UploadFailed, OSError) as error:
         run.problems.append(getattr(error, "reason", str(error)))
         return False
-    if log.kind == "owner":
+    if log.kind == "owner" and uploader.backfill is None:
         # Without an `End` record the process was killed. Its lease may outlive it by some seconds.
         await end_run(uploader.backend, uploader.header.id, FAILED, LEASE_ENDED, fence=uploader.header.turn)
     run.problems += sorted(log.damage)

@@ -6,6 +6,7 @@ is conditional on its token, so a process that was wrongly presumed dead can no 
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -33,9 +34,18 @@ class ResumedRun(NamedTuple):
 
 
 async def resume_run(
-    backend: Backend, identity: int, lease: int, step: int | None, *, reopen: bool = False
+    backend: Backend,
+    identity: int,
+    lease: int,
+    step: int | None,
+    *,
+    reopen: bool = False,
+    extend: Callable[[TransactionBuilder], Awaitable[None]] | None = None,
 ) -> ResumedRun:
-    """Set an execution running again under a lease, and remove its points from ``step`` on. Raises `WrongState`."""
+    """Set an execution running again under a lease, and remove its points from ``step`` on. Raises `WrongState`.
+
+    With ``lease`` 0 it has no heartbeat yet. ``extend`` adds to the transaction that fences the previous process.
+    """
     # Lock out earlier releases, which ignore the fence.
     await backend.db.upgrade_layout()
     key = backend.keys.fence(identity)
@@ -48,6 +58,8 @@ async def resume_run(
         before = await backend.writer.read_for_update(txn, identity)
         if not isinstance(before, Execution):
             raise InvalidValue(f"{before.label} is not an execution")
+        if extend is not None:
+            await extend(txn)
         if before.state == COMPLETE and not reopen:
             raise already_complete(before)
         contexts = [trailing_id(item.key) for item in await txn.get_prefix(backend.keys.edges_of(identity, b"mc"))]
@@ -62,7 +74,10 @@ async def resume_run(
         backend.writer.write(txn, typedef, before, after)
         running, liveness = backend.keys.run_markers(identity)
         txn.put(running)
-        txn.put(liveness, lease=lease)
+        if lease:
+            txn.put(liveness, lease=lease)
+        else:
+            txn.delete(liveness)
         txn.put(key, b"" if truncate_at is None else b"%d" % truncate_at)
         return after
 

@@ -27,13 +27,16 @@ from replica.metadata.properties import (
     validate_name,
     validate_properties,
 )
+from replica.metadata.tracking.attempts import AttemptStarter
 from replica.metadata.tracking.files import validate_artifact_name
+from replica.metadata.tracking.handover import recover_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
-from replica.metadata.tracking.lifecycle import create_run, prepare_run
+from replica.metadata.tracking.lifecycle import create_run, prepare_run, read_owned_run
 from replica.metadata.tracking.outputs import Output, OutputList, check_unclaimed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, TERMINATED, Owner
-from replica.metadata.tracking.recorder import Recorder, RunConfig, validate_params
-from replica.metadata.tracking.records import Begin, End, Header, Input
+from replica.metadata.tracking.ranks import is_worker, wait_to_join
+from replica.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig, validate_params
+from replica.metadata.tracking.records import ATTEMPT_FORMAT, Attempt, Begin, End, Header, Input
 from replica.metadata.tracking.recovery import recover_before_resume
 from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.resume import NO_FENCE, next_step, resume_run
@@ -41,7 +44,7 @@ from replica.metadata.tracking.settings import LOCAL_URL, logger
 from replica.metadata.tracking.signals import SIGTERM, raised_by_handler
 from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.uploader import ERROR_CHARACTERS_MAX
-from replica.metadata.tracking.worker import RunHandle, Worker, worker_for
+from replica.metadata.tracking.worker import RunHandle, Worker, existing_worker, worker_for
 
 EXIT_TIMEOUT_S: Final = 30.0
 """How long the end of a run waits for a store that commits nothing."""
@@ -78,14 +81,22 @@ class Run:
         config: RunConfig | None = None,
         deferrable: bool = False,
         reopen: bool = False,
+        attempt: Attempt | None = None,
     ) -> None:
-        """With ``deferrable`` the run starts even if the store is unreachable, and is created there later."""
+        """With ``deferrable`` the run starts even if the store is unreachable, and is created there later.
+
+        With ``attempt`` it resumes or joins the run that this names.
+        """
         backend = self._backend = store if isinstance(store, Backend) else store.backend
         self._key = uuid.uuid4().hex
+        self._attempt = attempt
+        self._rank_pid = 0
+        """The process that has joined the run as a rank, until it leaves."""
+        external_id = self._key if attempt is None else str(attempt.run)
         self._begin = Begin(
             type=type,
             name=name,
-            external_id=self._key if deferrable else None,
+            external_id=external_id if deferrable else None,
             inputs=list(inputs),
             contexts=list(contexts),
             properties=dict(properties or {}),
@@ -97,6 +108,8 @@ class Run:
         self._heartbeat = Heartbeat(backend, ttl_s, reclaim=reclaim)
         self._resumed, self._step, self._reopen = resumed, step, reopen
         self._next_step = step or 0
+        self._relative_steps = False
+        """Default steps count from the attempt's first step, which only the store knows."""
         self._machine = machine
         self._params = params
         self._outputs = OutputList()
@@ -114,7 +127,7 @@ class Run:
         if self._execution is None:
             if self._handle is None:
                 raise WrongState("the run has not started; use it in a with block")
-            raise WrongState(f"run {self._key} is not in the store yet; flush() waits for that")
+            raise WrongState(f"run {self.ref} is not in the store yet; flush() waits for that")
         return self._execution
 
     @property
@@ -125,7 +138,7 @@ class Run:
     @property
     def ref(self) -> int | str:
         """The reference to this run as a parent: its id, or until it has one, its external id."""
-        return self.id or self._key
+        return self._current_handle().header.ref
 
     @property
     def held(self) -> bool:
@@ -152,20 +165,31 @@ class Run:
         header = Header(
             key=self._key, url=backend.db.store.url, prefix=backend.keys.prefix.decode(), actor=backend.db.actor
         )
+        if self._attempt is not None:
+            header = msgspec.structs.replace(header, attempt=self._attempt, format=ATTEMPT_FORMAT)
+            if await is_worker(backend, self._attempt):
+                await self._join(header)
+                return self
+        earlier_s = 0.0
         if self._begin.external_id is not None:
             header = msgspec.structs.replace(header, begin=msgspec.structs.replace(self._begin, time_ms=now_ms()))
+        elif self._attempt is not None:
+            header = await self._start_attempt(header)
         else:
             created, fence = await self._create()
+            earlier_s = created.properties.get("duration_s", 0.0)
             header = msgspec.structs.replace(
                 header, id=created.id, created_ms=created.create_time_ms, turn=fence, store=backend.files.identity.id
             )
-        earlier_s = 0.0 if self._execution is None else self._execution.properties.get("duration_s", 0.0)
         owner = self._owner = Owner(
             backend, header, self._config, self._heartbeat, self._begin.type, earlier_s=earlier_s
         )
         self._handle = RunHandle(header, self._config, socket.gethostname(), str(owner.directory))
         try:
             owner.recorder.params(self._params)
+            if self._attempt is not None:
+                owner.recorder.tags({SIGNAL_TAG: None})
+                owner.recorder.tags(self._begin.tags)
             owner.start()
             if self._params or not header.id:
                 # The local store may have to start first.
@@ -173,9 +197,37 @@ class Run:
         except BaseException:
             owner.close(uploaded=True)
             raise
+        self._continue_steps()
         if self._machine is not None:
-            self._machine.start(header.created_ms or now_ms(), self._log_system_metrics)
+            self._machine.start(owner.uploader.header.created_ms or now_ms(), self._log_system_metrics)
         return self
+
+    async def _join(self, header: Header) -> None:
+        if not self._config.offline:
+            header = await wait_to_join(self._backend, header)
+        if header.id:
+            self._execution = await read_owned_run(self._backend, header)
+        self._handle, self._rank_pid = RunHandle(header, self._config, socket.gethostname(), ""), os.getpid()
+        self._continue_steps()
+
+    async def _start_attempt(self, header: Header) -> Header:
+        backend = self._backend
+        try:
+            await recover_attempts(backend, header, self._config.storage_options)
+            header = await AttemptStarter(backend, header, await prepare_run(backend, self._heartbeat.grant)).start()
+            self._execution = await read_owned_run(backend, header)
+            contexts = await backend.db.read_ids(backend.keys.edges_of(header.id, b"mc"), backend.db.newest_revision)
+        except BaseException:
+            await self._heartbeat.release()
+            raise
+        self._begin = Begin(type=self._execution.type, contexts=[*contexts], tags=self._begin.tags)
+        self._heartbeat.attach()
+        return header
+
+    def _continue_steps(self) -> None:
+        if (attempt := self._current_handle().header.attempt) is not None:
+            first_step = attempt.step if attempt.first_step is None else attempt.first_step
+            self._next_step, self._relative_steps = first_step or 0, first_step is None
 
     async def _create(self) -> tuple[Execution, int]:
         backend, fence = self._backend, NO_FENCE
@@ -216,11 +268,14 @@ class Run:
     def record_points(self, step: int, values: Mapping[str, float]) -> None:
         """Like `log`, but not a coroutine."""
         self._next_step = self.recorder().points(step, values) + 1
+        self._relative_steps = False
 
     def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
         """Like `log`, but skip an invalid value with one warning. The default step is the last one plus 1."""
+        relative = self._relative_steps and step is None
         step = self._next_step if step is None else step
-        self._next_step = self.recorder().points(step, metrics, skip_invalid=True) + 1
+        self._next_step = self.recorder().points(step, metrics, skip_invalid=True, relative=relative) + 1
+        self._relative_steps = relative
 
     def log_params(self, params: object, *, mask_secrets: bool | None = None) -> None:
         """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names.
@@ -539,6 +594,17 @@ class Run:
         """Return this process's worker, or None in the owner."""
         return None if self.is_owner else worker_for(self._current_handle())
 
+    def leave(self) -> bool:
+        """Upload this rank's log, and release its worker. Returns False in other processes, or if repeated."""
+        if self._rank_pid != os.getpid():
+            return False
+        self._rank_pid = 0
+        if (worker := existing_worker(self._current_handle())) is not None:
+            worker.release()
+            self.pending = worker.pending
+            self._handle = self._current_handle()._replace(header=worker.recorder.header)
+        return True
+
     def _owned(self, what: str = "do that") -> Owner:
         self._current_handle()
         if self._owner is None or not self.is_owner:
@@ -555,19 +621,22 @@ class Run:
             raise WrongState("the run has not started; use it in a with block")
         if self._owner is not None and self._handle.header is not self._owner.uploader.header:
             self._handle = self._handle._replace(header=self._owner.uploader.header)
+        elif self._owner is None and not self._handle.header.id and (worker := existing_worker(self._handle)):
+            self._handle = self._handle._replace(header=worker.recorder.header)
         return self._handle
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _as_worker, (self._current_handle(), self._execution, self._next_step)
+        return _as_worker, (self._current_handle(), self._execution, self._next_step, self._relative_steps)
 
 
-def _as_worker(handle: RunHandle, execution: Execution | None, step: int = 0) -> Run:
+def _as_worker(handle: RunHandle, execution: Execution | None, step: int = 0, relative_steps: bool = False) -> Run:
     """Rebuild a pickled run."""
     header = handle.header
     backend = Backend(AsyncStore(header.url, handle.config.options), prefix=header.prefix, actor=header.actor)
     kind = RUN_TYPE if execution is None else execution.type
     run = Run(backend, type=kind, ttl_s=0, step=step, config=handle.config)
     run._key, run._handle, run._execution = header.key, handle, execution
+    run._relative_steps = relative_steps
     return run
 
 

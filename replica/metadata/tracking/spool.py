@@ -32,7 +32,7 @@ from replica.atomic_files import (
 )
 from replica.client.forking import GUARD
 from replica.metadata.errors import WrongLayout
-from replica.metadata.tracking.records import FORMAT, Cursor, Header, Points, Record
+from replica.metadata.tracking.records import FORMATS, Cursor, Header, Points, Record
 from replica.metadata.tracking.settings import logger
 
 SEGMENT_BYTES: Final = 4 << 20
@@ -79,8 +79,10 @@ class Log:
     def header(self) -> Header:
         """Read the header. Raises `OSError`, `msgspec.DecodeError`, or `WrongLayout` for a later format."""
         fields = msgspec.json.decode((self.path / HEADER_FILE).read_bytes(), type=dict)
-        if fields.get("format") != FORMAT:
-            raise WrongLayout(f"{self.path} has spool format {fields.get('format')!r}; this release reads {FORMAT}")
+        if fields.get("format") not in FORMATS:
+            raise WrongLayout(
+                f"{self.path} has spool format {fields.get('format')!r}; this release reads up to {FORMATS[-1]}"
+            )
         return msgspec.convert(fields, Header)
 
     def is_live(self) -> bool:

@@ -69,6 +69,11 @@ class SyncRun:
         return self._started.held
 
     @property
+    def is_owner(self) -> bool:
+        """See `Run.is_owner`."""
+        return self._started.is_owner
+
+    @property
     def pending(self) -> bool:
         """True once the run has ended with its result left in the spool, for ``synod md sync``."""
         return self._started.pending
@@ -163,6 +168,8 @@ class SyncRun:
         """End the run as leaving its block does; for a run that is used without ``with``."""
         if (state := self._started.record_end(error)) is not None:
             self._upload_end(state)
+        elif self._started.leave() and self._on_end is not None:
+            self._on_end()
 
     def _upload_end(self, state: str) -> None:
         run = self._started

@@ -19,7 +19,7 @@ from replica.kv.operations import Simple, Transacted, Transaction
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
 from replica.metadata.metrics.rows import pack_rows
-from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, AnyObject, Artifact, Execution
+from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, RUN_TYPE, AnyObject, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import write_params
 from replica.metadata.objects.tags import decode_tag
@@ -33,6 +33,8 @@ from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.reads import ReadSet
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import points
+from replica.metadata.tracking.attempts import AttemptStarter
+from replica.metadata.tracking.backfill import Backfill, plan_backfill
 from replica.metadata.tracking.files import store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.lifecycle import (
@@ -47,6 +49,7 @@ from replica.metadata.tracking.lifecycle import (
     write_state,
 )
 from replica.metadata.tracking.outputs import Publication
+from replica.metadata.tracking.ranks import join_attempt
 from replica.metadata.tracking.records import Cursor, End, Header, Input, LoggedFile, Params, Points, Record, Tags
 from replica.metadata.tracking.registry import register_file
 from replica.metadata.tracking.settings import logger
@@ -76,6 +79,7 @@ class Uploader:
     Args:
         heartbeat: of the run's owner. Without it the uploader acts for a process that is elsewhere or gone.
         report: called with a description of each record that the store rejects and that is skipped.
+        replay: the spool was left behind. If a later attempt has resumed the run, it is uploaded as a `Backfill`.
     """
 
     def __init__(
@@ -86,6 +90,7 @@ class Uploader:
         heartbeat: Heartbeat | None = None,
         storage_options: Mapping[str, Any] | None = None,
         report: Callable[[str], object] = logger.warning,
+        replay: bool = False,
     ) -> None:
         self.backend = backend
         self.header = header
@@ -100,6 +105,8 @@ class Uploader:
         self._heartbeat = heartbeat
         self._storage_options = storage_options
         self._report = report
+        self._replay = replay
+        self.backfill: Backfill | None = None
         self._prune_problem = ""
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
@@ -112,18 +119,29 @@ class Uploader:
         await backend.db.open_nearby()
         self._answered_at = now()
         if self.header.id or not await self._create():
+            if self._replay and (backfill := await plan_backfill(backend, self.header)) is not None:
+                self.backfill, self.header = backfill, msgspec.structs.replace(self.header, turn=backfill.fence)
             await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
         self._verified, self.progress_at = True, now()
 
     async def _create(self) -> bool:
-        """Create the run and learn its id. Returns False if an earlier attempt has created it."""
+        """Create, resume or join the run, and learn its id. Returns False unless this call has taken ownership."""
         begin, heartbeat = self.header.begin, self._heartbeat
+        if self.header.attempt is not None and self.header.attempt.launch.rank:
+            self.header = await join_attempt(self.backend, self.header, replay=self._replay)
+            return False
         assert begin is not None
         lease = await prepare_run(self.backend, None if heartbeat is None else heartbeat.grant)
         self._answered_at = now()
         for name in built_in_types(begin):  # in a new store, each takes a round
             await define_built_in(self.backend, name)
             self._answered_at = now()
+        if self.header.attempt is not None:
+            starter = AttemptStarter(self.backend, self.header, lease, self.note_answer)
+            self.header = await starter.start()
+            if starter.leased and heartbeat is not None:
+                heartbeat.attach()
+            return starter.leased
         try:
             self._identify(await create_run(self.backend, begin, lease))
         except AlreadyExists as error:  # its external id is unique to it
@@ -132,6 +150,10 @@ class Uploader:
         if heartbeat is not None:
             heartbeat.attach()
         return True
+
+    def note_answer(self) -> None:
+        """Record that the store has answered a request on behalf of this run."""
+        self._answered_at = now()
 
     def _identify(self, run: AnyObject) -> None:
         self.header = msgspec.structs.replace(
@@ -178,7 +200,7 @@ class Uploader:
 
     async def _upload_points(self, log: Log, batch: Batch) -> None:
         backend, keys, run = self.backend, self.backend.keys, self.header.id
-        records = [each for each in batch.records if isinstance(each, Points)]
+        records = [points.with_absolute_step(each, self.header) for each in batch.records if isinstance(each, Points)]
         cursor, revision = self._positions[log.writer]
         total = sum(len(each.values) for each in records)
         done = cursor.points if (cursor.segment, cursor.offset) == (batch.segment, batch.offset) else 0
@@ -190,12 +212,15 @@ class Uploader:
             )
         key = keys.cursor(run, log.writer)
         as_rows, layout_revision = backend.db.layout >= LAYOUT_3, backend.db.layout_revision
-        for chunks in (pack_rows if as_rows else points.split)(points.to_chunks(records, done)):
+        for logged in (pack_rows if as_rows else points.split)(points.to_chunks(records, done)):
+            chunks = logged if self.backfill is None else await self.backfill.filter_points(logged)
             count = sum(len(some) for _, some in chunks)
-            done += count
+            done += sum(len(some) for _, some in logged)
             after = Cursor(batch.segment, batch.offset, batch.end, done) if done < total else _cursor_after(batch)
             writes: list[Simple]
-            if as_rows:
+            if not chunks:
+                read_set, writes = ReadSet(), []
+            elif as_rows:
                 add, puts = await backend.points.rows.writes(run, log.writer, revision, [chunks])
                 read_set, writes = ReadSet(), [*([] if self.points else [backend.merger.count_tails]), add, *puts]
             else:
@@ -230,6 +255,8 @@ class Uploader:
 
     async def _upload_record(self, log: Log, batch: Batch) -> None:
         (record,) = batch.records
+        if self.backfill is not None:
+            record = self.backfill.filter_record(record)
         if isinstance(record, End):
             self.backend.merger.finish(self.header.id)  # its round overlaps with that of the result
             await self._end(log, batch, record)
@@ -375,6 +402,9 @@ class Uploader:
                 return []
             typedef = await backend.types.type_in(txn, "execution", before.type)
             changes = {"properties": end.properties, "custom": end.custom}
+            if header.attempt is not None and "duration_s" in end.properties and before.type == RUN_TYPE:
+                total_s = before.properties.get("duration_s", 0.0) + end.properties["duration_s"]
+                changes["properties"] = end.properties | {"duration_s": round(total_s, 3)}
             after = updated_object(typedef, before, changes, state=end.state, error=end.error)
             outputs = await publication.write(txn)
             await write_state(backend, txn, before, after, end.time_ms)

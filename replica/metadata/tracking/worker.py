@@ -1,4 +1,4 @@
-"""A worker of a run: a forked child or a process that unpickled the run, which logs to it but does not own it.
+"""A worker of a run: a forked child, a process that unpickled the run, or another rank. It logs, but owns nothing.
 
 While the owner lives on the same host, it uploads the worker's log, so the worker needs no connection and may exit in
 any way, ``os._exit`` included. Otherwise the worker uploads its own log, every second and at exit.
@@ -65,6 +65,8 @@ class Worker:
         self._stopped = threading.Event()
         self._pid = os.getpid()
         self.used_at = now()
+        self.pending = False
+        """True once it is closed with records left in the spool."""
         if self._connects:
             if not self._owner_uploads():
                 self.call(_nothing, None)  # no thread can be started once the interpreter exits
@@ -135,10 +137,13 @@ class Worker:
                     files_due = now() + FILES_RETRY_S
                     self.call(self._upload_files, None)
             except RunLost as error:
-                self.recorder.warn_once("lost", f"what this worker logs is not stored: {error.reason}")
+                self._warn_lost(error)
                 self._retire()
             except (SynodError, UploadFailed, OSError, RuntimeError, asyncio.CancelledError):
                 continue
+
+    def _warn_lost(self, error: RunLost) -> None:
+        self.recorder.warn_once("lost", f"what this worker logs is not stored: {error.reason}")
 
     def _retire(self) -> None:
         """Free the threads, files and connection, or a long-lived pool would keep them for every run it has served."""
@@ -146,6 +151,13 @@ class Worker:
         # A call that already holds this worker finishes first; later ones get a new worker.
         while not self._stopped.wait(UPLOAD_EVERY_S) and self.recorder.transfers:
             pass
+        self.release()
+
+    def release(self) -> None:
+        """Like `close`, and also free the connection."""
+        key = self._pid, self.recorder.header.key
+        if _WORKERS.get(key) is self:
+            _WORKERS.pop(key, None)
         self.close()
         atexit.unregister(self.close)
         self._store.close()
@@ -164,6 +176,7 @@ class Worker:
         if uploaded:
             with suppress(SynodError, UploadFailed, OSError):
                 self.call(self._upload_files, None)
+        self.pending = not uploaded
         self.recorder.close(uploaded=uploaded)
 
     def _flush_within(self, timeout_s: float) -> bool:
@@ -171,7 +184,8 @@ class Worker:
             while True:
                 try:
                     return await self._upload(uploader)
-                except RunLost:
+                except RunLost as error:
+                    self._warn_lost(error)
                     return None
                 except SynodError:
                     await asyncio.sleep(RETRY_S)
@@ -201,6 +215,11 @@ def worker_for(handle: RunHandle) -> Worker:
         worker = _WORKERS[key] = Worker(handle)
     worker.used_at = now()
     return worker
+
+
+def existing_worker(handle: RunHandle) -> Worker | None:
+    """Return this process's worker for a run, if it has one."""
+    return _WORKERS.get((os.getpid(), handle.header.key))
 
 
 def _close_all() -> None:

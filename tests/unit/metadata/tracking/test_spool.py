@@ -15,7 +15,7 @@ from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
 from replica.metadata.tracking import spool
 from replica.metadata.tracking.points import split
-from replica.metadata.tracking.records import FORMAT, Begin, Cursor, End, Header, OutputSpec, Params, Points, Tags
+from replica.metadata.tracking.records import FORMATS, Begin, Cursor, End, Header, OutputSpec, Params, Points, Tags
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
 from replica.metadata.tracking.spool import Log, LogWriter
 from tests.unit.metadata.flaky import Flaky
@@ -214,7 +214,7 @@ def test_a_spool_of_a_later_format_is_reported_and_left(tmp_path):
     assert (run.status, "spool format 99" in run.problems[0]) == ("failed", True)
 
 
-@pytest.mark.parametrize("number", range(1, FORMAT + 1))
+@pytest.mark.parametrize("number", FORMATS)
 async def test_the_sample_of_every_spool_format_uploads_whole(tmp_path, number):
     with tarfile.open(Path(__file__).parents[3] / f"formats/spool/{number}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)

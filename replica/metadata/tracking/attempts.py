@@ -1,0 +1,209 @@
+"""Attempts of a run: rank 0 of each launch of a job creates or resumes the run, exactly once.
+
+The transaction that creates or resumes the run also records the attempt, under the random key of its spool. A retry, or
+another upload of that spool, finds the record and truncates nothing again. The record gets its fencing token once the
+truncation is complete, and only then do other ranks join it (`ranks`).
+
+An attempt that reaches the store after its successor is recorded as superseded, and never takes the run back.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from replica.metadata.backend import Backend
+from replica.metadata.errors import AlreadyExists, RunLost
+from replica.metadata.model import AnyObject, now_ms
+from replica.metadata.objects import staging
+from replica.metadata.storage.codec import encode
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.lifecycle import create_run
+from replica.metadata.tracking.records import Header, Launch
+from replica.metadata.tracking.resume import NO_FENCE, next_step, require_fence, resume_run
+
+KEY_TAG: Final = "synod.key"
+
+SUPERSEDED: Final = -1
+"""The fencing token of an attempt that never owned its run."""
+
+PROMPT_MS: Final = 5000
+"""An attempt that reaches the store within this time is the newest one, whatever the clocks of other hosts say."""
+
+
+class StoredAttempt(msgspec.Struct, frozen=True, kw_only=True):
+    """The store's record of an attempt."""
+
+    key: str
+    """The key of the spool of rank 0."""
+    launch: Launch
+    time_ms: int
+    """When it started, adjusted so that it orders the run's attempts."""
+    step: int | None
+    fence: int | None = None
+    """The fencing token; None until the truncation is complete."""
+    first_step: int | None = None
+    """The first default step, if it is known."""
+
+
+_attempts = msgspec.msgpack.Decoder(StoredAttempt)
+
+
+def external_id_for(experiment: str, key: str) -> str:
+    """Return the external id of the run with a caller's key. It has the form of MLflow's run ids."""
+    return hashlib.sha256(f"{experiment}\0{key}".encode()).hexdigest()[:32]
+
+
+async def read_attempts(backend: Backend, identity: int, revision: int) -> list[StoredAttempt]:
+    """Return a run's attempts, oldest first."""
+    items = await backend.db.read_prefix(backend.keys.attempt(identity, ""), revision)
+    return sorted((_attempts.decode(item.value) for item in items), key=lambda attempt: attempt.time_ms)
+
+
+async def find_run(backend: Backend, ref: int | str) -> tuple[AnyObject | None, int]:
+    """Return the run with an id or an external id, and the revision of the read. Raises `NotFound` for an id."""
+    if isinstance(ref, int):
+        revision = await backend.db.revision()
+        return await backend.reader.get(ref, at=revision), revision
+    (item,), revision = await backend.db.snapshot([backend.keys.external(ref)])
+    return None if item is None else await backend.reader.get(int(item.value), at=revision), revision
+
+
+def bind_header(backend: Backend, header: Header, run: AnyObject, stored: StoredAttempt) -> Header:
+    """Return the header of a process that belongs to a stored attempt."""
+    assert header.attempt is not None
+    return replace(
+        header,
+        id=run.id,
+        created_ms=run.create_time_ms,
+        store=backend.files.identity.id,
+        turn=SUPERSEDED if stored.fence is None else stored.fence,
+        attempt=replace(header.attempt, owner=stored.key, first_step=stored.first_step),
+    )
+
+
+def restarts_since(launch: Launch, other: Launch) -> int:
+    """Return how many restarts ``launch`` is ahead of ``other``: negative if behind, 0 if unrelated."""
+    differences = (count - other.restarts.get(launcher, count) for launcher, count in launch.restarts.items())
+    return next(filter(None, differences), 0)
+
+
+class AttemptStarter:
+    """Starts the attempt of rank 0. It may be interrupted at any point, and be repeated by any process.
+
+    Args:
+        lease: the run's new lease; 0 if the caller acts for a process that is elsewhere or gone.
+        progress: called after each response of the store.
+    """
+
+    def __init__(
+        self, backend: Backend, header: Header, lease: int, progress: Callable[[], None] = lambda: None
+    ) -> None:
+        assert header.attempt is not None
+        self._backend, self._header, self._attempt = backend, header, header.attempt
+        self._lease, self._progress = lease, progress
+        self._record = StoredAttempt(
+            key=header.key, launch=self._attempt.launch, time_ms=self._attempt.time_ms, step=self._attempt.step
+        )
+        self.leased = False
+        """This call has put the run under the lease."""
+
+    async def start(self) -> Header:
+        """Return the header with the run's id and the fencing token, which may be stale already.
+
+        Raises:
+            WrongState: the run is complete, and is not to be reopened.
+            NotFound: there is no run with that id.
+        """
+        while True:
+            run, revision = await find_run(self._backend, self._attempt.run)
+            self._progress()
+            if run is None:
+                try:
+                    return await self._create()
+                except AlreadyExists:
+                    continue  # names of runs may repeat, so another process has created it
+            with suppress(RunLost):  # another attempt came in between
+                stored = await self._continue(run.id, await read_attempts(self._backend, run.id, revision))
+                return bind_header(self._backend, self._header, run, stored)
+
+    async def _create(self) -> Header:
+        assert self._header.begin is not None
+        stored = replace(self._record, fence=NO_FENCE, first_step=self._attempt.step or 0)
+        run = await create_run(
+            self._backend, self._header.begin, self._lease, lambda txn, identity: self._put(txn, identity, stored)
+        )
+        self.leased = True
+        return bind_header(self._backend, self._header, run, stored)
+
+    async def _continue(self, identity: int, attempts: list[StoredAttempt]) -> StoredAttempt:
+        own = next((attempt for attempt in attempts if attempt.key == self._record.key), None)
+        if own is not None:
+            interrupted = own.fence is None and own is attempts[-1]
+            return await self._resume(identity, attempts, own) if interrupted else own
+        if attempts and self._precedes(attempts[-1]):
+            return await self._record_superseded(identity, attempts)
+        time_ms = max(self._record.time_ms, attempts[-1].time_ms + 1 if attempts else 0)
+        return await self._resume(identity, attempts, replace(self._record, time_ms=time_ms))
+
+    def _precedes(self, other: StoredAttempt) -> bool:
+        if restarts := restarts_since(self._record.launch, other.launch):
+            return restarts < 0
+        delayed = not self._lease or now_ms() - self._record.time_ms > PROMPT_MS
+        return delayed and self._record.time_ms < other.time_ms
+
+    async def _resume(self, identity: int, attempts: list[StoredAttempt], stored: StoredAttempt) -> StoredAttempt:
+        backend, step = self._backend, stored.step
+        with backend.merger.reporting_progress(self._progress):
+            resumed = await resume_run(
+                backend,
+                identity,
+                self._lease,
+                step,
+                reopen=self._attempt.reopen,
+                extend=lambda txn: self._append(txn, identity, attempts, stored),
+            )
+        self._progress()
+        await staging.roll_back(backend.db, identity)
+        first_step = await next_step(backend, identity) if step is None else step
+        started = replace(stored, fence=resumed.turn, first_step=first_step)
+
+        async def publish(txn: TransactionBuilder) -> None:
+            self._progress()
+            await require_fence(backend, txn, identity, resumed.turn)
+            await txn.require_object(backend.keys, identity)
+            self._put(txn, identity, started)
+
+        await backend.db.transact("start attempt", publish)
+        self.leased = True
+        return started
+
+    async def _record_superseded(self, identity: int, attempts: list[StoredAttempt]) -> StoredAttempt:
+        time_ms = min(self._record.time_ms, attempts[-1].time_ms - 1)
+        first_step = self._record.step
+        if first_step is None and time_ms < attempts[0].time_ms and attempts[0].step is not None:
+            first_step = 0
+        stored = replace(self._record, time_ms=time_ms, fence=SUPERSEDED, first_step=first_step)
+        await self._backend.db.transact(
+            "record attempt", lambda txn: self._append(txn, identity, attempts, stored), reading=True
+        )
+        return stored
+
+    async def _append(
+        self, txn: TransactionBuilder, identity: int, attempts: list[StoredAttempt], stored: StoredAttempt
+    ) -> None:
+        """Write the record, on condition that the run's attempts are those that were read. Raises `RunLost`."""
+        await txn.require_object(self._backend.keys, identity)
+        items = await txn.get_prefix(self._backend.keys.attempt(identity, ""))
+        self._progress()
+        if [_attempts.decode(item.value) for item in items] != sorted(attempts, key=lambda attempt: attempt.key):
+            raise RunLost(f"execution {identity} has a new attempt")
+        self._put(txn, identity, stored)
+
+    def _put(self, txn: TransactionBuilder, identity: int, stored: StoredAttempt) -> None:
+        txn.put(self._backend.keys.attempt(identity, stored.key), encode(stored))

@@ -1,0 +1,97 @@
+"""Backfill: the upload of an attempt's spool after a later attempt has resumed the run.
+
+It adds what the run lacks, and replaces nothing that the later attempts wrote.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from replica.metadata.backend import Backend
+from replica.metadata.errors import resumed_elsewhere
+from replica.metadata.metrics.names import is_system_metric
+from replica.metadata.metrics.rows import Chunk
+from replica.metadata.metrics.series import STEP_MAX
+from replica.metadata.model import Artifact
+from replica.metadata.objects.params import read_params
+from replica.metadata.tracking.attempts import SUPERSEDED, read_attempts
+from replica.metadata.tracking.recorder import SIGNAL_TAG
+from replica.metadata.tracking.records import End, Header, LoggedFile, Params, Record, Tags
+
+
+class Backfill(msgspec.Struct, frozen=True, kw_only=True):
+    """Filters the records of a superseded attempt by what its run had at one revision."""
+
+    backend: Backend
+    run: int
+    revision: int
+    fence: int
+    """The run's current fencing token."""
+    end_step: float
+    """Later attempts have repeated the steps from this one on."""
+    accepts_points: bool
+    """False if the next attempt continued after the last stored step, so that any further point is a straggler's."""
+    params: set[str]
+    tags: set[str]
+    files: set[str]
+    directory: str
+    """Where the files and models go whose names later attempts have used."""
+
+    async def filter_points(self, chunks: Sequence[Chunk]) -> list[Chunk]:
+        """Return the points before `end_step` whose metric has no value at their step. Raises `RunLost`."""
+        if not self.accepts_points:
+            raise resumed_elsewhere(self.run)
+        missing: list[Chunk] = []
+        for name, points in chunks:
+            first, last = points[0].step, min(points[-1].step + 1, STEP_MAX)
+            stored = self.backend.points.metric(self.run, name, first=first, last=last, at=self.revision)
+            steps = {point.step async for point in stored}
+            end_step = math.inf if is_system_metric(name) else self.end_step
+            if kept := [point for point in points if point.step < end_step and point.step not in steps]:
+                missing.append((name, kept))
+        return missing
+
+    def filter_record(self, record: Record) -> Record:
+        """Return what is to be applied of a record other than points."""
+        match record:
+            case Params(values):
+                return Params({name: value for name, value in values.items() if name not in self.params})
+            case Tags(values):
+                return Tags({name: value for name, value in values.items() if name not in self.tags})
+            case LoggedFile(name) if name in self.files:  # it must not become the latest checkpoint
+                return replace(record, name=f"{self.directory}/{name}", model=False, aliases=[], keep=0)
+            case LoggedFile():
+                return replace(record, keep=0)
+            case End():
+                return Tags({})
+        return record
+
+
+async def plan_backfill(backend: Backend, header: Header) -> Backfill | None:
+    """Return the backfill for a spool, or None if its attempt has no successor."""
+    if header.attempt is None:
+        return None
+    run, owner = header.id, header.attempt.owner
+    (fence,), revision = await backend.db.snapshot([backend.keys.fence(run)])
+    attempts = await read_attempts(backend, run, revision)
+    later = next((attempts[at + 1 :] for at, attempt in enumerate(attempts) if attempt.key == owner), [])
+    if not later:
+        return None
+    end_step = min((attempt.step for attempt in later if attempt.step is not None), default=math.inf)
+    outputs = await backend.reader.neighbours(run, b"do", revision, Artifact)
+    return Backfill(
+        backend=backend,
+        run=run,
+        revision=revision,
+        fence=0 if fence is None else fence.mod_revision,
+        end_step=end_step,
+        accepts_points=later[0].step is not None or header.turn == SUPERSEDED,
+        params=set((await read_params(backend.db, [run], revision))[run]),
+        tags={SIGNAL_TAG, *(await backend.tags.tags_at([run], revision))[run]},
+        files={output.name.rpartition("@")[0] if output.asset else output.name for output in outputs if output.name},
+        directory=f"attempt-{owner[:8]}",
+    )

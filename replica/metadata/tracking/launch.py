@@ -1,0 +1,57 @@
+"""A process's rank and the launch that it belongs to, from the environment of torchrun, Slurm or Open MPI."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import PurePath
+from typing import Final
+
+from replica.metadata.arguments import as_int, storable_text
+from replica.metadata.properties import validate_name
+from replica.metadata.tracking.records import Launch
+
+RANK_DIGITS_MAX: Final = 9
+
+
+def validate_label(what: str, label: object) -> str:
+    """Return a name that the caller gave as text or as an integer, such as a job id. Raises `InvalidValue`."""
+    return validate_name(what, str(as_int(label, what)) if hasattr(label, "__index__") else label)
+
+
+def detect_launch(environment: Mapping[str, str], rank: int | None = None, attempt: str | int | None = None) -> Launch:
+    """Describe this process's launch; ``rank`` and ``attempt`` override the environment. Raises `InvalidValue`."""
+    rank = _rank(environment) if rank is None else as_int(rank, "a rank")
+    if attempt is not None:
+        return Launch(rank=rank, name=validate_label("an attempt", attempt), unique=True)
+    restarts: dict[str, int] = {}
+    if job := environment.get("SLURM_JOB_ID"):
+        restarts[storable_text(f"slurm {job}")] = _number(environment, "SLURM_RESTART_COUNT")
+    if "TORCHELASTIC_RUN_ID" not in environment:
+        parts = [environment.get("SLURM_STEP_ID", "")]
+        unique = bool(job and parts[0]) and _number(environment, "SLURM_PROCID") == rank
+    else:
+        parts, unique = [environment["TORCHELASTIC_RUN_ID"], environment.get("MASTER_PORT", "")], False
+        # Each node's agent counts its own restarts and has its own random directory, so nodes disagree on both.
+        if _number(environment, "GROUP_WORLD_SIZE") <= 1:
+            count = _number(environment, "TORCHELASTIC_RESTART_COUNT")
+            parts.append(str(count))
+            # AGENT/attempt_COUNT/RANK/error.json
+            if agent := PurePath(environment.get("TORCHELASTIC_ERROR_FILE", "")).parent.parent.parent.name:
+                restarts[storable_text(f"torchrun {agent}")], unique = count, True
+    name = " ".join([*(f"{launcher} {count}" for launcher, count in restarts.items()), *parts])
+    return Launch(rank=rank, name=storable_text(name), unique=unique, restarts=restarts)
+
+
+def _rank(environment: Mapping[str, str]) -> int:
+    if "RANK" in environment and ("WORLD_SIZE" in environment or "TORCHELASTIC_RUN_ID" in environment):
+        return _number(environment, "RANK")  # alone, the name may mean anything, such as the rank of an adapter
+    if rank := _number(environment, "SLURM_PROCID") or _number(environment, "OMPI_COMM_WORLD_RANK"):
+        return rank
+    # Lightning's launcher sets no global rank. Distinct numbers that begin with 0 serve as well.
+    stride = _number(environment, "WORLD_SIZE")
+    return stride and _number(environment, "NODE_RANK") * stride + _number(environment, "LOCAL_RANK")
+
+
+def _number(environment: Mapping[str, str], name: str) -> int:
+    text = environment.get(name, "")
+    return int(text) if text.isdecimal() and len(text) <= RANK_DIGITS_MAX else 0

@@ -1,0 +1,110 @@
+"""The other ranks of a job, which join the attempt of their rank 0 as workers and share its fencing token.
+
+A rank finds the attempt by the name of its launch. Some launchers repeat that name, so each rank also claims its number
+in the attempt. If another process has claimed it, that attempt is an earlier one, and the rank waits for the next.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from replica.client.errors import Indefinite, Overloaded, StorageFull, Unavailable
+from replica.metadata.backend import Backend
+from replica.metadata.errors import InvalidValue, NotFound, resumed_elsewhere
+from replica.metadata.model import COMPLETE, RUNNING, Execution
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.attempts import StoredAttempt, bind_header, find_run, read_attempts, restarts_since
+from replica.metadata.tracking.records import Attempt, Header
+from replica.metadata.tracking.resume import already_complete
+from replica.metadata.tracking.settings import logger
+
+RANK_TAG: Final = "synod.rank"
+"""Marks a run that a rank other than 0 started for itself. That rank resumes it as its owner."""
+
+JOIN_TIMEOUT_S: Final = 15.0
+"""How long the start of a rank waits for rank 0. It then spools, and joins in the background."""
+
+POLL_FIRST_S: Final = 0.05
+POLL_MAX_S: Final = 1.0
+
+
+class AttemptNotStarted(NotFound):
+    """Rank 0 has not started the attempt yet."""
+
+
+async def is_worker(backend: Backend, attempt: Attempt) -> bool:
+    """Return True if a process joins the attempt of rank 0, instead of resuming the run itself."""
+    if attempt.launch.rank and isinstance(attempt.run, int):
+        tags = await backend.tags.tags_at([attempt.run], await backend.db.revision())
+        return tags[attempt.run].get(RANK_TAG) != str(attempt.launch.rank)
+    return attempt.launch.rank != 0
+
+
+async def wait_to_join(backend: Backend, header: Header) -> Header:
+    """Like `join_attempt`, but wait for rank 0 and the store. After a timeout, warn and return the header as it is."""
+    pause_s, reason = POLL_FIRST_S, f"no answer from {header.url}"
+    try:
+        async with asyncio.timeout(JOIN_TIMEOUT_S):
+            while True:
+                try:
+                    return await join_attempt(backend, header)
+                except (AttemptNotStarted, Unavailable, Indefinite, Overloaded, StorageFull) as error:
+                    reason = error.reason
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, POLL_MAX_S)
+    except TimeoutError:
+        logger.warning("this rank spools what it logs until it can join its run: %s", reason)
+        return header
+
+
+async def join_attempt(backend: Backend, header: Header, *, replay: bool = False) -> Header:
+    """Return a rank's header with the run's id and its attempt's fencing token, which may be stale. Idempotent.
+
+    Args:
+        replay: the rank's process is gone, so its attempt need not be running.
+
+    Raises:
+        AttemptNotStarted: try again later.
+        RunLost: the job has been restarted since this process was.
+        WrongState: the run is complete, so rank 0 is refused too.
+    """
+    attempt = header.attempt
+    assert attempt is not None
+    rank = attempt.launch.rank
+    not_started = AttemptNotStarted(
+        f"rank 0 has not started the attempt of rank {rank}. If this process trains on its own, pass rank=0"
+    )
+    run, _ = await find_run(backend, attempt.run)
+    if run is None:
+        raise not_started
+    if not isinstance(run, Execution):
+        raise InvalidValue(f"{run.label} is not an execution")
+    prefix = backend.keys.rank_claims(run.id, rank)
+
+    async def claim(txn: TransactionBuilder) -> StoredAttempt:
+        await txn.require_object(backend.keys, run.id)
+        claims = {item.key[len(prefix) :].decode(): item.value.decode() for item in await txn.get_prefix(prefix)}
+        attempts = await read_attempts(backend, run.id, txn.revision)
+        if own := next((stored for stored in attempts if claims.get(stored.key) == header.key), None):
+            return own
+        candidates = attempts
+        if not replay and not attempt.launch.unique:
+            candidates = attempts[-1:] if run.state in {RUNNING, COMPLETE} else []
+        chosen = _choose(attempt, [stored for stored in candidates if stored.key not in claims], replay=replay)
+        if chosen is not None and (chosen.fence is not None or replay):
+            txn.put(prefix + chosen.key.encode(), header.key.encode())
+            return chosen
+        if attempts and restarts_since(attempt.launch, attempts[-1].launch) < 0 and not replay:
+            raise resumed_elsewhere(run.id)
+        raise already_complete(run) if run.state == COMPLETE and not (attempt.reopen or replay) else not_started
+
+    await backend.files.identity.ensure()
+    return bind_header(backend, header, run, await backend.db.transact("join attempt", claim, reading=True))
+
+
+def _choose(attempt: Attempt, unclaimed: list[StoredAttempt], *, replay: bool) -> StoredAttempt | None:
+    same_launch = [stored for stored in unclaimed if stored.launch.name == attempt.launch.name]
+    if replay:
+        return min(same_launch, key=lambda stored: abs(stored.time_ms - attempt.time_ms), default=None)
+    return same_launch[-1] if same_launch else None

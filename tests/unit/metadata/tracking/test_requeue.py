@@ -1,0 +1,263 @@
+"""Requeued jobs: runs with a key, their attempts and ranks, online and from offline spools."""
+
+import asyncio
+import shutil
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import count, permutations
+
+import pytest
+
+import synod
+from replica.metadata import InvalidValue, NotFound, RunLost, WrongState
+from replica.metadata.check import check
+from replica.metadata.model import now_ms
+from replica.metadata.tracking import attempts, fluent, owner, ranks
+from replica.metadata.tracking.launch import detect_launch
+from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
+from tests.support.trainings import TIMEOUT_S, stop_local_replica
+
+PREEMPTED = RuntimeError("preempted")
+
+
+class Job:
+    """Plays the processes of a job, in a metadata store of its own."""
+
+    def __init__(self, store):
+        self.store, self.prefix = store, f"{uuid.uuid4().hex}/"
+        self.md = synod.Metadata(store, prefix=self.prefix)
+        self.started = []
+
+    def start(self, **options):
+        run = synod.start_run(**{"key": 17, "endpoints": self.store.url, "prefix": self.prefix, "ttl_s": 600} | options)
+        self.started.append(run)
+        return run
+
+    @property
+    def run(self):
+        (run,) = self.md.find("synod.run")
+        return run
+
+    def values(self, name="loss"):
+        """Return a metric's values, which must have every step once."""
+        points = list(self.md.metric(self.run, name))
+        assert [point.step for point in points] == list(range(len(points)))
+        return [point.value for point in points]
+
+    async def upload(self, store, paths):
+        runs = spooled_runs(paths)
+        for run in runs:
+            await upload_run(synod.AsyncMetadata(store, prefix=self.prefix).backend, run)
+        return [problem for run in runs for problem in run.problems]
+
+    def sync(self, *paths):
+        return self.store.call(lambda store: self.upload(store, paths))
+
+
+def log(run, values, name="loss"):
+    for value in values:
+        run.log_metrics({name: value})
+    return run
+
+
+@pytest.fixture(scope="module")
+def local_store(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("store")
+    with synod.connect(f"local:{directory}", timeout_s=TIMEOUT_S) as store:
+        store.get("ready")
+        yield store
+    stop_local_replica(directory)
+
+
+@pytest.fixture
+def job(local_store, monkeypatch):
+    ticks = count(now_ms())
+    monkeypatch.setattr(fluent, "provenance", dict)
+    monkeypatch.setattr(fluent, "now_ms", lambda: next(ticks))
+    monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", TIMEOUT_S)
+    job = Job(local_store)
+    yield job
+    for run in job.started:
+        run.finish(PREEMPTED)
+    assert not local_store.call(lambda store: check(store, prefix=job.prefix)).faults
+
+
+def test_a_key_creates_a_run_and_then_resumes_it(job):
+    log(job.start(step=0, tags={"synod.signal": "SIGTERM"}), [1, 1, 1]).finish(PREEMPTED)
+    log(job.start(key="17", step=2.0, tags={"node": "b"}), [2]).finish(PREEMPTED)
+    log(job.start(), [3]).finish()
+    for rank in (0, 1):
+        with pytest.raises(WrongState, match="reopen=True"):
+            job.start(rank=rank, attempt="again")
+    log(job.start(reopen=True), [4]).finish()
+    log(job.start(key=None, resume=str(job.run.id), reopen=True), [5]).finish()
+    assert (job.run.state, job.values()) == ("COMPLETE", [1, 1, 2, 3, 4, 5])
+    assert job.md.tags(job.run) == {"synod.key": "17", "node": "b"}
+    assert not spooled_runs()
+
+
+def test_a_key_belongs_to_one_experiment_and_is_freed_with_its_run(job):
+    with job.start() as first, job.start(experiment="other") as other:
+        pass
+    job.md.delete(first.id)
+    assert len({first.id, other.id, job.start().id}) == 3
+    with pytest.raises(NotFound):
+        job.start(key=None, resume=first.id)
+
+
+def test_bad_arguments_are_refused(job):
+    for options in ({"key": ""}, {"key": True}, {"resume": 1}, {"rank": -1}, {"key": None, "resume": "job-1"}):
+        with pytest.raises(InvalidValue):
+            job.start(**options)
+
+
+def test_racing_processes_make_one_run_with_one_owner(job):
+    def start(_):
+        with suppress(RunLost):
+            job.start()
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(start, range(4)))
+    for run in job.started:
+        with suppress(RunLost):
+            log(run, [1]).finish()
+    assert (job.run.state, job.values()) == ("COMPLETE", [1])
+
+
+@pytest.mark.parametrize("named", [True, False], ids=["named attempts", "indistinguishable launches"])
+@pytest.mark.parametrize("by_id", [True, False], ids=["by id", "by key"])
+def test_ranks_join_their_own_attempt_and_stragglers_are_fenced(job, monkeypatch, named, by_id):
+    first = {"attempt": "a" if named else None}
+    stragglers = [log(job.start(rank=rank, **first), [1, 1, 1], f"rank{rank}") for rank in (0, 1)]
+    second = {"attempt": "b" if named else None, "step": 2} | ({"key": None, "resume": job.run.id} if by_id else {})
+    with monkeypatch.context() as patch:
+        patch.setattr(ranks, "JOIN_TIMEOUT_S", 0)
+        early = log(job.start(rank=1, **second), [2, 2], "rank1")
+    with pytest.raises(NotFound, match="rank 0 has not started"):
+        early.flush()
+    with job.start(rank=0, **second) as leader:
+        log(leader, [2, 2], "rank0")
+        for rank, straggler in enumerate(stragglers):
+            with pytest.raises(RunLost):
+                log(straggler, [9], f"rank{rank}").flush()
+        early.finish()
+        assert (job.run.state, early.id, early.is_owner, leader.is_owner) == ("RUNNING", leader.id, False, True)
+    assert job.values("rank0") == job.values("rank1") == [1, 1, 2, 2]
+
+
+def test_a_rank_waits_for_rank_0_and_takes_its_first_step(job):
+    log(job.start(attempt=0), [1, 1]).finish(PREEMPTED)
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(job.start, rank=1, attempt=1)
+        job.start(attempt=1, step=1).finish()
+    assert waiting.result().id == job.run.id
+    log(waiting.result(), [2]).finish()
+    assert job.values() == [1, 2]
+
+
+@pytest.mark.parametrize("rank", [0, 1])
+def test_a_straggler_that_starts_late_is_refused(job, monkeypatch, rank):
+    monkeypatch.setenv("SLURM_JOB_ID", "17")
+    monkeypatch.setenv("SLURM_RESTART_COUNT", "1")
+    with log(job.start(), [1]):
+        monkeypatch.setenv("SLURM_RESTART_COUNT", "0")
+        with pytest.raises(RunLost):
+            job.start(rank=rank, step=0)
+    assert (job.run.state, job.values()) == ("COMPLETE", [1])
+
+
+def test_a_rank_resumes_a_run_of_its_own(job):
+    job.start(key=None, rank=3).finish(PREEMPTED)
+    assert job.start(key=None, resume=job.run.id, rank=3).is_owner
+
+
+def test_an_interrupted_start_is_repeated(job, monkeypatch):
+    log(job.start(), [1, 1]).finish(PREEMPTED)
+    roll_back = attempts.staging.roll_back
+
+    async def fail_once(*_):
+        monkeypatch.setattr(attempts.staging, "roll_back", roll_back)
+        raise synod.Unavailable("no leader")
+
+    monkeypatch.setattr(attempts.staging, "roll_back", fail_once)
+    log(job.start(), [2]).finish()
+    assert attempts.staging.roll_back is roll_back
+    assert (job.run.state, job.values()) == ("COMPLETE", [1, 1, 2])
+
+
+def test_offline_attempts_become_one_run_however_often_they_are_synced(job, home, tmp_path):
+    for number, step in enumerate([None, 1, None]):
+        for rank in (1, 0):
+            run = job.start(offline=True, rank=rank, step=step, attempt=number)
+            log(run, [number] * 2, f"rank{rank}").finish(PREEMPTED if number < 2 else None)
+    copies = [shutil.copytree(home / "spool", tmp_path / name) for name in "ab"]
+
+    async def race(store):
+        await asyncio.gather(*(job.upload(store, [copy]) for copy in copies))
+
+    job.store.call(race)
+    assert job.sync() == []
+    assert job.values("rank0") == job.values("rank1") == [0, 1, 1, 2, 2]
+    assert (job.run.state, spooled_runs()) == ("COMPLETE", [])
+
+
+def test_an_online_attempt_first_uploads_the_offline_ones(job, monkeypatch):
+    clock = [0.0]
+    monkeypatch.setattr(owner, "now", lambda: clock[0])
+    for offline in (True, False):
+        run = log(job.start(offline=offline), [offline])
+        clock[0] += 100
+        run.finish(PREEMPTED)
+    assert (job.values(), job.run.properties["duration_s"], spooled_runs()) == ([1, 0], 200, [])
+
+
+@pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
+def test_the_spools_of_several_nodes_are_synced_in_any_order(job, tmp_path, monkeypatch, order):
+    for number in range(3):
+        monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / str(number)))
+        run = log(job.start(offline=True, step=2 * number, params={"node": number, f"p{number}": 1}), [number] * 3)
+        (tmp_path / "weights").write_text(str(number))
+        run.log_model(tmp_path / "weights", "net", aliases="last")
+        run.finish(PREEMPTED if number < 2 else None)
+    for number in order:
+        assert job.sync(tmp_path / str(number)) == []
+    assert (job.run.state, job.values()[3:]) == ("COMPLETE", [1, 2, 2, 2])
+    assert job.md.params(job.run) == {"node": 2, "p0": 1, "p1": 1, "p2": 1}
+    artifacts = [*job.md.files(job.run).values(), *job.md.versions("net"), "net", "net@last"]
+    contents = [synod.download(ref, endpoints=job.store.url, prefix=job.prefix).read_text() for ref in artifacts]
+    assert (sorted(contents[:3]), contents[3:]) == (["0", "1", "2"], ["2", "2"])
+
+
+def test_points_whose_default_steps_were_taken_stay_in_the_spool(job, home, tmp_path):
+    log(job.start(offline=True), [1]).finish(PREEMPTED)
+    other_node = (home / "spool").rename(tmp_path / "other")
+    log(job.start(), [2]).finish()
+    assert "default steps" in job.sync(other_node)[0]
+    assert (job.values(), len(spooled_runs([other_node]))) == ([2], 1)
+
+
+SLURM = "SLURM_JOB_ID=7 SLURM_STEP_ID=0 SLURM_RESTART_COUNT={restart} "
+TORCHRUN = "RANK={rank} WORLD_SIZE=2 TORCHELASTIC_RUN_ID=none "
+
+
+@pytest.mark.parametrize(
+    ("variables", "changes"),
+    [
+        (SLURM + "SLURM_PROCID={rank} RANK=8", True),
+        (TORCHRUN + "TORCHELASTIC_RESTART_COUNT={restart}", True),
+        (TORCHRUN + "TORCHELASTIC_ERROR_FILE=/tmp/none_{restart}/attempt_0/{rank}/error.json", True),
+        (SLURM + TORCHRUN + "SLURM_PROCID=0 GROUP_WORLD_SIZE=2 TORCHELASTIC_RESTART_COUNT={rank}", True),
+        ("OMPI_COMM_WORLD_RANK={rank}", False),
+        ("WORLD_SIZE=2 LOCAL_RANK={rank} NODE_RANK=x", False),
+    ],
+)
+def test_the_ranks_of_a_launch_agree_on_its_name(variables, changes):
+    first, second, restarted = (
+        detect_launch(dict(pair.split("=") for pair in variables.format(rank=rank, restart=restart).split()))
+        for rank, restart in [(0, 0), (1, 0), (1, 1)]
+    )
+    assert (first.rank, second.rank, first.name) == (0, 1, second.name)
+    assert (restarted.name != second.name) == changes
+    assert changes or not second.unique
