@@ -9,24 +9,25 @@ The cache directory contains:
 - ``blocks/``: blocks by digest, and tables materialised for random access;
 - ``downloads/``: the default target of `download`;
 - ``notes/``: small records, such as the block list of a file without a manifest;
-- ``locks/``: lock files, which the operating system releases when a process exits.
+- ``locks/``: lock files, which the operating system releases when a process exits. Where ``flock`` is missing or per
+  host, a block may be fetched twice. That is safe, because every file is written under a unique name and then renamed.
 """
 
 from __future__ import annotations
 
 import errno
-import fcntl
 import hashlib
 import logging
 import os
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
 from replica.atomic_files import write_atomically
 from replica.datasets.content.errors import ContentError
 from replica.datasets.lru_directory import LruDirectory
+from replica.file_locks import best_effort_lock
 
 CACHE_VARIABLE: Final = "SYNOD_DATA_CACHE"
 
@@ -72,7 +73,7 @@ class Cache:
         name = _block_path(digest)
         try:
             content = self._blocks.find(name).read_bytes()
-        except FileNotFoundError:
+        except OSError:  # also ESTALE, if another host has replaced or evicted it
             return None
         if hashlib.sha256(content).hexdigest() != digest:
             _log.warning("removed a damaged block from the cache %s", self.folder)
@@ -86,7 +87,9 @@ class Cache:
             self._blocks.write(_block_path(digest), len(content), lambda file: file.write(content))
         except OSError as error:
             if error.errno not in _DISK_FULL:
-                raise
+                raise ContentError(
+                    f"cannot write the cache {self.folder} ({error.strerror}): choose another with {CACHE_VARIABLE}"
+                ) from error
             _log.warning("cannot add a block to the cache %s: %s", self.folder, error.strerror)
 
     def derived(self, about: str, write: Callable[[Any], None]) -> Path:
@@ -123,16 +126,16 @@ class Cache:
         """Lock the key ``what`` against other threads and processes. Do not nest: keys share lock files."""
         return self._locked(_hash_key(what)[:2])
 
+    def downloading(self, target: Path) -> AbstractContextManager[None]:
+        """Lock the directory that receives a download. `alone` may be called meanwhile."""
+        return self._locked(f"download-{_hash_key(str(target))[:3]}")
+
     @contextmanager
     def _locked(self, name: str) -> Iterator[None]:
-        descriptor = os.open(self._locks / name, os.O_RDWR | os.O_CREAT, 0o600)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        with ExitStack() as stack:
+            with suppress(OSError):  # a lock only avoids duplicate work
+                stack.enter_context(best_effort_lock(self._locks / name))
             yield
-        finally:
-            # Unlock explicitly: a child forked in the meantime shares the descriptor and would keep the lock.
-            fcntl.flock(descriptor, fcntl.LOCK_UN)
-            os.close(descriptor)
 
 
 def _file_digest(path: Path) -> bytes:

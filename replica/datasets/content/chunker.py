@@ -39,14 +39,16 @@ def split_into_blocks(
 ) -> Iterator[tuple[Block, bytes]]:
     """Yield each block of a byte stream with its content. Fixed-size blocks do not need NumPy."""
     buffer, start = bytearray(), 0
+    largest = 2 * target if content_defined else target
     for chunk in chain(stream, [None]):
         buffer += chunk or b""
         # Until the stream ends, cut only when the buffer exceeds the largest possible block.
-        while len(buffer) > (0 if chunk is None else 2 * target):
+        while len(buffer) > (0 if chunk is None else largest):
             content = bytes(memoryview(buffer)[: _find_boundary(buffer, target) if content_defined else target])
             del buffer[: len(content)]
             yield Block(start, len(content), hashlib.sha256(content).hexdigest()), content
             start += len(content)
+            del content  # before the next block is allocated
 
 
 def _find_boundary(buffer: bytearray, target: int) -> int:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import os
+import stat
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +13,7 @@ from typing import Final, TypeVar
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.chunker import split_into_blocks, target_block_size
 from replica.datasets.content.manifest import File, pack_blocks
-from replica.datasets.content.sources import Source
+from replica.datasets.content.sources import REQUEST_BYTES, Source
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -21,6 +23,9 @@ Progress = Callable[[int, int], None]
 
 TRANSFERS: Final = 8
 """Remote files in flight at once."""
+
+BUFFER_BYTES_MAX: Final = 96 << 20
+"""What the concurrent steps of one transfer may hold in memory together."""
 
 _WINDOW: Final = 256
 
@@ -41,12 +46,16 @@ class ProgressMeter:
                 self._progress(min(self._done, self._total), self._total)
 
 
-def for_each(function: Callable[[T], R], items: Sequence[T], *, remote: bool) -> list[R]:
-    """Apply ``function`` to each item; concurrently for remote files, where latency dominates."""
-    if not remote or len(items) < 2:
+def for_each(function: Callable[[T], R], items: Sequence[T], *, remote: bool, item_bytes: int = 0) -> list[R]:
+    """Apply ``function`` to each item; concurrently for remote files, where latency dominates.
+
+    ``item_bytes`` is the memory that one call may take, which limits the concurrency.
+    """
+    threads = min(TRANSFERS, len(items), BUFFER_BYTES_MAX // max(item_bytes, 1))
+    if not remote or threads < 2:
         return [function(each) for each in items]
     results: list[R] = []
-    with ThreadPoolExecutor(TRANSFERS, "synod-data") as pool:
+    with ThreadPoolExecutor(threads, "synod-data") as pool:
         for start in range(0, len(items), _WINDOW):
             results += pool.map(function, items[start : start + _WINDOW])
     return results
@@ -62,7 +71,15 @@ def digest_file(source: Source, name: str, *, content_defined: bool, cache: Cach
         blocks.append(block)
         if cache is not None and source.path is None:
             cache.put(block.digest, content)
-    return File(name, sum(each.size for each in blocks), f"sha256:{whole.hexdigest()}", pack_blocks(blocks))
+        del content  # before the next block is allocated
+    size = sum(block.size for block in blocks)
+    executable = source.path is not None and bool(os.stat(source.path).st_mode & stat.S_IXUSR)
+    return File(name, size, f"sha256:{whole.hexdigest()}", pack_blocks(blocks), executable)
+
+
+def digest_memory(file_bytes: int) -> int:
+    """Return an estimate of the bytes that `digest_file` holds for a remote file."""
+    return 3 * min(file_bytes, REQUEST_BYTES) + 6 * target_block_size(file_bytes)
 
 
 def matches(source: Source, file: File) -> bool:

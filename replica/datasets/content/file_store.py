@@ -67,6 +67,8 @@ def store_file(
             meter.add(file.size)
         elif target.path is not None:
             write_chunks(target.path, metered(_stream_verified(origin, file), meter), fsync=fsync)
+            if file.executable:
+                set_executable(target.path, executable=True)
         else:
             _put(origin, target, file, meter)
 
@@ -138,6 +140,14 @@ def write_chunks(path: str, chunks: Iterable[bytes], *, fsync: bool) -> None:
     """Write a local file atomically, and create its directory if need be."""
     with create_file(path, durable=fsync) as file:
         file.writelines(chunks)
+
+
+def set_executable(path: str | os.PathLike[str], *, executable: bool) -> None:
+    """Let all who may read a file execute it, or none. Does nothing where permissions cannot be changed."""
+    with suppress(OSError):
+        mode = os.stat(path).st_mode & 0o777
+        if bool(mode & 0o100) != executable:
+            os.chmod(path, mode | (mode & 0o444) >> 2 if executable else mode & 0o666)
 
 
 def store_manifest(manifest: Manifest, directory: Source) -> Manifest:

@@ -84,5 +84,9 @@ class FileSet:
 
     def open(self, file: File) -> FileReader:
         """Open one of the manifest's files."""
+        return FileReader(self.fetcher(file))
+
+    def fetcher(self, file: File) -> BlockFetcher:
+        """Return the loader of a file's blocks."""
         source = self._root.child(file.name) if self.is_directory else self._root
-        return FileReader(BlockFetcher(file, source, self.cache, self.label))
+        return BlockFetcher(file, source, self.cache, self.label)

@@ -26,6 +26,8 @@ class Listing:
     """Relative paths, sorted by their components."""
     size: int = 0
     warnings: list[str] = field(default_factory=list)
+    largest: int = 0
+    """The size of the largest remote file."""
 
 
 def check_name(name: str) -> str:
@@ -113,6 +115,7 @@ def _list_remote(directory: Source, ignored: str) -> Listing:
         if name and not name.endswith("/") and f"/{ignored}" not in f"/{name}":
             listing.names.append(check_name(name))
             listing.size += info.get("size") or 0
+            listing.largest = max(listing.largest, info.get("size") or 0)
     _check_count(len(listing.names), directory.uri)
     return listing
 

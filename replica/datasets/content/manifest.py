@@ -56,6 +56,8 @@ class File(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """``sha256:`` and hexadecimal digits, or another algorithm of hashlib."""
     packed: bytes = b""
     """The block list: a four-byte length and a SHA-256 digest per block. Empty for a single-block file."""
+    executable: bool = False
+    """Not covered by any digest, and ignored by releases up to 0.3."""
 
     @property
     def blocks(self) -> tuple[Block, ...]:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from replica.datasets.content.block_fetcher import BlockFetcher
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.digests import ProgressMeter, digest_file, for_each
+from replica.datasets.content.digests import ProgressMeter, digest_file, digest_memory, for_each
 from replica.datasets.content.discovery import describe
 from replica.datasets.content.errors import (
     AccessDenied,
@@ -167,7 +167,8 @@ class Publisher:
         def open_file(file: File) -> FileReader:
             return FileReader(BlockFetcher(file, source(file.name), self._cache, self._name))
 
-        files = for_each(digest, names, remote=origin.path is None)
+        item_bytes = digest_memory(listing.largest if listing else 0)
+        files = for_each(digest, names, remote=origin.path is None, item_bytes=item_bytes)
         try:
             manifest = describe(files, open_file, self._options, directory=listing is not None)
         except NotATable as error:

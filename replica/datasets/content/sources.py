@@ -8,18 +8,23 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
-from replica.datasets.content.errors import AccessDenied, ContentError, MissingLibrary, NoData, Unavailable
+from replica.datasets.content.drivers import resolve
+from replica.datasets.content.errors import AccessDenied, Changed, ContentError, MissingLibrary, NoData, Unavailable
 from replica.extras import install_command
 
 T = TypeVar("T")
 
 STREAM_BYTES: Final = 1 << 20
+REQUEST_BYTES: Final = 8 << 20
+"""What a stream requests from an object store at a time."""
+
 ATTEMPTS: Final = 6
 BACKOFF_INITIAL_S: Final = 0.2
 RETRY_AFTER_MAX_S: Final = 30
@@ -28,6 +33,9 @@ SOCKET_TIMEOUT_S: Final = 60
 LOCATION_VARIABLE: Final = "SYNOD_DATA_FOLDER"
 """The environment variable for the default location of frames: a directory or a URI."""
 
+_NETWORK_LIBRARIES: Final = frozenset({"aiobotocore", "aiohttp", "botocore", "fsspec"})
+_S3_REFUSALS: Final = frozenset({"400", "EntityTooLarge", "InvalidArgument", "InvalidURI", "KeyTooLongError"})
+_SCHEME: Final = re.compile(r"file:|[\w+.-]+(?:::[\w+.-]+)*://")
 _URL_SAFE: Final = "%/:=&?~#+!$,;'@()*[]"
 
 
@@ -38,8 +46,11 @@ class RangesUnsupported(Exception):
 class Source:
     """A file at a URI. Safe to use from several threads and from forked children."""
 
-    def __init__(self, uri: str, options: Mapping[str, Any] | None = None, *, path: str | None = None) -> None:
+    def __init__(
+        self, uri: str, options: Mapping[str, Any] | None = None, *, path: str | None = None, literal: bool = False
+    ) -> None:
         self.uri = uri
+        self._literal = literal
         self._options = dict(options or {})
         self._web = is_web(uri)
         self.path = path if path is not None else _local(uri)
@@ -53,10 +64,10 @@ class Source:
         if self._web:
             base, mark, query = self.uri.partition("?")
             return Source(f"{base.rstrip('/')}/{quote(name)}{mark}{query}", self._options)
-        return Source(f"{self.uri.removesuffix('/')}/{name}", self._options)
+        return Source(f"{self.uri.removesuffix('/')}/{name}", self._options, literal=True)
 
     def filesystem(self) -> tuple[Any, str]:
-        """Return the fsspec file system and the path in it. fsspec caches one instance per thread and process."""
+        """Return the fsspec file system and the literal path in it. Listings are current; see `drivers`."""
         options, uri = dict(self._options), self.uri
         try:
             import fsspec
@@ -74,12 +85,11 @@ class Source:
         except ModuleNotFoundError as error:
             raise MissingLibrary(f"{uri} requires {error.name}: {install_command('data')}") from None
         try:
-            system, path = fsspec.core.url_to_fs(uri, **options)
+            return resolve(uri, options, literal=self._literal)
         except ImportError as error:
             raise MissingLibrary(f"{uri} needs another library: {error}") from None
         except ValueError as error:
             raise ContentError(f"{uri} is not a location that fsspec knows: {error}") from None
-        return system, str(path)
 
     def size(self) -> int:
         """Return the size in bytes, or 0 if the server does not report it."""
@@ -114,8 +124,12 @@ class Source:
             raise AccessDenied(f"access to {self.uri} is denied ({reason}): check {hint}") from None
         if status is not None and status < 500 and status not in {408, 425, 429}:
             raise ContentError(f"the server refuses the request for {self.uri} ({reason})") from None
+        if (code := _s3_error_code(error)) == "InvalidRange":
+            raise Changed(f"{self.uri} was truncated: restore it, or publish it as a new version") from None
+        if code in _S3_REFUSALS:
+            raise ContentError(f"the server refuses the request for {self.uri} ({code}: {reason})") from None
         library = type(error).__module__.partition(".")[0]
-        network = status or isinstance(error, OSError | EOFError) or library in {"aiohttp", "botocore", "fsspec"}
+        network = status or isinstance(error, OSError | EOFError) or library in _NETWORK_LIBRARIES
         if self.path is not None or not network:
             raise error
         if attempt >= ATTEMPTS:
@@ -172,7 +186,13 @@ class Source:
             return open(self.path, "rb", buffering=0)
         system, path = self.filesystem()
         # A block size of 0 asks fsspec for a plain stream from a web server.
-        return system.open(path, "rb", **({"block_size": 0} if self._web else {}))
+        return system.open(path, "rb", block_size=0 if self._web else REQUEST_BYTES)
+
+
+def _s3_error_code(error: BaseException) -> str:
+    """Return the code of the S3 response that s3fs has translated to ``error``, if any."""
+    response = getattr(error.__cause__, "response", None)
+    return str(response.get("Error", {}).get("Code", "")) if isinstance(response, dict) else ""
 
 
 def is_web(uri: str) -> bool:
@@ -214,7 +234,7 @@ def local_path(uri: str) -> Path | None:
 
 
 def _local(uri: str) -> str | None:
-    if "://" not in uri and not uri.startswith("file:"):
+    if not _SCHEME.match(uri):
         return os.path.expanduser(uri)
     parts = urlsplit(uri)
     return unquote(parts.path) if parts.scheme == "file" and parts.netloc in {"", "localhost"} else None

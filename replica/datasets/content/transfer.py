@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,19 +19,19 @@ from typing import Any
 from msgspec.structs import replace
 
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.digests import Progress, ProgressMeter, digest_file, for_each, matches, metered
+from replica.datasets.content.digests import Progress, ProgressMeter, digest_file
+from replica.datasets.content.download_target import CacheTarget, UserTarget
+from replica.datasets.content.downloader import Downloader
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName, warn_about
 from replica.datasets.content.file_store import (
     store_file,
     store_files,
     store_manifest,
     unique_name,
-    write_chunks,
-    write_errors,
 )
 from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.listing import check_name, list_files
-from replica.datasets.content.manifest import LAYOUT, MANIFEST, MANIFEST_BYTES_MAX, File, Manifest, combined_digest
+from replica.datasets.content.manifest import LAYOUT, MANIFEST, MANIFEST_BYTES_MAX, Manifest, combined_digest
 from replica.datasets.content.sources import Source, absolute_uri, file_name, is_web
 
 __all__ = ["Upload", "upload", "describe", "download"]
@@ -142,14 +143,15 @@ def download(
 ) -> Path:
     """Copy an artifact's files to this machine through the cache, and return the path of the file or directory.
 
-    Each file is verified and written atomically. An existing file with the right digest is kept.
+    Each file is verified and written atomically. An existing file with the right digest is kept. The unmodified files
+    of a version that was downloaded to ``target`` before are removed, and the user's own files never are.
 
     Args:
         uri: the artifact's URI, as set by `upload` or ``draft(data=…)``.
         digest: the artifact's digest.
         properties: the artifact's properties, which hold the manifest.
-        target: the directory that receives the files, replacing those of the same name; by default one in the cache.
-        label: the artifact's name in error messages.
+        target: the directory that receives the files; by default one in the cache.
+        label: the artifact's name. Names that differ only in ``@NUMBER`` are versions of one another.
         progress: called with the bytes written and the total.
         cache: the block cache; by default ``Cache()``.
         storage_options: passed to fsspec.
@@ -163,27 +165,19 @@ def download(
     files = stored.manifest.files
     if not files:
         raise NoData(f"{stored.label} has no files")
+    for file in files:
+        if os.name == "nt" and re.search(r'[\\:*?"<>|]', file.name):
+            raise UnsafeName(f"{stored.label} has a file {file.name!r}, and Windows does not allow that name")
+        check_name(file.name)
+    destination: CacheTarget | UserTarget
     if target is None:
-        identity = f"{stored.is_directory} {combined_digest(files)}"
-        target = cache.folder / "downloads" / hashlib.sha256(identity.encode()).hexdigest()[:32]
-    root = os.path.realpath(os.path.expanduser(target))
-    for parent in {check_name(each.name).rpartition("/")[0] for each in files}:
-        if not Path(os.path.realpath(os.path.join(root, parent))).is_relative_to(root):
-            raise UnsafeName(f"{parent} in {root} is a symbolic link that leaves the directory: name another target")
-    meter = ProgressMeter(progress, sum(each.size for each in files))
-
-    def blocks(file: File) -> Iterator[bytes]:
-        with stored.open(file) as reader:
-            for block in file.blocks:
-                yield reader.read(block.size)
-
-    def fetch(file: File) -> None:
-        path = os.path.join(root, file.name)
-        with write_errors(path):
-            if os.path.isfile(path) and os.path.getsize(path) == file.size and matches(Source(path, path=path), file):
-                meter.add(file.size)
-            else:
-                write_chunks(path, metered(blocks(file), meter), fsync=False)
-
-    for_each(fetch, files, remote=Source(uri).path is None)
-    return Path(root) if stored.is_directory else Path(root, files[0].name)
+        executables = "".join(f"\0{file.name}" for file in files if file.executable)
+        identity = f"{stored.is_directory} {combined_digest(files)}{executables}"
+        root = cache.folder.resolve() / "downloads" / hashlib.sha256(identity.encode()).hexdigest()[:32]
+        destination = CacheTarget(root, files)
+    else:
+        root = Path(os.path.realpath(os.path.expanduser(target)))
+        series = re.sub(r"@\d+\Z", "", label) or ("" if stored.is_directory else files[0].name)
+        destination = UserTarget(root, files, cache, series, directory=stored.is_directory)
+    Downloader(stored, destination, ProgressMeter(progress, sum(file.size for file in files))).run()
+    return root if stored.is_directory else root / files[0].name

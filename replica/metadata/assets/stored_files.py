@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.digests import TRANSFERS
+from replica.datasets.content.drivers import is_chained
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
 from replica.datasets.content.fileset import FileSet, manifest_directory
 from replica.datasets.content.listing import check_name, list_files
@@ -58,7 +59,7 @@ def find_root(artifact: Artifact, roots: Iterable[str]) -> str | None:
         if path_in(root, artifact.uri):
             return root
     path = parse_path(artifact.uri) if artifact.type.startswith(RESERVED) and not is_web(artifact.uri) else None
-    if path is None or not re.match(r"/|\w+://", path.root) or "::" in artifact.uri:
+    if path is None or not re.match(r"/|\w+://", path.root) or is_chained(artifact.uri):
         return None
     return f"file://{quote(path.root)}" if path.root.startswith("/") else path.root
 
@@ -66,7 +67,7 @@ def find_root(artifact: Artifact, roots: Iterable[str]) -> str | None:
 def require_inside(root: str, file: Source) -> Source:
     """Return a file that is named by its path in a root. Raises `UnsafeName` if it is really somewhere else."""
     if file.path is None:
-        if "::" in file.uri.removeprefix(root):
+        if is_chained(root) and "::" in file.uri.removeprefix(root):
             raise UnsafeName(f"{file.uri} contains '::', which fsspec takes for a second location")
     elif not os.path.realpath(file.path).startswith(os.path.join(os.path.realpath(to_location(root)), "")):
         raise UnsafeName(f"a symbolic link leads from {file.path} out of {to_location(root)}")
@@ -76,8 +77,6 @@ def require_inside(root: str, file: Source) -> Source:
 def list_stored_files(artifact: Artifact, options: StorageOptions) -> list[StoredFile]:
     """Return the files in an artifact's manifest, or else those at its URI. Blocks, and raises `ContentError`."""
     top = Source(artifact.uri.removesuffix("/"), options)
-    if top.path is None:
-        top.filesystem()[0].invalidate_cache()
     if MANIFEST in artifact.custom:
         return _list_manifest(artifact, top, options)
     try:

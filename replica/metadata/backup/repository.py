@@ -144,8 +144,6 @@ class Repository:
 
     def snapshots(self) -> list[str]:
         """Return the names of the snapshots, oldest first."""
-        if self._top.path is None:
-            self._top.filesystem()[0].invalidate_cache()
         with suppress(NoData, FileNotFoundError, NotADirectoryError):
             names = list_files(self._top.child("snapshots"), hidden=False).names
             return [name.removesuffix(".json") for name in names if _SNAPSHOT_FILE.fullmatch(name)]

@@ -43,7 +43,6 @@ class StoredDirectory:
         if self._root.path is not None:
             return dict(_walk(self.location))
         system, top = self._remote()
-        system.invalidate_cache()
         try:
             listing = self._root.retry(lambda: system.find(top, detail=True))
         except NoData:

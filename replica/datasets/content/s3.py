@@ -1,0 +1,156 @@
+"""The S3 driver: s3fs with literal keys, and transfers whose memory does not depend on the size of the file.
+
+S3 accepts 10,000 parts, so the parts of a large file are large too. s3fs holds ten of them in memory for each file.
+Here they are streamed from disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import mimetypes
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, BinaryIO, Final
+
+from fsspec.callbacks import NoOpCallback
+from s3fs import S3FileSystem
+
+from replica.datasets.content.errors import Changed, WriteFailed
+
+SINGLE_PUT_BYTES_MAX: Final = 4 << 20
+PART_BYTES_MIN: Final = 16 << 20
+PART_BYTES_MAX: Final = 5 << 30
+PARTS_MAX: Final = 10_000
+
+RANGE_BYTES: Final = 8 << 20
+"""A longer read is split into concurrent requests."""
+
+REQUESTS_PER_TRANSFER: Final = 8
+CHUNK_BYTES: Final = 1 << 20
+
+
+def part_size(file_bytes: int) -> int:
+    """Return the size of the parts of a multipart upload. Raises `WriteFailed` if S3 cannot hold the file."""
+    if file_bytes > PARTS_MAX * PART_BYTES_MAX:
+        raise WriteFailed(f"a file on S3 has at most {PARTS_MAX * PART_BYTES_MAX:,} bytes: split it into shards")
+    return max(PART_BYTES_MIN, -(-file_bytes // PARTS_MAX))
+
+
+class StreamingS3FileSystem(S3FileSystem):  # type: ignore[misc]
+    """fsspec derives the blocking ``put_file`` and ``cat_file`` from the coroutines that this class overrides."""
+
+    def split_path(self, path: str) -> tuple[str, str, None]:
+        """Return the bucket and the key. ``?versionId=`` is part of the key."""
+        bucket, key, _ = super().split_path(path.replace("?", "\0"))
+        return bucket, key.replace("\0", "?"), None
+
+    async def _cat_file(
+        self, path: str, version_id: str | None = None, start: int | None = None, end: int | None = None, **options: Any
+    ) -> bytes:
+        if version_id or start is None or end is None or not 0 <= start < end - CHUNK_BYTES:
+            return bytes(await super()._cat_file(path, version_id, start, end, **options))
+        bucket, key, _ = self.split_path(path)
+        # One buffer, which `getvalue` does not copy. Joining the chunks would take twice the memory.
+        content, length = io.BytesIO(bytes(end - start)), 0
+
+        async def fetch(offset: int) -> None:
+            nonlocal length
+            span = f"bytes={offset}-{min(offset + RANGE_BYTES, end) - 1}"
+            body = (await self._call_s3("get_object", Bucket=bucket, Key=key, Range=span, **self.req_kw))["Body"]
+            try:
+                while chunk := await body.read(CHUNK_BYTES):
+                    content.seek(offset - start)
+                    offset += content.write(chunk)
+                    length = max(length, offset - start)
+            finally:
+                body.close()
+
+        with content:
+            await _for_each(fetch, range(start, end, RANGE_BYTES))
+            content.truncate(length)
+            return content.getvalue()
+
+    async def _put_file(self, lpath: str, rpath: str, callback: Any = None, **_tuning: Any) -> None:
+        callback, size = callback or NoOpCallback(), os.stat(lpath).st_size
+        if size <= SINGLE_PUT_BYTES_MAX:
+            await super()._put_file(lpath, rpath, callback=callback)
+            return
+        bucket, key, _ = self.split_path(rpath)
+        part_bytes, etags = part_size(size), dict[int, str]()
+        content_type = mimetypes.guess_type(lpath)[0]
+        headers = {"ContentType": content_type} if content_type else {}
+        created = await self._call_s3("create_multipart_upload", Bucket=bucket, Key=key, **headers)
+        upload = {"Bucket": bucket, "Key": key, "UploadId": created["UploadId"]}
+
+        async def send(offset: int) -> None:
+            number, length = offset // part_bytes + 1, min(part_bytes, size - offset)
+            events = (await self.get_s3(bucket)).meta.events
+            events.register("provide-client-params.s3.UploadPart", _rewind, unique_id="synod-rewind")
+            with open(lpath, "rb") as file, _FilePart(file, offset, length) as body:  # noqa: ASYNC230 - as s3fs does
+                etags[number] = (await self._call_s3("upload_part", PartNumber=number, Body=body, **upload))["ETag"]
+            if body.truncated:
+                raise Changed(f"{lpath} changed while it was copied, and was not stored: finish writing it first")
+            callback.relative_update(length)
+
+        try:
+            callback.set_size(size)
+            await _for_each(send, range(0, size, part_bytes))
+            parts = [{"PartNumber": number, "ETag": etags[number]} for number in sorted(etags)]
+            await self._call_s3("complete_multipart_upload", MultipartUpload={"Parts": parts}, **upload)
+        except BaseException:
+            with suppress(Exception):
+                await self._call_s3("abort_multipart_upload", **upload)
+            raise
+
+
+class _FilePart(io.RawIOBase):
+    """A range of an open file, as the body of a request."""
+
+    def __init__(self, file: BinaryIO, start: int, length: int) -> None:
+        self._file, self._start, self._length = file, start, length
+        self._position = 0
+        self.truncated = False
+        """The file ended early, and zeros were sent instead: the server would wait for the rest of a short body."""
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        self._position = offset + {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self._length}[whence]
+        return self._position
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        remaining = max(0, self._length - self._position)
+        size = remaining if size is None or size < 0 else min(size, remaining)
+        self._file.seek(self._start + self._position)
+        chunk = self._file.read(size)
+        self._position += size
+        self.truncated |= len(chunk) < size
+        return chunk.ljust(size, b"\0")
+
+
+def _rewind(params: dict[str, Any], **_event: object) -> None:
+    """Rewind a part before each attempt. s3fs retries with the same body, and would store only its unread rest."""
+    if isinstance(body := params.get("Body"), _FilePart):
+        body.seek(0)
+
+
+async def _for_each(request: Callable[[int], Awaitable[None]], offsets: range) -> None:
+    """Make concurrent requests. After an error none starts, and it is raised once the others have ended."""
+    pending, errors = iter(offsets), list[Exception]()
+
+    async def work() -> None:
+        while not errors and (offset := next(pending, None)) is not None:
+            try:
+                await request(offset)
+            except Exception as error:  # noqa: BLE001 - raised below
+                errors.append(error)
+
+    await asyncio.gather(*(work() for _ in offsets[:REQUESTS_PER_TRANSFER]))
+    if errors:
+        raise errors[0]
