@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import stat
+import sys
 from contextlib import ExitStack, suppress
 from typing import BinaryIO, Final
 
-from replica.platforms import flush
+from replica.file_locks import lock_if_supported
+from replica.platforms import O_BINARY, O_NOFOLLOW, flush
 
 TEMPORARY_PREFIX: Final = ".synod-"
 TEMPORARY_SUFFIX: Final = ".part"
@@ -52,7 +53,7 @@ class AtomicFile:
         name = temporary_name or f"{TEMPORARY_PREFIX}{os.urandom(8).hex()}{TEMPORARY_SUFFIX}"
         self.temporary = os.path.join(self._directory, name)
         previous = _stat_regular_file(self._path)
-        flags = os.O_WRONLY | os.O_CREAT | (os.O_TRUNC | os.O_NOFOLLOW if temporary_name else os.O_EXCL)
+        flags = os.O_WRONLY | os.O_CREAT | O_BINARY | (os.O_TRUNC | O_NOFOLLOW if temporary_name else os.O_EXCL)
         try:
             descriptor = os.open(self.temporary, flags, mode if previous is None else 0o600)
         except OSError as error:
@@ -60,7 +61,7 @@ class AtomicFile:
             raise
         self.file: BinaryIO = os.fdopen(descriptor, "wb")
         try:
-            if previous is not None:
+            if previous is not None and hasattr(os, "fchown"):
                 _copy_access(descriptor, previous, self._path)
         except BaseException:
             self.close()
@@ -103,12 +104,16 @@ def write_atomically(path: str | os.PathLike[str], content: bytes, *, mode: int 
 
 
 def write_locked(target: AtomicFile, content: bytes) -> int:
-    """Write and commit a file that is locked before it gets its name. Return the descriptor that holds the lock."""
+    """Write and commit a file that is locked before it gets its name.
+
+    Return the descriptor that holds the lock, or -1 where there are no locks.
+    """
+    descriptor = -1
     with ExitStack() as on_failure:
         with target as file:
-            descriptor = os.dup(file.fileno())
-            on_failure.callback(os.close, descriptor)
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if lock_if_supported(file.fileno()):
+                descriptor = os.dup(file.fileno())
+                on_failure.callback(os.close, descriptor)
             file.write(content)
         on_failure.pop_all()
     return descriptor
@@ -116,7 +121,7 @@ def write_locked(target: AtomicFile, content: bytes) -> int:
 
 def flush_path(path: str | os.PathLike[str]) -> None:
     """Make a file's content or a directory's entries durable. Flushing a file does not flush its name."""
-    descriptor = os.open(path, os.O_RDONLY)
+    descriptor = os.open(path, os.O_RDWR | O_BINARY if sys.platform == "win32" else os.O_RDONLY)
     try:
         flush(descriptor)
     finally:

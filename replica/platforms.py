@@ -8,7 +8,6 @@ by it would outlast its grant. Both systems have a clock that keeps running.
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import sys
 import time
@@ -18,7 +17,20 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+try:
+    import fcntl
+except ImportError:  # Windows
+    fcntl = None  # type: ignore[assignment]
+
 __all__ = ["home", "clock_of", "flush", "flush_data", "forget_cached", "keep_freed_memory", "now"]
+
+RUNS_REPLICAS: Final = fcntl is not None
+"""False on Windows, which runs only clients."""
+
+O_BINARY: Final[int] = getattr(os, "O_BINARY", 0)
+"""Without this flag of `os.open`, Windows translates line ends."""
+
+O_NOFOLLOW: Final[int] = getattr(os, "O_NOFOLLOW", 0)
 
 _FULL_FLUSH: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 
@@ -44,7 +56,7 @@ def flush(descriptor: int) -> None:
     os.fsync(descriptor)
 
 
-flush_data: Final[Callable[[int], None]] = os.fdatasync if _FULL_FLUSH is None else flush
+flush_data: Final[Callable[[int], None]] = getattr(os, "fdatasync", flush) if _FULL_FLUSH is None else flush
 """Like `flush`, for a file whose length has not changed."""
 
 

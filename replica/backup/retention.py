@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime as dt
-import fcntl
 import os
 import re
 from collections.abc import Iterator
@@ -11,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from replica.file_locks import lock_if_supported
 from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader
 
 _NAME: Final = re.compile(r"synod-\d{8}T\d{6}\.\d{6}Z\.backup")
@@ -22,7 +22,7 @@ def next_backup(directory: Path) -> Iterator[Path]:
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with os.fdopen(os.open(directory / ".lock", os.O_RDWR | os.O_CREAT, 0o600)) as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_if_supported(lock.fileno())
             for partial in directory.glob(".*.partial"):
                 if _NAME.fullmatch(partial.stem[1:]):
                     partial.unlink()

@@ -40,4 +40,5 @@ class ForkGuard:
 
 
 GUARD: Final = ForkGuard()
-os.register_at_fork(after_in_child=GUARD.after_in_child)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=GUARD.after_in_child)

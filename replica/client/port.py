@@ -20,6 +20,7 @@ from replica.client.transport.interface import (
     PortOptions,
     StreamLost,
 )
+from replica.platforms import RUNS_REPLICAS
 from replica.plugins import entry_points
 
 __all__ = [
@@ -52,6 +53,8 @@ def open_port(url: str, options: PortOptions) -> Port:
     scheme = scheme_of(url)
     if scheme in {"", "synod"}:
         return GrpcPort(url, options)
+    if scheme in {"file", "memory"} and not RUNS_REPLICAS:
+        raise InvalidArgument(f"a {scheme}: store needs Linux or macOS; connect to the address of a cluster")
     found = {point.name: point for point in entry_points(group=ENTRY_POINT_GROUP)}
     if scheme not in found:
         if url.partition(":")[2][:1] in {*":0123456789"}:

@@ -31,7 +31,7 @@ from replica.consensus.registry import find_protocol
 from replica.driver.manifest import SnapshotManifest
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.kv.memory import MemoryStore
-from replica.storage.data_directory import resolve_cluster
+from replica.storage.data_directory import EMBEDDED_CLUSTER, resolve_cluster
 from replica.wire import typed as wire
 
 from .administration.retention import RetentionManager
@@ -47,7 +47,7 @@ from .state import make_state
 
 __all__ = ["EmbeddedPort", "embedded_config", "file_port", "memory_port"]
 
-CLUSTER: Final = "embedded"
+CLUSTER: Final = EMBEDDED_CLUSTER
 
 MEMORY_LOG_POSITIONS_MAX: Final = 1024
 """The in-memory log is truncated at this length; it is never used for recovery."""
@@ -218,6 +218,8 @@ class FileReplica:
 
 class EmbeddedPort:
     """The client's in-process transport (`Port`) to the embedded replica, which it starts on demand."""
+
+    advice = "the store runs inside this process: remove the cause, then try again"
 
     def __init__(self, endpoint: str, make: Callable[[], MemoryReplica | FileReplica]) -> None:
         self._endpoint = endpoint

@@ -2,6 +2,7 @@
 
     FORMAT        the identity, as JSON: cluster, replica, disk, format version, creation time
     LOCK          held (flock) by the process that has the directory open
+    OWNER         names that process, in an embedded or local store (`replica.ownership.directory_lock`)
     LAST-BACKUP   empty; modified when a backup of the cluster is complete
     log/          the consensus log and its WAL: promises, accepted values and the snapshot manifest
     state/        the applied state, which can be rebuilt
@@ -33,17 +34,18 @@ is finalized (`replica.storage.upgrade`). The version never falls.
 from __future__ import annotations
 
 import datetime as dt
-import fcntl
 import os
 import re
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, Self
 
 import msgspec
+
+from replica.ownership.directory_lock import OWNER_FILE, DirectoryLock, DirectoryOwned
 
 from .disk.files import FILE_MODE, make_directory, remove_tree, sync_directory, write_file
 from .errors import (
@@ -62,6 +64,9 @@ FORMAT_VERSION: Final = 7
 
 COMPATIBLE_FORMAT: Final = 6
 """The previous release's version, which is the earliest that this release can write."""
+
+EMBEDDED_CLUSTER: Final = "embedded"
+"""The cluster name of embedded and local stores."""
 
 _HARMLESS: Final = frozenset({"lost+found"})
 """Entries that a freshly mounted file system may contain."""
@@ -123,7 +128,7 @@ def has_partial_restore(path: Path) -> bool:
 class DataDirectory:
     """An open data directory: its identity, its paths, and the lock that is held until `close`."""
 
-    def __init__(self, path: Path, identity: Identity, lock: int) -> None:
+    def __init__(self, path: Path, identity: Identity, lock: DirectoryLock) -> None:
         self.path = path
         self.identity = identity
         self._lock = lock
@@ -155,9 +160,7 @@ class DataDirectory:
 
     def close(self) -> None:
         """Release the lock. Idempotent."""
-        if self._lock >= 0:
-            os.close(self._lock)
-            self._lock = -1
+        self._lock.close()
 
     def __enter__(self) -> Self:
         return self
@@ -184,12 +187,13 @@ def format_directory(path: Path, identity: Identity, prepare: Callable[[DataDire
     interrupted = (path / "FORMAT.new").is_file()
     if path.is_dir() and not interrupted:
         found = sorted(entry.name for entry in path.iterdir() if entry.name not in _HARMLESS)
-        if found and found != ["LOCK"]:
+        found = [name for name in found if name != "LOCK" and name.partition(".")[0] != OWNER_FILE]
+        if found:
             raise AlreadyFormatted(
                 f"{path}: is not empty (it holds {found[0]!r}) and is not a data directory; choose an empty one"
             )
     make_directory(path)
-    with DataDirectory(path, identity, _lock(path)) as directory:
+    with DataDirectory(path, identity, _lock(path, identity)) as directory:
         if is_formatted(path):  # by another process, since the first check
             raise AlreadyFormatted(f"{path}: was formatted meanwhile; start the replica on it as it is")
         # From here on, a crash leaves FORMAT.new without FORMAT. The next attempt may then start over, because no
@@ -251,7 +255,7 @@ def open_directory(path: Path, *, cluster: str | None = None, replica: int | Non
         raise WrongReplica(
             f"{path}: belongs to replica {identity.replica}, not {replica}; start the replica on its own directory"
         )
-    directory = DataDirectory(path, identity, _lock(path))
+    directory = DataDirectory(path, identity, _lock(path, identity))
     for part in (directory.log, directory.state, directory.snapshots):
         if not part.is_dir():
             directory.close()
@@ -259,23 +263,30 @@ def open_directory(path: Path, *, cluster: str | None = None, replica: int | Non
     return directory
 
 
-def _lock(path: Path) -> int:
-    """Hold ``LOCK`` until the descriptor is closed or the process ends, however it ends."""
-    descriptor = os.open(path / "LOCK", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        holder = os.read(descriptor, 32).decode("ascii", "replace").strip()
-        os.close(descriptor)
-        if holder == str(os.getpid()):
-            raise DirectoryInUse(
-                f"{path}: is in use by this process already; reuse the open handle, or close it first"
-            ) from None
-        who = f"process {holder}" if holder else "another process"
-        raise DirectoryInUse(f"{path}: is in use by {who}; stop it first, or use another directory") from None
-    except OSError as error:
-        os.close(descriptor)
-        raise StorageError(f"{path}: can't be locked ({error}); use a local file system") from error
-    os.ftruncate(descriptor, 0)
-    os.pwrite(descriptor, f"{os.getpid()}\n".encode("ascii"), 0)
-    return descriptor
+def _lock(path: Path, identity: Identity) -> DirectoryLock:
+    """Lock the directory.
+
+    A cluster's replica gets no owner record: its supervisor must be able to restart it on another host, unattended.
+    """
+    with ExitStack() as on_failure:
+        try:
+            lock = DirectoryLock(path / "LOCK")
+            on_failure.callback(lock.close)
+            if base_name(identity.cluster) == EMBEDDED_CLUSTER:
+                lock.claim()
+            elif not lock.locked:
+                raise StorageError(f"{path}: can't be locked (there is no flock); use a local file system")
+        except DirectoryOwned as owned:
+            raise DirectoryInUse(f"{path}: {owned.explain(f'file:{path}')}") from None
+        except BlockingIOError:
+            holder = (path / "LOCK").read_text("ascii", "replace")[:32].strip()
+            if holder == str(os.getpid()):
+                raise DirectoryInUse(
+                    f"{path}: is in use by this process already; reuse the open handle, or close it first"
+                ) from None
+            who = f"process {holder}" if holder else "another process"
+            raise DirectoryInUse(f"{path}: is in use by {who}; stop it first, or use another directory") from None
+        os.ftruncate(lock.descriptor, 0)
+        os.pwrite(lock.descriptor, f"{os.getpid()}\n".encode("ascii"), 0)
+        on_failure.pop_all()
+    return lock

@@ -7,10 +7,9 @@ its locks, under a shared lock on the directory. The encoded field names are the
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -19,10 +18,12 @@ import msgspec
 
 from replica.consensus.interface import Frontier
 from replica.driver.manifest import META_TABLE, SnapshotManifest
+from replica.file_locks import LocksUnsupported, lock
 from replica.kv.layout import CHANGES, CorruptState
 from replica.kv.long_keys import LongKeyReader
 from replica.kv.machine import StateMachine
 from replica.kv.store import Store
+from replica.ownership.directory_lock import OWNER_FILE, DirectoryOwned, stale_record
 from replica.storage.snapshots.format import SnapshotReader
 from replica.storage.state.generations import StateMarker
 from replica.storage.state.view import StoreView
@@ -142,7 +143,13 @@ def shared_lock(path: Path) -> Iterator[None]:
         raise StorageError(f"{path / 'LOCK'}: cannot be read: {error.strerror or error}") from None
     try:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            lock_is_free = False
+            with suppress(LocksUnsupported):
+                lock(descriptor, shared=True)
+                lock_is_free = True
+            stale_record(path / OWNER_FILE, lock_is_free=lock_is_free)
+        except DirectoryOwned as owned:
+            raise DirectoryInUse(f"{path}: {owned.explain(f'file:{path}')}") from None
         except BlockingIOError:
             holder = os.read(descriptor, 32).decode("ascii", "replace").strip()
             raise DirectoryInUse(

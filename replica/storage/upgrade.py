@@ -12,7 +12,6 @@ either prevents the lockout, or its caller learns that it came too late. All fun
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import re
 import secrets
@@ -21,6 +20,8 @@ from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
+
+from replica.file_locks import lock_if_supported
 
 from .data_directory import COMPATIBLE_FORMAT, DataDirectory, Identity, read_identity, upgrade_format
 from .disk.files import FILE_MODE, sync_directory
@@ -103,7 +104,7 @@ def lock_out_below(directory: DataDirectory, level: int, cluster_level: int) -> 
 def _exclusive(path: Path) -> Iterator[None]:
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        lock_if_supported(descriptor, wait=True)
         yield
     finally:
         os.close(descriptor)

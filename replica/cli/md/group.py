@@ -26,7 +26,7 @@ from replica.cli.md.import_export import export_command, import_command
 from replica.cli.md.maintenance import backup, check, relocate, restore, upgrade
 from replica.cli.md.runs import metrics, runs
 from replica.cli.md.space import delete, gc, prune, purge, usage
-from replica.cli.md.tracking import cancel, download, sync
+from replica.cli.md.tracking import cancel, download, sync, takeover
 from replica.cli.md.updates import alias, archive, publish, tag
 from replica.output import json_text, printable
 
@@ -319,6 +319,7 @@ for command in (
     cancel,
     download,
     sync,
+    takeover,
     export_command,
     import_command,
     check,

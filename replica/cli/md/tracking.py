@@ -1,4 +1,4 @@
-"""`synod md sync`, `cancel` and `download`: upload locally buffered runs, cancel a run, fetch a model or file."""
+"""The commands for trainings: `synod md sync`, `takeover`, `cancel` and `download`."""
 
 from __future__ import annotations
 
@@ -23,29 +23,41 @@ if TYPE_CHECKING:
 @click.argument("directories", nargs=-1, type=click.Path(exists=True, file_okay=False, path_type=Path))
 @click.option("--list", "only_list", is_flag=True, help="Print what is in the spool, and upload nothing.")
 @click.option("--discard", is_flag=True, help="Delete the DIRECTORIES' runs instead of uploading them.")
+@click.option("--assume-dead", is_flag=True, help="The DIRECTORIES' jobs on other hosts have ended: finish their runs.")
 @connection_options
-def sync(*, directories: tuple[Path, ...], only_list: bool, discard: bool, as_json: bool, **connection: Any) -> None:
+def sync(
+    *,
+    directories: tuple[Path, ...],
+    only_list: bool,
+    discard: bool,
+    assume_dead: bool,
+    as_json: bool,
+    **connection: Any,
+) -> None:
     """Upload runs that were recorded offline, met an outage at their end, or were killed.
 
     DIRECTORIES are spools or single runs in one; by default, this user's spool. Each run goes to the store that it was
     started for, unless --endpoints or SYNOD_ENDPOINTS names one. Repeating the command uploads nothing twice. A run
-    that cannot be uploaded stays in the spool and stops no other.
+    that cannot be uploaded stays in the spool and stops no other. A run that may be alive on another host is
+    listed as unknown, and is neither ended nor deleted.
     """
     from replica.metadata.tracking.recovery import spooled_runs
     from replica.metadata.tracking.settings import LOCAL_URL, local_store
 
     if discard and (only_list or not directories):
         raise click.UsageError("--discard takes the directories of the runs to delete; --list prints them")
-    runs = spooled_runs(directories)
+    if assume_dead and not directories:
+        raise click.UsageError("--assume-dead takes the directories of the runs that are dead; --list prints them")
+    runs = spooled_runs(directories, assume_dead=assume_dead)
     named = click.get_current_context().get_parameter_source("endpoints") is not ParameterSource.DEFAULT
     if discard:
         for run in runs:
-            if run.status != "running":
+            if run.status not in {"running", "unknown"}:
                 run.discard()
     elif not only_list:
         targets: dict[tuple[str, str], list[SpooledRun]] = {}
         for run in runs:
-            if run.status == "waiting" and run.header is not None:
+            if run.uploadable and run.header is not None:
                 url = connection["endpoints"] if named else run.header.url
                 if not named and url.startswith(LOCAL_URL) and not local_store(url).is_dir():
                     url = LOCAL_URL  # recorded offline on another machine
@@ -53,7 +65,8 @@ def sync(*, directories: tuple[Path, ...], only_list: bool, discard: bool, as_js
         for (url, prefix), some in targets.items():
             _upload(some, prefix, connection | {"endpoints": url})
     _report(runs, as_json=as_json)
-    if not only_list and any(run.status in {"waiting", "failed"} for run in runs):
+    undone = {"waiting", "failed", "unknown"} if discard else {"waiting", "failed"}
+    if not only_list and any(run.status in undone for run in runs):
         sys.exit(NOT_DONE)
 
 
@@ -103,6 +116,24 @@ def _report(runs: Sequence[SpooledRun], *, as_json: bool) -> None:
     for run in runs:
         for problem in run.problems:
             click.echo(printable(f"{run.directory.name}: {problem}"), err=True)
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
+@click.argument("url", default="local:")
+def takeover(*, url: str) -> None:
+    """Free a local or file: store whose owner died on another host.
+
+    URL is local: (the default), local:DIRECTORY or file:PATH. First make sure that the owner is dead: this host cannot
+    check that, and two replicas in one directory lose writes.
+    """
+    from replica.client import SynodError
+    from replica.metadata.tracking.takeover import take_over
+
+    try:
+        owner = take_over(url)
+    except SynodError as error:
+        fail(error, NOT_DONE)
+    click.echo("the store has no owner" if owner is None else f"the store no longer belongs to {owner}")
 
 
 @click.command(epilog=EXIT_STATUS_HELP)

@@ -31,7 +31,7 @@ from replica.client.transport.background import spawn_background
 from replica.client.transport.connector import Connector
 from replica.client.transport.discovery import ClusterView
 from replica.client.transport.idle_backoff import IdleBackoff
-from replica.client.transport.interface import CallbackStream, ClientStream, Port, StreamLost
+from replica.client.transport.interface import CallbackStream, ClientStream, Port, StreamLost, is_starting
 from replica.client.transport.reconnect import Reconnect, reconnect_after
 from replica.kv.operations import Failed
 from replica.wire.typed import ClientFrame, ServerFrame
@@ -276,7 +276,8 @@ class Connection:
 
     def _sweep(self) -> None:
         self._sweeper = None
-        self.engine.expire(self._loop.time(), self._connector.discovery.diagnosis())
+        if not is_starting(self._port):
+            self.engine.expire(self._loop.time(), self._connector.discovery.diagnosis())
         self._after_engine()
         if not self.engine.idle:
             self._schedule_sweep()
@@ -297,6 +298,8 @@ class Connection:
             self.notifying_thread = get_ident()
             try:
                 if isinstance(outcome, SynodError):
+                    if type(outcome) is Unavailable:
+                        outcome.advice = getattr(self._port, "advice", outcome.advice)
                     # Copy the exception for each caller: raising it attaches a traceback.
                     self._notify(tokens, [copy(outcome) for _ in tokens], failed=True)
                 else:

@@ -18,6 +18,9 @@ The client relies on these rules:
 - Requests are answered only on the stream that carried them.
 
 If a stream also implements `CallbackStream`, which is cheaper, the client uses that interface.
+
+A port that runs its own replica may have two more attributes. While ``starting`` is true, no operation times out.
+``advice`` replaces the advice of `Unavailable`, which is about a cluster.
 """
 
 from __future__ import annotations
@@ -98,6 +101,11 @@ class Port(Protocol):
 
     async def close(self) -> None:
         """Close what `attach` and `status` opened, and stop what this port started."""
+
+
+def is_starting(port: Port | None) -> bool:
+    """Return True if the port is waiting for a replica that it runs on demand."""
+    return getattr(port, "starting", False)
 
 
 measuring_space: Final = ContextVar("measuring_space", default=False)

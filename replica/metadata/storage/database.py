@@ -490,5 +490,5 @@ def _default_actor() -> str:
     try:
         name = getpass.getuser()
     except (OSError, KeyError, ImportError):
-        name = str(os.getuid())
+        name = str(os.getuid()) if hasattr(os, "getuid") else "unknown"
     return storable_text(f"{name}@{socket.gethostname()}")

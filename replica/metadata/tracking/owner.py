@@ -20,6 +20,7 @@ from replica.metadata.model import CANCELED, RUN_TYPE, Artifact, Execution, now_
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.handover import recover_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
+from replica.metadata.tracking.local import LocalStoreRefused
 from replica.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig
 from replica.metadata.tracking.records import Cursor, End, Header
 from replica.metadata.tracking.settings import logger, spool_root
@@ -233,7 +234,7 @@ class Owner:
                 return await self.flush()
             except RunLost:
                 raise
-            except Closed:
+            except (Closed, LocalStoreRefused):
                 return None
             except (SynodError, OSError):
                 if not persisted and now() - began > UPLOAD_EVERY_S:

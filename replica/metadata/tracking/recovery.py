@@ -15,10 +15,12 @@ from replica.metadata.errors import WrongLayout
 from replica.metadata.model import FAILED, LEASE_ENDED, Execution
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.lifecycle import end_run
-from replica.metadata.tracking.records import Header
+from replica.metadata.tracking.log_liveness import recorded_writer
+from replica.metadata.tracking.records import Cursor, End, Header
 from replica.metadata.tracking.settings import logger, spool_root
 from replica.metadata.tracking.spool import HEADER_FILE, Log, logs_in
 from replica.metadata.tracking.uploader import Uploader
+from replica.ownership.process import Liveness
 
 
 class SpooledRun(msgspec.Struct, kw_only=True):
@@ -26,26 +28,46 @@ class SpooledRun(msgspec.Struct, kw_only=True):
 
     directory: Path
     header: Header | None = None
-    status: Literal["waiting", "running", "uploaded", "failed", "discarded"] = "waiting"
+    status: Literal["waiting", "running", "unknown", "uploaded", "failed", "discarded"] = "waiting"
+    """``unknown``: a process on another host may still write to it."""
     id: int = 0
     state: str = ""
     points: int = 0
     problems: list[str] = []
+    assume_dead: bool = False
+    """The user vouches that the writers which this host cannot check are dead."""
+
+    @property
+    def uploadable(self) -> bool:
+        """False if the owner runs, or may run and has not reached the store: the run would appear there as failed."""
+        if self.status != "unknown":
+            return self.status == "waiting"
+        owners = [log for log in logs_in(self.directory) if log.kind == "owner"]
+        return bool(self.id) or {self.liveness(log) for log in owners} == {Liveness.DEAD}
+
+    def liveness(self, log: Log) -> Liveness:
+        """Return whether one of the run's logs is still being written."""
+        liveness = log.liveness()
+        if liveness is Liveness.UNKNOWN and (self.assume_dead or _ended_by_earlier_release(log)):
+            return Liveness.DEAD
+        return liveness
 
     def discard(self) -> None:
         """Delete the logs that no process is writing."""
         for log in logs_in(self.directory):
-            if not log.is_live():
+            if self.liveness(log) is Liveness.DEAD:
                 log.remove()
                 self.status = "discarded"
 
 
-def spooled_runs(paths: Iterable[Path] = ()) -> list[SpooledRun]:
+def spooled_runs(paths: Iterable[Path] = (), *, assume_dead: bool = False) -> list[SpooledRun]:
     """List the runs in spools or run directories, by default in this user's spool; parents before children."""
     found = []
     for path in list(paths) or [spool_root()]:
         headers = (*path.glob(f"*-*/{HEADER_FILE}"), *path.glob(f"*/*-*/{HEADER_FILE}"))
-        found += [_inspect(each) for each in sorted({header.parent.parent for header in headers})]
+        found += [
+            _inspect(each, assume_dead=assume_dead) for each in sorted({header.parent.parent for header in headers})
+        ]
     owners: dict[tuple[int | str, str], list[int]] = {}
     for run in found:
         if run.header is not None and (attempt := run.header.attempt) is not None and not attempt.launch.rank:
@@ -53,8 +75,19 @@ def spooled_runs(paths: Iterable[Path] = ()) -> list[SpooledRun]:
     return sorted(found, key=lambda run: _upload_order(run, owners))
 
 
-def _inspect(directory: Path) -> SpooledRun:
-    run = SpooledRun(directory=directory)
+def _ended_by_earlier_release(log: Log) -> bool:
+    """Return True if a log without a writer's record ends with the run's result, after which nothing is appended."""
+    last = None
+    if log.kind == "owner" and recorded_writer(log.path) is None:
+        with suppress(OSError):
+            cursor = Cursor(max(log.segments(), default=0), 0)
+            while (batch := log.read(cursor)) is not None:
+                last, cursor = batch.records[-1], Cursor(batch.segment, batch.end)
+    return isinstance(last, End)
+
+
+def _inspect(directory: Path, *, assume_dead: bool = False) -> SpooledRun:
+    run = SpooledRun(directory=directory, assume_dead=assume_dead)
     for log in logs_in(directory):
         try:
             header = log.header()
@@ -92,15 +125,16 @@ async def upload_run(backend: Backend, run: SpooledRun, *, storage_options: Mapp
     Raises:
         Unavailable, Indefinite: the store does not answer.
     """
-    if run.status != "waiting" or run.header is None:
+    if not run.uploadable or run.header is None:
         return
     uploader = Uploader(backend, run.header, report=run.problems.append, storage_options=storage_options, replay=True)
+    on_success: Literal["unknown", "uploaded"] = "unknown" if run.status == "unknown" else "uploaded"
     run.status = "failed"
     try:
         complete = [await _upload_log(uploader, log, run) for log in logs_in(run.directory)]
         found = await backend.reader.get(uploader.header.id)
         run.state = found.state if isinstance(found, Execution) else ""
-        run.status = "uploaded" if all(complete) else "failed"
+        run.status = on_success if all(complete) else "failed"
     except (Unavailable, Indefinite):
         run.status = "waiting"
         raise
@@ -111,7 +145,7 @@ async def upload_run(backend: Backend, run: SpooledRun, *, storage_options: Mapp
 
 
 async def _upload_log(uploader: Uploader, log: Log, run: SpooledRun) -> bool:
-    finished = not log.is_live()
+    finished = run.liveness(log) is Liveness.DEAD
     await uploader.register()
     try:
         await uploader.upload(log)

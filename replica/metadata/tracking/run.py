@@ -40,7 +40,7 @@ from replica.metadata.tracking.records import ATTEMPT_FORMAT, Attempt, Begin, En
 from replica.metadata.tracking.recovery import recover_before_resume
 from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.resume import NO_FENCE, next_step, resume_run
-from replica.metadata.tracking.settings import LOCAL_URL, logger
+from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.signals import SIGTERM, raised_by_handler
 from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.uploader import ERROR_CHARACTERS_MAX
@@ -192,8 +192,7 @@ class Run:
                 owner.recorder.tags(self._begin.tags)
             owner.start()
             if self._params or not header.id:
-                # The local store may have to start first.
-                await self._flush_briefly(EXIT_TIMEOUT_S if header.url.startswith(LOCAL_URL) else ANSWER_TIMEOUT_S)
+                await self._flush_briefly()
         except BaseException:
             owner.close(uploaded=True)
             raise

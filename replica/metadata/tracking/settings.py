@@ -12,6 +12,9 @@ from replica.platforms import home
 
 LOCAL_URL: Final = "local:"
 
+LOCAL_ANSWER_TIMEOUT_S: Final = 30.0
+"""How long a run waits for a response of the local store, which competes with the trainings for the CPUs."""
+
 logger: Final = logging.getLogger("synod.tracking")
 """Warnings are logged, not raised as `warnings`: a filter that turns those into errors would end the training."""
 

@@ -2,6 +2,7 @@
 
     SPOOL/RUN-KEY/KIND-WRITER/header.json      identifies the run; the writer holds an exclusive flock on it while it
                                                lives
+                             /writer.json      identifies the writer (`replica.metadata.tracking.log_liveness`)
                              /00000000.log     segments of frames: length, its complement, CRC-32 (4 bytes each), record
 
 Each log has one writing process. A frame is one ``write`` call, so it survives ``kill -9``; an incomplete frame at the
@@ -11,7 +12,6 @@ memory.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 import shutil
@@ -27,13 +27,17 @@ import msgspec
 
 from replica.atomic_files import (
     AtomicFile,
+    flush_directory,
     flush_path,
     write_locked,
 )
 from replica.client.forking import GUARD
 from replica.metadata.errors import WrongLayout
+from replica.metadata.tracking.log_liveness import WriterMark, writer_liveness
 from replica.metadata.tracking.records import FORMATS, Cursor, Header, Points, Record
 from replica.metadata.tracking.settings import logger
+from replica.ownership.process import Liveness
+from replica.platforms import O_BINARY
 
 SEGMENT_BYTES: Final = 4 << 20
 
@@ -85,16 +89,13 @@ class Log:
             )
         return msgspec.convert(fields, Header)
 
+    def liveness(self) -> Liveness:
+        """Return whether the writing process still has the log open."""
+        return writer_liveness(self.path / HEADER_FILE)
+
     def is_live(self) -> bool:
-        """Return True if the writing process still has the log open."""
-        try:
-            with (self.path / HEADER_FILE).open("rb") as file:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
-        except OSError:
-            pass
-        return False
+        """Return True if the log may still grow, and so must not be deleted."""
+        return self.liveness() is not Liveness.DEAD
 
     def read(self, cursor: Cursor) -> Batch | None:
         """Return the next batch after a cursor, or None if there is none yet."""
@@ -133,8 +134,9 @@ class Log:
         if (held := self._memory.get(segment)) is not None:
             return bytes(held[offset : offset + size])
         try:
-            with self.segment_path(segment).open("rb", buffering=0) as file:
-                return os.pread(file.fileno(), max(0, min(size, os.fstat(file.fileno()).st_size - offset)), offset)
+            with self.segment_path(segment).open("rb") as file:
+                file.seek(offset)
+                return file.read(max(0, min(size, os.fstat(file.fileno()).st_size - offset)))
         except FileNotFoundError:
             return b""  # another uploader has committed and trimmed it
 
@@ -187,6 +189,8 @@ class LogWriter:
         self._header = header
         self._lock = threading.RLock()
         self._lock_file = self._file = -1
+        self._mark: WriterMark | None = None
+        self._has_header = False
         self._segment = -1
         self._size = SEGMENT_BYTES
         self._full_until = 0.0
@@ -222,14 +226,14 @@ class LogWriter:
         """Record the run's id once it is known, so that a run that is deleted later is not created again."""
         self._header = header
         with self._lock, suppress(OSError):
-            if self._lock_file >= 0:
+            if self._has_header:
                 self._write_header()
 
     def persist(self) -> bool:
         """Write the log to disk and flush it. Returns False if part of it exists in memory only."""
         with self._lock:
             try:
-                if self._lock_file < 0:
+                if not self._has_header:
                     self._create()
                 for segment, content in self._memory.copy().items():
                     self.reader.segment_path(segment).write_bytes(content)
@@ -240,8 +244,10 @@ class LogWriter:
     def sync(self) -> bool:
         """Flush the files that exist. Takes no lock, which a thread in a signal handler may hold."""
         try:
-            for path in (*self.path.glob("*.*"), self.path, self.path.parent):
+            for path in self.path.glob("*.*"):
                 flush_path(path)
+            flush_directory(self.path)
+            flush_directory(self.path.parent)
         except OSError:
             return False
         return True
@@ -250,10 +256,13 @@ class LogWriter:
         """Release the log; from here on ``synod md sync`` may upload and delete it."""
         with self._lock:
             descriptors, self._file, self._lock_file = (self._file, self._lock_file), -1, -1
+            mark, self._mark, self._has_header = self._mark, None, False
         for each in descriptors:
             if each >= 0:
                 with suppress(OSError):
                     os.close(each)
+        if mark is not None:
+            mark.close(self.reader.segment_path(max(self._segment, 0)))
 
     def _reset_after_fork(self) -> None:
         """After a fork, in the child: close the inherited descriptors, so that the lock ends with the parent."""
@@ -270,7 +279,9 @@ class LogWriter:
             except FileNotFoundError:  # another process removed the run's empty directory in between
                 if attempt == 2:
                     raise
+        self._mark = self._mark or WriterMark(self.path)
         self._write_header()
+        self._has_header = True
 
     def _write_header(self) -> None:
         """Lock the header before renaming it into place, so that no process sees a live log unlocked."""
@@ -284,7 +295,10 @@ class LogWriter:
         segment = self._segment + 1
         if self.on_disk:
             try:
-                opened = os.open(self.reader.segment_path(segment), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+                if self._file >= 0:
+                    os.close(os.dup(self._file))  # NFS flushes at a close: no host may see the successor first
+                flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | O_BINARY
+                opened = os.open(self.reader.segment_path(segment), flags, 0o600)
             except OSError as error:
                 self._fall_back_to_memory(error)
             else:

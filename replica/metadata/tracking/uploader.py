@@ -15,6 +15,7 @@ import msgspec
 
 from replica.client import Compare, KeyValue, Put
 from replica.client.errors import InvalidArgument, SynodError
+from replica.client.transport.interface import is_starting
 from replica.kv.operations import Simple, Transacted, Transaction
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
@@ -52,7 +53,7 @@ from replica.metadata.tracking.outputs import Publication
 from replica.metadata.tracking.ranks import join_attempt
 from replica.metadata.tracking.records import Cursor, End, Header, Input, LoggedFile, Params, Points, Record, Tags
 from replica.metadata.tracking.registry import register_file
-from replica.metadata.tracking.settings import logger
+from replica.metadata.tracking.settings import LOCAL_ANSWER_TIMEOUT_S, LOCAL_URL, logger
 from replica.metadata.tracking.spool import Batch, Log
 from replica.platforms import now
 
@@ -162,7 +163,12 @@ class Uploader:
 
     async def while_answered(self, work: Coroutine[Any, Any, R], timeout_s: float) -> R:
         """Await an upload, however slow the link. Raises `TimeoutError` if one of its steps takes ``timeout_s``."""
-        return await unless_stalled(work, timeout_s, lambda: max(self.progress_at, self._answered_at))
+        store = self.backend.db.store
+        if store.url.startswith(LOCAL_URL):
+            timeout_s = max(timeout_s, LOCAL_ANSWER_TIMEOUT_S)
+        return await unless_stalled(
+            work, timeout_s, lambda: now() if is_starting(store._port) else max(self.progress_at, self._answered_at)
+        )
 
     def add_new(self, log: Log) -> None:
         """Note that a log has just been created, so that the store need not be asked for its cursor."""

@@ -31,6 +31,7 @@ from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
 from replica.metadata.tracking.spool import logs_in
 from replica.metadata.tracking.uploader import Uploader
+from replica.ownership.process import Liveness
 from replica.platforms import now
 
 R = TypeVar("R")
@@ -120,7 +121,7 @@ class Worker:
 
     def _owner_uploads(self) -> bool:
         return self.recorder.log.on_disk and any(
-            log.kind == "owner" and log.is_live() for log in logs_in(self._directory)
+            log.kind == "owner" and log.liveness() is Liveness.ALIVE for log in logs_in(self._directory)
         )
 
     def _keep_uploading(self) -> None:

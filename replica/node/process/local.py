@@ -1,13 +1,13 @@
 """Background process behind ``local:`` URLs: a single replica on loopback that exits when it is idle.
 
-`replica.metadata.tracking.local` starts it in the store's directory and passes the descriptor of the directory's lock.
+`replica.metadata.tracking.local` starts it in the store's directory and hands it the lock and the owner record.
 The data directory is that of an embedded store, so ``file:DIRECTORY/data`` opens it too while no replica runs.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
+import errno
 import os
 import secrets
 import signal
@@ -17,6 +17,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+import msgspec
 
 from replica.atomic_files import write_atomically
 from replica.kv.retention import DEFAULT_KEEP_S
@@ -34,6 +36,8 @@ from replica.node.embedded import CLUSTER
 from replica.node.errors import NodeFailure
 from replica.node.replica import Replica
 from replica.node.telemetry.logs import configure_standard_logging, make_logger
+from replica.ownership.directory_lock import OWNER_FILE, disown
+from replica.ownership.process import ProcessRecord, current_kernel
 from replica.storage.data_directory import resolve_cluster
 
 IDLE_S: Final = 60.0
@@ -67,11 +71,12 @@ async def serve(directory: Path, idle_s: float) -> None:
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     await replica.start()
+    process = {"host": socket.gethostname(), "pid": os.getpid(), "kernel": current_kernel()}
+    published = msgspec.json.encode({"address": f"127.0.0.1:{replica.client_port}", "token": token, **process})
     try:
-        record = {"address": f"127.0.0.1:{replica.client_port}", "token": token, "host": socket.gethostname()}
-        write_atomically(address, json.dumps(record | {"pid": os.getpid()}).encode(), mode=0o600, durable=False)
+        write_atomically(address, published, mode=0o600, durable=False)
         used_at = time.monotonic()
-        while not stop.is_set() and not replica.failed.done() and address.exists():
+        while not stop.is_set() and not replica.failed.done() and _holds(address, published):
             if replica.engine.sessions.attached:
                 used_at = time.monotonic()
             elif time.monotonic() - used_at > idle_s:
@@ -79,10 +84,19 @@ async def serve(directory: Path, idle_s: float) -> None:
             with suppress(TimeoutError):
                 await asyncio.wait_for(stop.wait(), POLL_S)
     finally:
-        address.unlink(missing_ok=True)
+        if _holds(address, published):
+            address.unlink(missing_ok=True)
         await replica.stop()
     if replica.failed.done():
         raise replica.failed.result()
+
+
+def _holds(path: Path, content: bytes) -> bool:
+    """Return False once the file was deleted, or replaced after a takeover."""
+    try:
+        return path.read_bytes() == content
+    except OSError as error:
+        return error.errno not in {errno.ENOENT, errno.ESTALE, errno.ENOTCONN}
 
 
 def main() -> int:
@@ -93,6 +107,10 @@ def main() -> int:
     except NodeFailure as failure:
         sys.stderr.write(f"{failure}\n")
         return failure.exit_status
+    finally:
+        owner = ProcessRecord.read(Path(OWNER_FILE))
+        if owner is not None and (owner.pid, owner.kernel) == (os.getpid(), current_kernel()):
+            disown(Path(), owner)
     return 0
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,11 +11,25 @@ from replica.node.clients.access import TokenFileError, Tokens
 from replica.node.config import NodeConfig
 from replica.node.maintenance.certificates import CertificateCheck
 from replica.node.telemetry.health_state import Check
+from replica.node.telemetry.logs import Logger
+from replica.ownership import mounts
 from replica.storage.data_directory import is_formatted, read_identity
 from replica.storage.errors import StorageError
 from replica.transport.security import Credentials, TlsFiles, replica_name
 
-__all__ = ["file_problems"]
+__all__ = ["file_problems", "warn_of_shared_file_system"]
+
+
+def warn_of_shared_file_system(data: Path, log: Logger) -> None:
+    """Log a warning if the data directory is, or will be, on a file system that is not known to be local."""
+    existing = next(filter(os.path.exists, (data, *data.absolute().parents)))
+    if (kind := mounts.file_system_type(existing)) not in mounts.LOCAL_TYPES:
+        log.warning(
+            "the data directory is not on a known local file system: if its locks are per host, a replica that "
+            "another host starts on it will corrupt it; use a local disk",
+            data=str(data),
+            file_system=kind,
+        )
 
 
 def file_problems(config: NodeConfig) -> Iterator[str]:

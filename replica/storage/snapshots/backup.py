@@ -15,7 +15,6 @@ renamed, so a file with the final name is complete.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 from collections.abc import Iterable, Iterator, Sequence
@@ -26,9 +25,10 @@ from typing import BinaryIO, Final
 
 import msgspec
 
+from replica.file_locks import lock
 from replica.kv.batches import array_header
 from replica.kv.operations import KeyValue
-from replica.platforms import flush
+from replica.platforms import O_NOFOLLOW, flush
 from replica.storage.disk.files import FILE_MODE, sync_directory
 from replica.storage.errors import StorageError
 
@@ -178,10 +178,10 @@ class BackupWriter:
 
 def _open_locked(path: str, flags: int) -> int:
     """Like `open_private`, also for a file that a killed writer left. Raises `BlockingIOError` if it is in use."""
-    descriptor = open_private(path, flags & ~os.O_TRUNC | os.O_NOFOLLOW)
+    descriptor = open_private(path, flags & ~os.O_TRUNC | O_NOFOLLOW)
     try:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock(descriptor)
             os.fchmod(descriptor, FILE_MODE)
         except BlockingIOError:
             raise
