@@ -49,13 +49,13 @@ def _is_earlier_attempt(spooled: SpooledRun, own: Header, run: AnyObject | None)
     attempt = header.attempt
     if attempt is None or (header.url, attempt.run) != (own.url, own.attempt.run):
         return False
-    waits_for_own = attempt.launch.name == own.attempt.launch.name and spooled.status == "running"
+    waits_for_own = attempt.launch.name == own.attempt.launch.name and spooled.status in {"running", "unknown"}
     return not (attempt.launch.rank and waits_for_own) and attempt.time_ms < own.attempt.time_ms
 
 
 async def _upload(backend: Backend, spooled: SpooledRun, storage_options: Mapping[str, Any] | None) -> None:
     assert spooled.header is not None
-    if spooled.status != "running":
+    if spooled.status not in {"running", "unknown"}:
         await upload_run(backend, spooled, storage_options=storage_options)
         return
     # Its process is a straggler, or died on another host, which looks the same. So the logs stay.

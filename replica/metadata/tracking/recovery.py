@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -100,8 +101,15 @@ def _inspect(directory: Path, *, assume_dead: bool = False) -> SpooledRun:
         if run.header is None or header.id:
             run.header, run.id = header, header.id
         waits_to_join = header.attempt is not None and not header.id
-        if (log.kind == "owner" or waits_to_join) and log.is_live():
+        liveness = run.liveness(log)
+        if (log.kind == "owner" or waits_to_join) and liveness is Liveness.ALIVE:
             run.status = "running"
+        elif liveness is Liveness.UNKNOWN and run.status == "waiting":
+            run.status = "unknown"
+            run.problems.append(
+                f"{recorded_writer(log.path) or 'a process on another host'} may still write to it, so it is kept. "
+                f"If that job has ended: synod md sync --assume-dead {shlex.quote(str(directory))}"
+            )
     return run
 
 
@@ -154,7 +162,7 @@ async def _upload_log(uploader: Uploader, log: Log, run: SpooledRun) -> bool:
     except (SynodError, UploadFailed, OSError) as error:
         run.problems.append(getattr(error, "reason", str(error)))
         return False
-    if log.kind == "owner" and uploader.backfill is None:
+    if log.kind == "owner" and finished and uploader.backfill is None:
         # Without an `End` record the process was killed. Its lease may outlive it by some seconds.
         await end_run(uploader.backend, uploader.header.id, FAILED, LEASE_ENDED, fence=uploader.header.turn)
     run.problems += sorted(log.damage)
