@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from replica.file_locks import LocksUnsupported, lock, lock_if_supported
+from replica.ownership import mounts
 from replica.ownership.process import Liveness, ProcessRecord
 from replica.platforms import O_BINARY
 
@@ -69,9 +70,8 @@ def _liveness(header: Path) -> Liveness:
         lock_is_free = os.path.samestat(os.fstat(file.fileno()), header.stat())
     path = directory / WRITER_FILE
     for closed in filter(None, map(_CLOSED_FILE.fullmatch, os.listdir(directory))):
-        if _size(directory / f"{closed[1]}.log") >= int(closed[2]):
-            return Liveness.DEAD
-        path = directory / closed[0]
+        complete = _size(directory / f"{closed[1]}.log") >= int(closed[2])
+        return Liveness.DEAD if complete or mounts.is_local(directory) else Liveness.UNKNOWN
     writer = ProcessRecord.read(path) or ProcessRecord()
     is_copy = writer.inode not in {0, directory.stat().st_ino}  # whose lock says nothing about the original
     if sys.platform == "win32" and not writer.locked and not writer.kernel.boot_id and not is_copy:
