@@ -13,7 +13,7 @@ from replica.client.options import OptionFields, Options, make_options
 from replica.client.port import scheme_of
 from replica.metadata.arguments import as_text, path_to_text, run_id_of
 from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, NotFound
+from replica.metadata.errors import InvalidValue, NotFound, RunLost
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import RUN_TYPE, Artifact, Ref, now_ms
 from replica.metadata.objects.tags import validate_tags
@@ -33,7 +33,7 @@ from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.records import Attempt
 from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.run import Run
-from replica.metadata.tracking.settings import LOCAL_URL, local_store
+from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger
 from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.sync_run import SyncRun
 from replica.metadata.tracking.system_metrics import SystemMonitor
@@ -186,7 +186,10 @@ def _start_on(store: Store, prefix: str, make: Callable[[AsyncMetadata], Run]) -
     """Start a run that releases its connection when it ends."""
 
     def finish_at_exit() -> None:
-        run.finish(LAST_STATEMENT.error())
+        try:
+            run.finish(LAST_STATEMENT.error())
+        except RunLost as error:
+            logger.warning("the end of run %s was not recorded: %s", run.ref, error.reason)
 
     def release() -> None:
         atexit.unregister(finish_at_exit)

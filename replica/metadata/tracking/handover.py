@@ -59,6 +59,7 @@ async def _upload(backend: Backend, spooled: SpooledRun, storage_options: Mappin
         await upload_run(backend, spooled, storage_options=storage_options)
         return
     # Its process is a straggler, or died on another host, which looks the same. So the logs stay.
+    spooled.problems.clear()  # that is normal for a requeued job, and no reason for a warning per rank
     uploader = Uploader(backend, spooled.header, storage_options=storage_options, replay=True)
     try:
         for log in logs_in(spooled.directory):

@@ -146,7 +146,14 @@ class Recorder:
 
     def tags(self, tags: Mapping[str, str | None]) -> None:
         """Append tags. Raises `InvalidValue`."""
-        items = list(validate_tags(tags).items())
+        self._append_tags(validate_tags(tags))
+
+    def attempt_tags(self, tags: Mapping[str, str | None]) -> None:
+        """Append the validated tags of a new attempt, and remove the signal that ended the previous one."""
+        self._append_tags({SIGNAL_TAG: None, **tags})
+
+    def _append_tags(self, tags: Mapping[str, str | None]) -> None:
+        items = list(tags.items())
         for at in range(0, len(items), TAGS_PER_RECORD):
             self.log.append(Tags(dict(items[at : at + TAGS_PER_RECORD])))
 

@@ -37,6 +37,8 @@ class SpooledRun(msgspec.Struct, kw_only=True):
     problems: list[str] = []
     assume_dead: bool = False
     """The user vouches that the writers which this host cannot check are dead."""
+    superseded: bool = False
+    """A later attempt of its run is ready for upload, and needs this one to go first."""
 
     @property
     def uploadable(self) -> bool:
@@ -44,7 +46,7 @@ class SpooledRun(msgspec.Struct, kw_only=True):
         if self.status != "unknown":
             return self.status == "waiting"
         owners = [log for log in logs_in(self.directory) if log.kind == "owner"]
-        return bool(self.id) or {self.liveness(log) for log in owners} == {Liveness.DEAD}
+        return bool(self.id) or self.superseded or {self.liveness(log) for log in owners} == {Liveness.DEAD}
 
     def liveness(self, log: Log) -> Liveness:
         """Return whether one of the run's logs is still being written."""
@@ -69,11 +71,23 @@ def spooled_runs(paths: Iterable[Path] = (), *, assume_dead: bool = False) -> li
         found += [
             _inspect(each, assume_dead=assume_dead) for each in sorted({header.parent.parent for header in headers})
         ]
+    return _order_attempts(found)
+
+
+def _order_attempts(found: list[SpooledRun]) -> list[SpooledRun]:
+    """Sort runs for upload, and mark the attempts that are superseded."""
     owners: dict[tuple[int | str, str], list[int]] = {}
     for run in found:
         if run.header is not None and (attempt := run.header.attempt) is not None and not attempt.launch.rank:
             owners.setdefault((attempt.run, attempt.launch.name), []).append(attempt.time_ms)
-    return sorted(found, key=lambda run: _upload_order(run, owners))
+    ordered = sorted(found, key=lambda run: _upload_order(run, owners))
+    resumed: set[int | str] = set()
+    for run in reversed(ordered):
+        if run.header is not None and (attempt := run.header.attempt) is not None:
+            run.superseded = attempt.run in resumed
+            if not attempt.launch.rank and run.uploadable:
+                resumed.add(attempt.run)
+    return ordered
 
 
 def _ended_by_earlier_release(log: Log) -> bool:

@@ -35,7 +35,7 @@ from replica.metadata.tracking.lifecycle import create_run, prepare_run, read_ow
 from replica.metadata.tracking.outputs import Output, OutputList, check_unclaimed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, TERMINATED, Owner
 from replica.metadata.tracking.ranks import is_worker, wait_to_join
-from replica.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig, validate_params
+from replica.metadata.tracking.recorder import Recorder, RunConfig, validate_params
 from replica.metadata.tracking.records import ATTEMPT_FORMAT, Attempt, Begin, End, Header, Input
 from replica.metadata.tracking.recovery import recover_before_resume
 from replica.metadata.tracking.registry import model_aliases
@@ -188,8 +188,7 @@ class Run:
         try:
             owner.recorder.params(self._params)
             if self._attempt is not None:
-                owner.recorder.tags({SIGNAL_TAG: None})
-                owner.recorder.tags(self._begin.tags)
+                owner.recorder.attempt_tags(self._begin.tags)
             owner.start()
             if self._params or not header.id:
                 await self._flush_briefly()

@@ -253,7 +253,7 @@ LOW_LEVEL = {
     "figures": Call(0, 0, 0, on_loop(lambda md, run: md.figures(run.id, 1, None))),
     "forget_summaries": Call(0, 0, 0, on_loop(lambda md, run: md.forget_summaries(run.id))),
     "finish_deletions": Call(1, 2, 2, on_loop(lambda md, _: md.finish_deletions())),
-    "remove_beside": Call(2, 3, 13, on_loop(lambda md, run: md.remove_beside(run.id))),
+    "remove_beside": Call(2, 3, 14, on_loop(lambda md, run: md.remove_beside(run.id))),
     "take_over": Call(2, 4, 6, on_loop(lambda md, run: md.take_over(run.id, 0, None))),
     "own_turn": Call(0, 0, 0, on_loop(lambda md, run: md.own_turn(blind(md), run.id, 0))),
     "append_points": Call(1, 1, 1, on_loop(lambda md, run: md.append_points(run.id, {"loss": [(0, 1.0)]}, 0))),

@@ -134,3 +134,16 @@ def test_a_replaced_cluster_gets_a_new_connection(cache):
 def test_no_connection_is_kept_once_the_interpreter_exits(cache, monkeypatch):
     monkeypatch.setattr(connections.threading.main_thread(), "is_alive", lambda: False)
     assert used(cache).closed
+
+
+def test_the_attempts_of_a_requeued_job_keep_their_budgets(s, where):
+    train(s, where)
+    rounds = []
+    for options in ({"step": 0}, {"step": 1}, {}, {"rank": 1}):
+        with s.meter.measure() as cost:
+            run = synod.start_run(key="job", reopen=True, ttl_s=TTL_S, **options, **where)
+        rounds.append(cost.rounds)
+        if run.is_owner:
+            run.log_metrics({"loss": 1.0})
+        run.finish()
+    assert all(spent <= budget for spent, budget in zip(rounds, [4, 9, 7, 2], strict=True)), rounds

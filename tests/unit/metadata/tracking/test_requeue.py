@@ -13,11 +13,13 @@ import synod
 from replica.metadata import InvalidValue, NotFound, RunLost, WrongState
 from replica.metadata.check import check
 from replica.metadata.model import now_ms
-from replica.metadata.tracking import attempts, fluent, owner, ranks
+from replica.metadata.tracking import attempts, fluent, owner, ranks, worker
 from replica.metadata.tracking.launch import detect_launch
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from replica.metadata.tracking.spool import Liveness, Log
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import TIMEOUT_S, stop_local_replica
+from tests.unit.metadata.flaky import Flaky
 
 PREEMPTED = RuntimeError("preempted")
 
@@ -77,6 +79,8 @@ def job(local_store, monkeypatch):
     monkeypatch.setattr(fluent, "provenance", dict)
     monkeypatch.setattr(fluent, "now_ms", lambda: next(ticks))
     monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", TIMEOUT_S)
+    for module in (owner, worker):
+        monkeypatch.setattr(module, "UPLOAD_EVERY_S", 3600)
     job = Job(local_store)
     yield job
     for run in job.started:
@@ -201,6 +205,47 @@ def test_offline_attempts_become_one_run_however_often_they_are_synced(job, home
     assert job.sync() == []
     assert job.values("rank0") == job.values("rank1") == [0, 1, 1, 2, 2]
     assert (job.run.state, spooled_runs()) == ("COMPLETE", [])
+
+
+@pytest.mark.parametrize("offline", [True, False])
+def test_an_attempt_that_may_live_on_another_host_is_uploaded_first_and_kept(job, monkeypatch, offline):
+    for rank in (0, 1):
+        log(job.start(offline=True, rank=rank, attempt=0), [1], f"rank{rank}").finish(PREEMPTED)
+    elsewhere, liveness = {run.directory for run in spooled_runs()}, Log.liveness
+    monkeypatch.setattr(
+        Log, "liveness", lambda log: Liveness.UNKNOWN if log.path.parent in elsewhere else liveness(log)
+    )
+    log(job.start(offline=offline, attempt=1), [2], "rank0").finish()
+    job.sync()
+    assert (job.run.state, job.values("rank0"), job.values("rank1")) == ("COMPLETE", [1, 2], [1])
+    assert {run.directory for run in spooled_runs()} == elsewhere
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("once", [True, False], ids=["answer lost", "process dies"])
+async def test_a_sync_that_fails_at_any_request_is_finished_by_the_next(job, home, tmp_path, monkeypatch, once):
+    monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
+
+    def train():
+        for step in (0, 1):
+            for rank in (0, 1):
+                run = job.start(offline=True, rank=rank, step=step, attempt=step)
+                log(run, [step] * 2, f"rank{rank}").finish(None if step else PREEMPTED)
+
+    await asyncio.to_thread(train)
+    for request in count(1):
+        async with synod.connect_async("memory:") as store:
+            spool = shutil.copytree(home / "spool", tmp_path / str(request))
+            flaky = Flaky(store, request, before=False, once=once)
+            with suppress(synod.SynodError):
+                await job.upload(flaky, [spool])
+            assert await job.upload(store, [spool]) == []
+            md = synod.AsyncMetadata(store, prefix=job.prefix)
+            (run,) = await md.find("synod.run", "state = 'COMPLETE'")
+            assert [[point.value for point in curve.points] for curve in await md.curves([run])] == [[0, 1, 1]] * 2
+        if flaky.steps < request:
+            break
+    assert request > 20
 
 
 def test_an_online_attempt_first_uploads_the_offline_ones(job, monkeypatch):
