@@ -186,7 +186,7 @@ PEERS = {
         ("kube-apiserver", "kube-controller-manager", "kubectl", "kubelet", "kube-scheduler", "kube-proxy"),
     ),
     "s3": Peer(install_from_conda_forge, ("seaweedfs==4.18",), ("weed",)),
-    "mlflow": Peer(install_from_pypi, ("mlflow==3.19.0", "scikit-learn", "matplotlib")),
+    "mlflow": Peer(install_from_pypi, ("mlflow==3.19.0", "scikit-learn", "matplotlib", "psycopg[binary]")),
     # Not pinned: a distribution withdraws each build of its browser with the next security update.
     "browser": Peer(install_browser, ("chromium", "chromium-driver"), ("chromium", "chromedriver")),
     # Only slow tests use the following.
@@ -194,6 +194,7 @@ PEERS = {
     "mlflow-torch": Peer(
         install_from_pypi, ("mlflow==3.19.0", "torch", "transformers", "accelerate", "lightning"), default=False
     ),
+    "postgresql": Peer(install_from_conda_forge, ("postgresql==18.6",), default=False),
     "traefik": Peer(install_from_conda_forge, ("traefik==3.7.1",), ("traefik",), default=False),
     "coredns": Peer(install_from_conda_forge, ("coredns==1.8.4",), ("coredns",), default=False),
 }
