@@ -59,7 +59,7 @@ READS = {
     "POST registered-models/get-latest-versions": Sample(1, 11, MODEL | {"stages": ["None"]}),
     "GET registered-models/alias": Sample(1, 7, MODEL | {"alias": "best"}),
     "GET model-versions/get": Sample(1, 7, VERSION),
-    "GET model-versions/search": Sample(1, 8, {"filter": "name = '$name'", "order_by": "version_number"}),
+    "GET model-versions/search": Sample(1, 10, {"filter": "name = '$name'", "order_by": "version_number"}),
     "GET model-versions/get-download-uri": Sample(1, 5, VERSION),
     "GET artifacts/list": Sample(1, 14, RUN),
     "GET /get-artifact": Sample(1, 7, RUN | {"path": "old.txt"}),

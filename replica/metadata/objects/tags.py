@@ -25,6 +25,10 @@ NOTE: Final = "note"
 
 TAG_BYTES_MAX: Final = 32 << 10
 
+PROMPT_TAGS: Final = frozenset({"mlflow.prompt.text", "_mlflow_prompt_response_format"})
+PROMPT_CHARACTERS_MAX: Final = 100_000
+"""A prompt's template and response format may be as long as in MLflow. Longer other tags would not fit transactions."""
+
 TAGS_MAX: Final = 64
 """Maximum number of tags in one call."""
 
@@ -89,6 +93,11 @@ def decode_tag(item: KeyValue | None) -> str | None:
     return None if item is None else _tags.decode(item.value)[1]
 
 
+def tag_bytes_max(name: str) -> int:
+    """Return the maximum size of a tag's value in UTF-8."""
+    return 4 * PROMPT_CHARACTERS_MAX if name in PROMPT_TAGS else TAG_BYTES_MAX
+
+
 def validate_tags(tags: Mapping[str, str | None] | None) -> dict[str, str | None]:
     """Check the names and values of tags. Raises `InvalidValue`."""
     given = as_dict(tags, "tags")
@@ -104,6 +113,6 @@ def _validate_value(name: str, value: object) -> str | None:
     if value is None:
         return None
     found = as_text(f"the tag {name!r}", value)
-    if len(found.encode()) > TAG_BYTES_MAX:
-        raise InvalidValue(f"the tag {name!r} may have at most {TAG_BYTES_MAX} bytes, not {len(found.encode())}")
+    if len(found.encode()) > (limit := tag_bytes_max(name)):
+        raise InvalidValue(f"the tag {name!r} may have at most {limit} bytes, not {len(found.encode())}")
     return found

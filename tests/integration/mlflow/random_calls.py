@@ -64,6 +64,7 @@ class RandomCalls:
             self.change_registered: 5,
             self.change_version: 9,
             self.read_registry: 9,
+            self.use_prompt: 8,
         }
         return self.rng.choices(list(weights), list(weights.values()))[0]()
 
@@ -335,6 +336,22 @@ class RandomCalls:
             Call("DELETE", "model-versions/delete-tag", {**self.version(), "key": self.key()}),
             Call("DELETE", "model-versions/delete", self.version()),
             Call("DELETE", "registered-models/alias", {"name": self.name(), "alias": alias}),
+        )
+
+    def use_prompt(self):
+        prompt, flag = {"name": f"prompt-{self.pick(1, 2)}"}, {"key": "mlflow.prompt.is_prompt", "value": "true"}
+        template = {"key": "mlflow.prompt.text", "value": self.pick("Hi {{name}}", "ö" * 100_000, "x" * 100_001, "a")}
+        source = self.pick("dummy-source", "dummy-source", "prompt-template", "s3://bucket/model")
+        version = prompt | {"version": self.pick("1", "2")}
+        search = {"filter": f"tag.`{flag['key']}` {self.pick('=', '!=')} '{self.pick('true', 'false')}'"}
+        return self.pick(
+            *[Call("POST", "registered-models/create", prompt | {"tags": [flag]})] * 2,
+            *[Call("POST", "model-versions/create", prompt | {"source": source, "tags": [flag, template]})] * 4,
+            Call("POST", "registered-models/alias", version | {"alias": "live"}),
+            Call("GET", "registered-models/alias", prompt | {"alias": self.pick("live", "latest")}),
+            Call("GET", self.pick("model-versions/get", "model-versions/get-download-uri"), version),
+            Call("GET", "registered-models/search", search),
+            Call("GET", "model-versions/search", search),
         )
 
     def read_registry(self):

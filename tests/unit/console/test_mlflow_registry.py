@@ -187,7 +187,8 @@ async def test_invalid_requests_get_mlflows_error_codes(api):
             (invalid, "POST", "registered-models/create", {"name": name})
             for name in ("", " ", "a/b", "a:b", "..", "data")
         ),
-        ("NOT_IMPLEMENTED", "POST", "registered-models/create", {"name": "p", "tags": prompt}),
+        (invalid, "POST", "model-versions/create", {"name": "m", "source": S3, "tags": prompt}),
+        (invalid, "POST", "model-versions/create", {"name": "m", "source": "dummy-source"}),
         *(
             (invalid, "POST", "registered-models/alias", {"name": "m", "version": "1", "alias": alias})
             for alias in ("", "v1", "2", "Latest", "a@b")
@@ -353,3 +354,34 @@ async def test_an_export_preserves_the_registry(api):
     assert await theirs.registry.search.models() == await ours.registry.search.models()
     assert await theirs.logged_models.get(model_id) == await ours.logged_models.get(model_id)
     assert not (await check(api.md.store, prefix="other/")).faults
+
+
+def prompt_tags(template):
+    return pairs(**{"mlflow.prompt.is_prompt": "true", "mlflow.prompt.text": template})
+
+
+@pytest.mark.parametrize("path", ["registered-models/search", "model-versions/search"])
+async def test_only_a_search_that_asks_for_prompts_finds_them(api, path):
+    await api.model("model", 1)
+    await api("POST", "registered-models/create", name="prompt", tags=prompt_tags("")[:1])
+    await api.version("prompt", "dummy-source", tags=prompt_tags("Hello {{name}}"))
+    cases = {"": "model", "!= 'true'": "model", "= 'false'": "model", "= 'true'": "prompt", "!= 'false'": "prompt"}
+    for comparison, name in cases.items():
+        found = await api("GET", path, filter=comparison and f"tags.`mlflow.prompt.is_prompt` {comparison}")
+        assert [each["name"] for each in found] == [name]
+
+
+async def test_templates_of_mlflows_greatest_length_are_searched_exported_and_imported(api):
+    template = "😀" * 100_000
+    await api("POST", "registered-models/create", name="long", tags=prompt_tags("")[:1])
+    for _ in range(12):
+        await api.version("long", "dummy-source", tags=prompt_tags(template))
+    too_long = {"name": "long", "source": "dummy-source", "tags": prompt_tags("x" * 100_001)}
+    assert await api.error("POST", "model-versions/create", **too_long) == "INVALID_PARAMETER_VALUE"
+    copy = AsyncMetadata(api.md.store, prefix="copy/")
+    await import_records(copy, [record async for record in export(api.md)])
+    versions, _ = await MlflowStore(copy, api.root.uri).registry.search.versions(
+        "tags.`mlflow.prompt.is_prompt` = 'true'"
+    )
+    assert [version.tags[1].value == template for version in versions] == [True] * 12
+    await api("DELETE", "registered-models/delete", name="long")

@@ -5,6 +5,7 @@
 - A **version** is a native version, ``NAME@N``, and an **alias** the native alias ``NAME@ALIAS``. The stage
   ``Archived`` is the state ``ARCHIVED``; the other stages and the description are tags. A deleted version is purged, so
   its number stays taken. `VersionDetails` is its custom property ``mlflow``, and its URI is where its files really are.
+- A **prompt** is a registered model with the tag `PROMPT_TAG`. Its versions have that tag too, and no files.
 - A **logged model** is an artifact of type ``synod.logged_model`` with native parameters, tags and points, and
   `LoggedDetails` as its custom property ``mlflow``. Points of another run or of a data set form their own metric.
 """
@@ -20,12 +21,12 @@ import msgspec
 
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.mlflow.entities import Metric, Pair, to_pairs
-from replica.metadata.mlflow.errors import MlflowError, invalid
+from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.mapping import MODEL_PREFIX, SPELLING
 from replica.metadata.mlflow.models.entities import LoggedModelInfo, ModelStatus, ModelVersion
 from replica.metadata.mlflow.validation import validate_length, validate_pairs
 from replica.metadata.model import ARCHIVED, MODEL_STAGE_TAG, NAME_BYTES_MAX, Artifact
-from replica.metadata.objects.tags import TAG_BYTES_MAX
+from replica.metadata.objects.tags import PROMPT_CHARACTERS_MAX, TAG_BYTES_MAX, tag_bytes_max
 
 DETAILS: Final = "mlflow"
 DESCRIPTION_TAG: Final = "synod.description"
@@ -91,6 +92,11 @@ def stage_of(version: Artifact, stage_tag: str | None) -> str:
     if version.state == ARCHIVED:
         return ARCHIVED_STAGE
     return stage_tag if stage_tag in ACTIVE_STAGES else NO_STAGE
+
+
+def is_prompt(tags: Mapping[str, str]) -> bool:
+    """Return True if the tags are those of a prompt or of one of its versions."""
+    return tags.get(PROMPT_TAG, "").lower() == "true"
 
 
 def visible_tags(tags: Mapping[str, str]) -> list[Pair]:
@@ -206,10 +212,7 @@ def parse_stage(text: str) -> str:
 
 def validate_model_tags(tags: Iterable[Pair], description: str | None = None) -> dict[str, str]:
     """Return the native tags for MLflow's tags and a description. Raises `MlflowError`."""
-    found = validate_pairs("tag", tags, TAG_BYTES_MAX)
-    if found.get(PROMPT_TAG, "").lower() == "true":
-        raise MlflowError("NOT_IMPLEMENTED", "Synod does not serve MLflow's prompt registry. Nothing was changed.")
-    found = validate_tag_sizes(to_pairs(found))
+    found = validate_tag_sizes(to_pairs(validate_pairs("tag", tags, PROMPT_CHARACTERS_MAX)))
     if description is None:
         return found
     return {DESCRIPTION_TAG: _validate_size("A description", description), **found}
@@ -221,11 +224,13 @@ def validate_tag_sizes(tags: Iterable[Pair]) -> dict[str, str]:
     for each in tags:
         if is_reserved_tag(each.key) or not 0 < len(each.key.encode()) <= NAME_BYTES_MAX or "\0" in each.key:
             raise invalid(f"The tag key {each.key[:80]!r} is reserved, empty or too long: choose another.")
-        found[each.key] = _validate_size(f"The value of the tag {each.key!r}", each.value or "")
+        found[each.key] = _validate_size(
+            f"The value of the tag {each.key!r}", each.value or "", tag_bytes_max(each.key)
+        )
     return found
 
 
-def _validate_size(what: str, text: str) -> str:
-    if len(text.encode()) > TAG_BYTES_MAX:
-        raise invalid(f"{what} exceeds the maximum length of {TAG_BYTES_MAX} bytes.")
+def _validate_size(what: str, text: str, limit: int = TAG_BYTES_MAX) -> str:
+    if len(text.encode()) > limit:
+        raise invalid(f"{what} exceeds the maximum length of {limit} bytes.")
     return text

@@ -176,7 +176,9 @@ class RegisteredModelStore:
 
     async def _require_free(self, txn: TransactionBuilder, name: str) -> None:
         if await txn.get(self._keys.asset_name(name)) is not None:
-            kind = (await self._backend.assets.asset(name, at=txn.revision)).kind
-            if kind != "model":
+            asset = await self._backend.assets.asset(name, at=txn.revision)
+            if (kind := asset.kind) != "model":
                 raise invalid(f"{name!r} is the name of a {kind} in this store: choose another name for the model.")
-            raise already_exists(f"Registered Model (name={name}) already exists.")
+            (head,) = await self._reader.heads([asset], txn.revision)
+            entity = "Prompt" if mapping.is_prompt(head.tags) else "Registered Model"
+            raise already_exists(f"{entity} (name={name}) already exists.")

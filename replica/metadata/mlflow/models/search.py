@@ -37,6 +37,7 @@ VERSIONS_MAX: Final = 200_000
 """Page sizes."""
 
 _NAME: Final = Field("attribute", "name")
+_PROMPT: Final = Field("tag", PROMPT_TAG)
 
 MODELS: Final = Grammar(
     operators={"attribute.name": TEXT | LISTS, "tag": TEXT},
@@ -87,10 +88,12 @@ class RegistrySearch:
     ) -> tuple[list[RegisteredModel], str | None]:
         """Search registered models, by default in the order of their names."""
         validate_max_results(max_results, MODELS_MAX)
-        conditions = _without_prompts(parse_filter(filter, MODELS))
+        conditions, hide_prompts = _split_prompt_filter(parse_filter(filter, MODELS))
         keys = _sort_keys(order_by, MODELS, _MODEL_KEYS, {"name": False})
         revision = await self._db.revision()
         heads = await self._reader.heads(await self._assets(conditions, revision), revision)
+        if hide_prompts:
+            heads = [head for head in heads if head.tags.get(PROMPT_TAG) != "true"]
         for condition in conditions:
             if condition.field != _NAME:
                 test = compile_condition(condition)
@@ -103,7 +106,7 @@ class RegistrySearch:
     ) -> tuple[list[ModelVersion], str | None]:
         """Search versions, by default the last changed first."""
         validate_max_results(max_results, VERSIONS_MAX)
-        conditions = _without_prompts(parse_filter(filter, VERSIONS))
+        conditions, hide_prompts = _split_prompt_filter(parse_filter(filter, VERSIONS))
         clauses = order_by or ["last_updated_timestamp DESC"]
         keys = _sort_keys(clauses, VERSIONS, _VERSION_KEYS, {"name": False, "version_number": True})
         revision = await self._db.revision()
@@ -115,6 +118,9 @@ class RegistrySearch:
         for condition in conditions:
             test, values = compile_condition(condition), await self._values(rows, condition.field, revision)
             rows = [row for row, value in zip(rows, values, strict=True) if test(value)]
+        if hide_prompts:
+            flags = await self._values(rows, _PROMPT, revision)
+            rows = [row for row, flag in zip(rows, flags, strict=True) if flag != "true"]
         page, following = paginate(rows, keys, max_results, token)
         return await self._reader.describe_versions(page, revision), following
 
@@ -146,14 +152,15 @@ async def _read_all(read: Callable[[T, int], Awaitable[R]], models: Sequence[T],
     return results
 
 
-def _without_prompts(conditions: list[Condition]) -> list[Condition]:
-    """Drop the condition by which clients exclude prompts. One that asks for them stays, and matches nothing."""
-    return [
-        each
-        for each in conditions
-        if each.field != Field("tag", PROMPT_TAG)
-        or (each.operator, each.value.lower()) in {("=", "true"), ("!=", "false")}
-    ]
+def _split_prompt_filter(conditions: list[Condition]) -> tuple[list[Condition], bool]:
+    """Return the conditions to evaluate, and whether to hide prompts, as every search does that does not ask for them.
+
+    A condition that excludes prompts is dropped: models lack the tag, so it would exclude them too.
+    """
+    first = next((each for each in conditions if each.field == _PROMPT), None)
+    if first is not None and (first.operator, first.value.lower()) in {("=", "true"), ("!=", "false")}:
+        return conditions, False
+    return [each for each in conditions if each.field != _PROMPT], True
 
 
 def _sort_keys(

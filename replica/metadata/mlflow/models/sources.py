@@ -22,6 +22,9 @@ from replica.metadata.mlflow.validation import LOCATION_CHARACTERS_MAX, require,
 HOST_SCHEMES: Final = frozenset({"ftp", "sftp", "hdfs", "viewfs", "http", "https", "r2", "b2", "abfss"})
 """Schemes that name a host to connect to, which MLflow's server refuses too."""
 
+PROMPT_SOURCES: Final = ("dummy-source", "prompt-template")
+"""The placeholders that clients send for a prompt, which has no files."""
+
 
 class Source(NamedTuple):
     """A valid source."""
@@ -119,6 +122,13 @@ class SourceResolver:
             return (await self._runs.info(run_id, revision)).artifact_uri if run_id else ""
         except MlflowError:
             return ""
+
+
+def prompt_source(uri: str, run_id: str | None) -> Source:
+    """Check the source of a prompt's version. Raises `MlflowError`."""
+    if uri not in PROMPT_SOURCES:
+        raise _refuse(uri[:LOCATION_CHARACTERS_MAX], f"a prompt has no files, so use {PROMPT_SOURCES[0]!r}")
+    return Source(uri, uri, "", run_id or "", "")
 
 
 def _contains(directory: str, uri: str) -> bool:

@@ -18,7 +18,7 @@ from replica.metadata.mlflow.models.entities import ModelVersion
 from replica.metadata.mlflow.models.logged import LoggedModelStore
 from replica.metadata.mlflow.models.reader import RegistryReader
 from replica.metadata.mlflow.models.registered import RegisteredModelStore
-from replica.metadata.mlflow.models.sources import SourceResolver
+from replica.metadata.mlflow.models.sources import SourceResolver, prompt_source
 from replica.metadata.mlflow.models.tags import write_first_tags, write_other_tags
 from replica.metadata.mlflow.runs import RunStore
 from replica.metadata.model import ARCHIVED, PUBLISHED, PURGED, Artifact, Asset, now_ms
@@ -69,7 +69,10 @@ class ModelVersionStore:
         assets = self._backend.assets
 
         async def build(txn: TransactionBuilder) -> tuple[Artifact, mapping.VersionDetails]:
-            found = await self._sources.resolve(source, run_id, model_id, txn.revision)
+            if mapping.is_prompt(native_tags):
+                found = prompt_source(source, run_id)
+            else:
+                found = await self._sources.resolve(source, run_id, model_id, txn.revision)
             details = mapping.VersionDetails(
                 source=found.uri,
                 storage_location="" if found.storage_location == found.uri else found.storage_location,
