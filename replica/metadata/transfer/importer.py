@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.client.errors import NotCommitted
+from replica.client.errors import NotCommitted, TooLarge
 from replica.metadata.assets.versions import next_version
-from replica.metadata.errors import AliasMoved, AlreadyExists, InvalidValue, NotFound, UnitTooLarge, WrongState
+from replica.metadata.errors import AliasMoved, AlreadyExists, InvalidValue, NotFound, WrongState
 from replica.metadata.model import (
     CANCELED,
     DRAFT,
@@ -303,7 +303,7 @@ class _Importer:
 
         try:
             created = await metadata.backend.db.transact("import", build, reading=any(each.asset for each in fresh))
-        except UnitTooLarge:
+        except TooLarge:
             if len(fresh) == 1:
                 raise
             await self._create_batch(fresh[: len(fresh) // 2])
