@@ -13,6 +13,7 @@ import socket
 import sys
 import threading
 from collections.abc import Awaitable, Callable
+from concurrent.futures import CancelledError
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
@@ -140,7 +141,7 @@ class Worker:
             except RunLost as error:
                 self._warn_lost(error)
                 self._retire()
-            except (SynodError, UploadFailed, OSError, RuntimeError, asyncio.CancelledError):
+            except (SynodError, UploadFailed, OSError, RuntimeError, asyncio.CancelledError, CancelledError):
                 continue
 
     def _warn_lost(self, error: RunLost) -> None:
