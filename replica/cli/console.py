@@ -35,6 +35,8 @@ PORT: Final = 8400
               help="Where the files of runs and models are; by default $SYNOD_HOME/artifacts.")  # fmt: skip
 @click.option("--shared-artifacts", is_flag=True,
               help="Other teams use these artifacts too: confine each prefix to its own directories.")  # fmt: skip
+@click.option("--mlflow-ui", is_flag=False, flag_value="", metavar="[DIRECTORY]",
+              help="Serve MLflow's web UI too, from the mlflow package here or in that environment.")  # fmt: skip
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="Listen address.")
 @click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 picks a free one.")
 @click.option(
@@ -65,6 +67,7 @@ def console(
     prefix: str,
     artifacts: str,
     shared_artifacts: bool,
+    mlflow_ui: str | None,
     host: str,
     port: int,
     allowed_hosts: tuple[str, ...],
@@ -96,6 +99,7 @@ def console(
         prefix=prefix,
         artifacts=artifacts,
         shared_artifacts=shared_artifacts,
+        mlflow_ui=mlflow_ui,
         host=host,
         port=port,
         allowed_hosts=allowed_hosts,

@@ -32,6 +32,7 @@ from replica.console.curves import CurveCache
 from replica.console.forms import local_path, referring_path
 from replica.console.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
 from replica.console.mlflow.api import MlflowApi
+from replica.console.mlflow.web_ui import UI_PATH, WebUi, find_build
 from replica.console.pages import (
     audit,
     cluster,
@@ -99,9 +100,10 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
         artifacts = ArtifactRoot(settings.artifacts or artifact_location(), shared=settings.shared_artifacts)
     except ContentError as error:
         raise InvalidArgument(str(error)) from None
+    ui = None if settings.mlflow_ui is None else WebUi(find_build(settings.mlflow_ui))
     visitors = Visitors(settings, connect)
     trees = RunTrees(artifacts)
-    mlflow = MlflowApi(visitors.admit, trees)
+    mlflow = MlflowApi(visitors.admit, trees, visitor_of=visitors.of if ui else None)
 
     @asynccontextmanager
     async def lifespan(app: Starlette) -> AsyncIterator[None]:
@@ -128,6 +130,8 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
         Route("/plotly.js", plotly_script),
         Mount("/static", StaticFiles(directory=HERE / "static")),
     ]
+    if ui is not None:
+        routes += [Route(UI_PATH, _with_visitor(ui.page)), *ui.public_routes]
     handlers: dict[Any, Any] = {SynodError: _store_error_page, HTTPException: _http_error_page}
     middleware = [Middleware(BasePathMiddleware, base_path=base), Middleware(SecurityMiddleware, hosts=settings.hosts)]
     app = Starlette(routes=routes, middleware=middleware, exception_handlers=handlers, lifespan=lifespan)

@@ -28,6 +28,9 @@ HEADERS: Final = {
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD"})
 
+PROBE_PATHS: Final = frozenset({"/health", "/version"})
+"""Their responses are constants, so any host name may ask: probes address a pod by its IP."""
+
 FORM_PATHS: Final = ("/sign-in", "/sign-out", "/change/")
 """Routes that require a CSRF token. `read_form` decides whether they accept an origin that cannot be verified."""
 
@@ -76,6 +79,8 @@ class SecurityMiddleware:
         await self._app(scope, receive, guarded)
 
     def _rejection(self, method: str, path: str, headers: Headers) -> str | None:
+        if path in PROBE_PATHS and method in SAFE_METHODS:
+            return None
         host = headers.get("host", "")
         if host_of(host) not in self._hosts:
             return (

@@ -173,6 +173,7 @@ def render_page(request: Request, template: str, *, status: int = 200, **values:
             path=request.url.path,
             here=requested_path(request),
             form_key=visitor.form_key,
+            has_mlflow_ui=request.app.state.settings.mlflow_ui is not None,
             signed_in=visitor.signed_in,
             now_ms=int(datetime.now(UTC).timestamp() * 1000),
             **values,

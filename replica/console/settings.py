@@ -37,6 +37,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The artifact root, a directory or an fsspec URL; by default that of `synod.start_run`."""
     shared_artifacts: bool = False
     """Other prefixes use the artifact root too, so a caller with a prefix gets only that prefix's directories."""
+    mlflow_ui: str | None = None
+    """Serve MLflow's web UI from the environment or package in this directory; if empty, from this environment."""
 
     @property
     def base(self) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
+from weakref import WeakKeyDictionary
 
 from starlette.requests import Request
 
@@ -32,8 +33,6 @@ def tokens_of(authorization: str) -> tuple[str, ...]:
     """Return the tokens that an ``Authorization`` header may mean, in the order in which to try them.
 
     The password of basic authentication is either a token, with any user name, or that user's password.
-
-    Cookies are never used, so a browser's session gives no access to the API.
     """
     scheme, _, credentials = authorization.strip().partition(" ")
     match scheme.lower():
@@ -70,6 +69,7 @@ class ClientPool:
         self._root = root
         self._clients: OrderedDict[tuple[str, ...], Client] = OrderedDict()
         self._opening: dict[tuple[str, ...], asyncio.Task[Client]] = {}
+        self._session_stores: WeakKeyDictionary[Caller, MlflowStore] = WeakKeyDictionary()
 
     async def serve(
         self, tokens: tuple[str, ...], request: Request, handle: Callable[[MlflowStore], Awaitable[object]]
@@ -77,10 +77,8 @@ class ClientPool:
         """Run a request's handler as the holder of the first valid token. Raises `SynodError`."""
         caller, store = client = await self._client_for(tokens, request)
         was_open = caller.rights == FULL_RIGHTS
-        is_confined = self._root.shared or caller.rights is None or caller.rights.writable != ALL_KEYS
-        store.experiments.directory = confined_directory(store.metadata.keys.prefix.decode()) if is_confined else ""
         try:
-            return await caller.serve(partial(handle, store))
+            return await self._serve(client, handle)
         except Unauthenticated:
             if self._clients.get(tokens) is client:  # another of the tokens may be valid now
                 del self._clients[tokens]
@@ -88,6 +86,18 @@ class ClientPool:
             if len(tokens) > 1 and was_open:
                 raise Unavailable("the cluster has begun to require authentication") from None  # clients retry this
             raise
+
+    async def serve_session(self, caller: Caller, handle: Callable[[MlflowStore], Awaitable[object]]) -> object:
+        """Run a request's handler on the connection of a browser session. Raises `SynodError`."""
+        if caller not in self._session_stores:
+            self._session_stores[caller] = MlflowStore(caller.metadata, self._root.uri)
+        return await self._serve(Client(caller, self._session_stores[caller]), handle)
+
+    async def _serve(self, client: Client, handle: Callable[[MlflowStore], Awaitable[object]]) -> object:
+        caller, store = client
+        is_confined = self._root.shared or caller.rights is None or caller.rights.writable != ALL_KEYS
+        store.experiments.directory = confined_directory(store.metadata.keys.prefix.decode()) if is_confined else ""
+        return await caller.serve(partial(handle, store))
 
     async def _client_for(self, tokens: tuple[str, ...], request: Request) -> Client:
         if (client := self._clients.get(tokens)) is not None:

@@ -157,8 +157,8 @@ function setUpTableSearch(form) {
 
 // MLflow's client prints links into MLflow's own UI. Only the browser sees their fragment.
 function followMlflowLink() {
-  const [, experiment, run = ""] = location.hash.match(/^#\/experiments\/(\w+)(?:\/runs\/(\w+))?/) ?? [];
-  if (experiment) location.replace(`${document.documentElement.dataset.base}/mlflow-link?experiment=${experiment}&run=${run}`);
+  if (!location.hash.startsWith("#/")) return;
+  location.replace(`${document.documentElement.dataset.base}/mlflow-link?route=${encodeURIComponent(location.hash.slice(1))}`);
 }
 
 document.addEventListener("DOMContentLoaded", () => {
