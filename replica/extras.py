@@ -31,7 +31,13 @@ __all__ = [
 
 _ROOT: Final = Path(__file__).parents[1]
 
-_MODULES: Final = {"graphql-core": "graphql", "hdrhistogram": "hdrh", "nvidia-ml-py": "pynvml", "pyyaml": "yaml", "scikit-learn": "sklearn"}
+_MODULES: Final = {
+    "graphql-core": "graphql",
+    "hdrhistogram": "hdrh",
+    "nvidia-ml-py": "pynvml",
+    "pyyaml": "yaml",
+    "scikit-learn": "sklearn",
+}
 """Distributions whose module has another name."""
 
 _MARKER: Final = re.compile(r" ?(?:;| and) extra == ['\"]([\w.-]+)['\"]$")

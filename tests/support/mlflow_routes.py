@@ -63,6 +63,10 @@ READS = {
     "GET model-versions/get-download-uri": Sample(1, 5, VERSION),
     "GET artifacts/list": Sample(1, 14, RUN),
     "GET /get-artifact": Sample(1, 7, RUN | {"path": "old.txt"}),
+    "GET get-artifact": Sample(1, 7, RUN | {"path": "old.txt"}),
+    "GET logged-models/{model_id}/artifacts/files": Sample(1, 7, LOGGED | {"artifact_file_path": "MLmodel"}),
+    "GET /model-versions/get-artifact": Sample(1, 7, VERSION | {"path": "MLmodel"}),
+    "POST /graphql": Sample(1, 10, {"query": '{ mlflowGetRun(input: {runId: "$run"}) { run { info { runName } } } }'}),
     f"GET {FILES}": Sample(1, 9, {"path": DIRECTORY}),
     f"GET {FILE}": Sample(1, 2, {"path": f"{DIRECTORY}/old.txt"}),
     "GET /api/3.0/mlflow/server-info": Sample(0, 0, {}),
@@ -113,6 +117,7 @@ WRITES = {
     "DELETE model-versions/delete": Sample(1, 14, VERSION),
     "POST model-versions/set-tag": Sample(1, 8, VERSION | TAG),
     "DELETE model-versions/delete-tag": Sample(1, 8, VERSION | TAG),
+    "POST upload-artifact": Sample(3, 18, RUN | {"path": "posted.txt"}),
     f"PUT {FILE}": Sample(2, 13, {"path": f"{DIRECTORY}/new.txt"}),
     f"DELETE {FILE}": Sample(4, 33, {"path": f"{DIRECTORY}/old.txt"}),
 }
@@ -154,6 +159,8 @@ class Scenario:
             await call("POST model-versions/create", **OLD_TAGS)
         await call("POST registered-models/alias", version="2")
         await call(f"PUT {FILE}", path=f"{DIRECTORY}/old.txt")
+        directory = logged["model"]["info"]["artifact_uri"].removeprefix("mlflow-artifacts:/")
+        await call(f"PUT {FILE}", path=f"{directory}/MLmodel")
         return self
 
     async def send(self, client, route, **changes):
@@ -161,7 +168,7 @@ class Scenario:
         fields = json.loads(Template(json.dumps(SAMPLES[route].fields | changes)).substitute(self.values))
         method, path = route.split()
         path = re.sub(r"{(\w+)(:path)?}", lambda match: fields.pop(match[1]), path)
-        arguments = {"params" if method == "GET" else "json": fields}
+        arguments = {"params" if method == "GET" or path == "upload-artifact" else "json": fields}
         return await client.request(method, path if path.startswith("/") else API + path, **arguments)
 
 

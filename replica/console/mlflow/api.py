@@ -15,13 +15,17 @@ from starlette.routing import Route, compile_path
 from replica.client import errors as client_errors
 from replica.console.artifacts.tree import RunTrees
 from replica.console.mlflow import codec, logged_models, registry, tracking
+from replica.console.mlflow.browsers import check_page_access
 from replica.console.mlflow.clients import Admit, ClientPool, tokens_of
 from replica.console.mlflow.endpoint import Endpoint
 from replica.console.mlflow.proxy import ArtifactProxy, to_file_infos
+from replica.console.mlflow.unserved import DISABLED, UI_RESPONSES, unserved_error
+from replica.console.visitors import Visitor
 from replica.datasets.content import errors as content_errors
 from replica.metadata import errors as metadata_errors
 from replica.metadata.mlflow.errors import MlflowError, invalid
 from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.mlflow.validation import require
 
 MLFLOW_VERSION: Final = "3.18.0"
 """The release of MLflow whose API this follows. Clients choose their calls by it."""
@@ -29,11 +33,12 @@ MLFLOW_VERSION: Final = "3.18.0"
 BODY_BYTES_MAX: Final = 20 << 20
 """Of a JSON request. The largest field that MLflow allows, the profile of a data set, has 16 MiB."""
 
+GRAPHQL_BYTES_MAX: Final = 64 << 10
+
 ENDPOINTS: Final[tuple[Endpoint, ...]] = (*tracking.ENDPOINTS, *logged_models.ENDPOINTS, *registry.ENDPOINTS)
 
 _PROXY: Final = "/api/2.0/mlflow-artifacts/artifacts"
 _METHODS: Final = ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
-_OUT_OF_SCOPE: Final = re.compile(r"trace|prompt|assessment|graphql")
 
 _ERROR_CODES: Final[tuple[tuple[type[Exception], str], ...]] = (
     (client_errors.Unauthenticated, "UNAUTHENTICATED"),
@@ -68,14 +73,29 @@ class _ModelFiles(msgspec.Struct, frozen=True):
     artifact_directory_path: str = ""
 
 
+class _ModelFile(msgspec.Struct, frozen=True):
+    model_id: str
+    artifact_file_path: str
+
+
+class _VersionFile(msgspec.Struct, frozen=True):
+    name: str
+    version: str
+    path: str
+
+
 class MlflowApi:
     """The API of one console.
 
     Args:
         admit: opens a connection to the store with the token of a request, and checks it.
+        visitor_of: finds the browser session of a request from MLflow's web UI; None if the console serves no such UI.
     """
 
-    def __init__(self, admit: Admit, trees: RunTrees) -> None:
+    def __init__(
+        self, admit: Admit, trees: RunTrees, *, visitor_of: Callable[[Request], Visitor] | None = None
+    ) -> None:
+        self._visitor_of = visitor_of
         self._clients = ClientPool(admit, trees.root)
         self._proxy = ArtifactProxy(trees)
         self._exact: dict[tuple[str, str], Handler] = {}
@@ -89,7 +109,15 @@ class MlflowApi:
     @property
     def routes(self) -> list[Route]:
         """The routes to add to the console."""
-        paths = ("/api/{call:path}", "/ajax-api/{call:path}", "/get-artifact", "/v1/traces", "/graphql")
+        paths = (
+            "/api/{call:path}",
+            "/ajax-api/{call:path}",
+            "/get-artifact",
+            "/v1/traces",
+            "/graphql",
+            "/model-versions/get-artifact",
+            "/gateway/{call:path}",
+        )
         return [
             *(Route(path, self._respond, methods=list(_METHODS)) for path in paths),
             Route("/version", _text(MLFLOW_VERSION)),
@@ -102,17 +130,25 @@ class MlflowApi:
 
     def handlers(self) -> Iterator[tuple[str, str, Handler]]:
         """Yield the method, path and handler of every route that uses the store."""
-        files = (
-            Endpoint("GET", "artifacts/list", _RunFiles, self._list_run_files),
-            Endpoint("GET", "logged-models/{model_id}/artifacts/directories", _ModelFiles, self._list_model_files),
-        )
-        for endpoint in (*files, *ENDPOINTS):
+        for endpoint in self._endpoints():
             yield endpoint.method, f"/api/2.0/mlflow/{endpoint.path}", _json_handler(endpoint)
         yield "GET", _PROXY, self._list
         yield "GET", _PROXY + "/{path:path}", self._download
         yield "PUT", _PROXY + "/{path:path}", self._upload
         yield "DELETE", _PROXY + "/{path:path}", self._delete
         yield "GET", "/get-artifact", self._download_run_file
+        yield "GET", "/api/2.0/mlflow/get-artifact", self._download_run_file
+        yield "POST", "/api/2.0/mlflow/upload-artifact", self._upload_run_file
+        yield "GET", "/api/2.0/mlflow/logged-models/{model_id}/artifacts/files", self._download_model_file
+        yield "GET", "/model-versions/get-artifact", self._download_version_file
+        yield "POST", "/graphql", self._graphql
+
+    def _endpoints(self) -> tuple[Endpoint, ...]:
+        return (
+            Endpoint("GET", "artifacts/list", _RunFiles, self._list_run_files),
+            Endpoint("GET", "logged-models/{model_id}/artifacts/directories", _ModelFiles, self._list_model_files),
+            *ENDPOINTS,
+        )
 
     async def _respond(self, request: Request) -> Response:
         try:
@@ -129,13 +165,17 @@ class MlflowApi:
 
     async def _dispatch(self, request: Request) -> object:
         headers = request.headers
-        if "origin" in headers or headers.get("sec-fetch-site", "none") != "none":
-            raise MlflowError("PERMISSION_DENIED", "Web pages cannot call this API. Nothing was changed.")
+        is_from_ui = check_page_access(headers, serves_ui=self._visitor_of is not None)
         method = "GET" if request.method == "HEAD" else request.method
         path = re.sub(r"^/ajax-api/", "/api/", request.scope["path"])
         if (method, path) == ("GET", "/api/3.0/mlflow/server-info"):
-            return {"store_type": "Synod", "workspaces_enabled": False}
+            return {"store_type": "Synod", "workspaces_enabled": False, "features_enabled": DISABLED}
+        if is_from_ui and (method, path) in UI_RESPONSES:
+            return UI_RESPONSES[method, path]
         handler, params = self._route(method, path)
+        if is_from_ui and self._visitor_of is not None:
+            caller = self._visitor_of(request).caller
+            return await self._clients.serve_session(caller, lambda store: handler(store, request, params))
         tokens = tokens_of(headers.get("authorization", ""))
         return await self._clients.serve(tokens, request, lambda store: handler(store, request, params))
 
@@ -145,15 +185,20 @@ class MlflowApi:
         for accepted, pattern, handler in self._patterns:
             if accepted == method and (match := pattern.fullmatch(path)):
                 return handler, match.groupdict()
-        served = "Synod serves MLflow's experiments, runs, models and artifacts"
-        if _OUT_OF_SCOPE.search(path):
-            raise MlflowError("NOT_IMPLEMENTED", f"{served}, but not its traces, prompts or web UI: {method} {path}")
         if path.startswith("/api/2.0/mlflow-artifacts/"):  # this status makes the client fall back to the proxy
             raise MlflowError("NOT_IMPLEMENTED", "Multipart and presigned transfers are not supported.")
-        raise MlflowError("ENDPOINT_NOT_FOUND", f"{served}, but has no endpoint {method} {path}")
+        raise unserved_error(method, path)
+
+    async def _graphql(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> Response:
+        from replica.console.mlflow.graphql.execution import execute  # slow to import, and only the web UI needs it
+
+        endpoints = {endpoint.path: endpoint for endpoint in self._endpoints()}
+        body = await _read_json(request, GRAPHQL_BYTES_MAX)
+        return Response(await execute(store, endpoints, body), media_type="application/json")
 
     async def _list(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> object:
-        return to_file_infos(await self._proxy.entries(store, request.query_params.get("path", "")))
+        wanted = await _decode(_RunFiles, request, {})
+        return to_file_infos(await self._proxy.entries(store, wanted.path))
 
     async def _download(self, store: MlflowStore, request: Request, params: dict[str, str]) -> Response:
         return await self._proxy.download(store, params["path"], request.headers.get("range", ""))
@@ -174,9 +219,28 @@ class MlflowApi:
         return await self._proxy.listing(store, model.artifact_uri, request.artifact_directory_path, revision)
 
     async def _download_run_file(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> Response:
-        wanted = codec.decode(_RunFiles, b"", request.query_params.multi_items(), {})
+        wanted = await _decode(_RunFiles, request, {})
         revision = await store.metadata.revision()
         path = self._proxy.path_below(await _artifact_uri(store, wanted, revision), wanted.path)
+        return await self._proxy.download(store, path, request.headers.get("range", ""), revision)
+
+    async def _upload_run_file(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> None:
+        wanted = codec.decode(_RunFiles, b"", request.query_params.multi_items(), {})
+        uri = await _artifact_uri(store, wanted, await store.metadata.revision())
+        await self._upload(store, request, {"path": self._proxy.path_below(uri, require("path", wanted.path))})
+
+    async def _download_model_file(self, store: MlflowStore, request: Request, params: dict[str, str]) -> Response:
+        wanted = await _decode(_ModelFile, request, params)
+        revision = await store.metadata.revision()
+        model = await store.logged_models.info(wanted.model_id, revision)
+        path = self._proxy.path_below(model.artifact_uri, wanted.artifact_file_path)
+        return await self._proxy.download(store, path, request.headers.get("range", ""), revision)
+
+    async def _download_version_file(self, store: MlflowStore, request: Request, params: dict[str, str]) -> Response:
+        wanted = await _decode(_VersionFile, request, params)
+        revision = await store.metadata.revision()
+        _, version = await store.registry.reader.find_version(wanted.name, wanted.version, revision)
+        path = self._proxy.path_below(version.uri and store.locations.to_mlflow(version.uri), wanted.path)
         return await self._proxy.download(store, path, request.headers.get("range", ""), revision)
 
 
@@ -188,19 +252,24 @@ async def _artifact_uri(store: MlflowStore, request: _RunFiles, revision: int) -
 
 def _json_handler(endpoint: Endpoint) -> Handler:
     async def handle(store: MlflowStore, request: Request, params: dict[str, str]) -> object:
-        body = b"" if endpoint.method == "GET" else await _read_json(request)
-        query = request.query_params.multi_items() if request.scope["query_string"] else ()
-        return await endpoint.handler(store, codec.decode(endpoint.request, body, query, params))
+        return await endpoint.handler(store, await _decode(endpoint.request, request, params))
 
     return handle
 
 
-async def _read_json(request: Request) -> bytes:
+async def _decode(kind: type[codec.Message], request: Request, params: dict[str, str]) -> codec.Message:
+    """Decode a request's message. Any method may have a body, also GET."""
+    query = request.query_params.multi_items() if request.scope["query_string"] else ()
+    return codec.decode(kind, await _read_json(request, BODY_BYTES_MAX), query, params)
+
+
+async def _read_json(request: Request, bytes_max: int) -> bytes:
     body = bytearray()
     async for chunk in request.stream():
         body += chunk
-        if len(body) > BODY_BYTES_MAX:
-            raise invalid(f"A request has at most {BODY_BYTES_MAX >> 20} MiB. Nothing was changed: split it.")
+        if len(body) > bytes_max:
+            limit = f"{bytes_max >> 20} MiB" if bytes_max >> 20 else f"{bytes_max >> 10} KiB"
+            raise invalid(f"A request has at most {limit}. Nothing was changed: split it.")
     # No web page can send this type to another site without a preflight request, which is refused.
     is_json = request.headers.get("content-type", "").partition(";")[0].strip().lower() == "application/json"
     if not is_json and (body or request.method == "POST"):

@@ -27,4 +27,6 @@ def check_page_access(headers: Headers, *, serves_ui: bool) -> bool:
         return True
     if site in {None, "none"} and "origin" not in headers:
         return False
-    raise MlflowError("PERMISSION_DENIED", "No web page but this console's MLflow UI can call this API. Nothing was changed.")
+    raise MlflowError(
+        "PERMISSION_DENIED", "No web page but this console's MLflow UI can call this API. Nothing was changed."
+    )

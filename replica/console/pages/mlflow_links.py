@@ -12,13 +12,12 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.console.mlflow.web_ui import UI_PATH
+from replica.console.pages.compare import COMPARED_MAX
 from replica.console.rendering import build_url, object_url, redirect, versions_url
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.store import MlflowStore
 
-RUNS_MAX: Final = 100
-
-_RUN_IDS: Final = msgspec.json.Decoder(Annotated[list[str], msgspec.Meta(max_length=RUNS_MAX)])
+_RUN_IDS: Final = msgspec.json.Decoder(Annotated[list[str], msgspec.Meta(max_length=COMPARED_MAX)])
 
 
 async def follow(request: Request) -> Response:
@@ -44,7 +43,11 @@ async def _console_url(store: MlflowStore, route: str) -> str:
             url = await _run_url(store, run_id, tab)
         case ["experiments", _, "models", model_id, *_]:
             url = object_url(await store.logged_models.resolve(model_id))
-        case ["experiments", experiment_id] | ["experiments", experiment_id, "runs" | "s" | "overview" | "models" | "evaluation-runs"]:
+        case ["experiments", experiment_id] | [
+            "experiments",
+            experiment_id,
+            "runs" | "s" | "overview" | "models" | "evaluation-runs",
+        ]:
             url = build_url("/runs", {"experiment": (await store.experiments.resolve(experiment_id)).id or ""})
         case ["compare-runs"] | ["metric", *_]:
             url = await _comparison_url(store, dict(parse_qsl(query)).get("runs", ""))
@@ -71,7 +74,7 @@ async def _comparison_url(store: MlflowStore, listed: str) -> str:
     try:
         run_ids = _RUN_IDS.decode(listed)
     except msgspec.MsgspecError:
-        raise invalid(f"The link must list at most {RUNS_MAX} runs, as a JSON array of their ids.") from None
+        raise invalid(f"The link must list at most {COMPARED_MAX} runs, as a JSON array of their ids.") from None
     revision = await store.metadata.revision()
     runs = await asyncio.gather(*(store.runs.resolve(run_id, revision) for run_id in run_ids))
-    return build_url("/compare", [("run", run.id) for run in runs])
+    return build_url("/compare", {"runs": ",".join(str(run.id) for run in runs)})

@@ -67,3 +67,8 @@ def test_an_mlflow_program_and_the_native_api_see_each_others_runs_and_models(py
 
 def test_the_loggers_of_transformers_and_lightning(torch_python, served, tmp_path):
     run_script(torch_python, PROGRAMS / "trainers.py", served[0], cwd=tmp_path, HF_MLFLOW_LOG_ARTIFACTS="1")
+
+
+@pytest.mark.peers
+def test_prompts_are_registered_loaded_by_alias_and_searched(served, tmp_path):
+    run_script(mlflow_python(), PROGRAMS / "prompts.py", served[0], cwd=tmp_path)

@@ -91,15 +91,35 @@ async def test_an_oversized_request_is_rejected(console, monkeypatch):
 @pytest.mark.parametrize(
     ("method", "path", "code"),
     [
-        ("POST", "/api/3.0/mlflow/traces", "NOT_IMPLEMENTED"),
-        ("POST", "/v1/traces", "NOT_IMPLEMENTED"),
-        ("POST", "/graphql", "NOT_IMPLEMENTED"),
+        ("POST", f"{API}/webhooks", "NOT_IMPLEMENTED"),
+        ("POST", "/api/3.0/mlflow/datasets/create", "NOT_IMPLEMENTED"),
+        ("POST", "/api/3.0/mlflow/scorers/register", "NOT_IMPLEMENTED"),
+        ("GET", "/ajax-api/3.0/mlflow/assistant/config", "NOT_IMPLEMENTED"),
+        ("POST", "/gateway/chat/mlflow/invocations", "NOT_IMPLEMENTED"),
         ("POST", "/api/2.0/mlflow-artifacts/mpu/create/a", "NOT_IMPLEMENTED"),
         ("GET", f"{API}/runs/create", "ENDPOINT_NOT_FOUND"),
-        ("GET", "/ajax-api/2.0/mlflow/gateway-proxy", "ENDPOINT_NOT_FOUND"),
+        ("GET", "/ajax-api/2.0/mlflow/gateway-proxy", "NOT_IMPLEMENTED"),
     ],
 )
 async def test_a_call_that_is_not_served_gets_an_error_in_mlflows_format(console, method, path, code):
     error = (await console.client.request(method, path)).json()
     assert error["error_code"] == code
     assert error["message"]
+
+
+async def test_the_json_body_of_a_get_is_its_request(console):
+    for name in "ab":
+        await console.post(f"{API}/registered-models/create", json={"name": name})
+    search, body = f"{API}/registered-models/search", json.dumps({"filter": "name = 'b'"})
+    for query in ("", "?max_results=5"):
+        found = (await console.client.request("GET", search + query, content=body, headers=JSON)).json()
+        assert [model["name"] for model in found["registered_models"]] == ["b"]
+    assert (await console.client.request("GET", search, content=body)).status_code == 400
+
+
+@pytest.mark.parametrize("console", [{"base_path": "/synod"}], indirect=True)
+@pytest.mark.parametrize("host", ["10.1.2.3:8400", "[fd00::7]:8400", "pod.cluster.local"])
+async def test_a_probe_may_name_any_host_and_reaches_no_data(console, host):
+    paths = ("/health", "/synod/health", "/version", "/runs", f"{API}/experiments/search")
+    statuses = [(await console.get(path, headers={"host": host})).status_code for path in paths]
+    assert statuses == [200, 200, 200, 403, 403]
