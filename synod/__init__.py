@@ -76,11 +76,12 @@ if TYPE_CHECKING:
         WrongState,
         WrongValue,
     )
-    from replica.metadata.tracking.fluent import connect, connect_async, download, set_alias, start_run
+    from replica.metadata.tracking.fluent import connect, connect_async, download, runs, set_alias, start_run
 
 __all__ = [
     "__version__",
     "start_run",
+    "runs",
     "set_alias",
     "download",
     "connect",
@@ -143,7 +144,7 @@ __all__ = [
 ]
 
 _MODULES = ("replica.client", "replica.metadata", "replica.datasets.content")
-_FLUENT = frozenset({"start_run", "set_alias", "download", "connect", "connect_async"})
+_FLUENT = frozenset({"start_run", "runs", "set_alias", "download", "connect", "connect_async"})
 
 
 def __getattr__(name: str) -> Any:

@@ -52,6 +52,9 @@ REGISTERED_MODEL_TYPE: Final = RESERVED + "registered_model"
 REPEATED_NAMES: Final = frozenset({RUN_TYPE, FILE_TYPE, DATASET_REFERENCE_TYPE, LOGGED_MODEL_TYPE})
 """Types whose objects may share a name."""
 
+SPELLING_TAG_PREFIX: Final = RESERVED + "param."
+"""Such a tag keeps the text in which MLflow's API received a numeric parameter."""
+
 DELETED_PROPERTY: Final = "mlflow.deleted_time"
 """The custom property that marks an object as deleted until it is restored or garbage-collected."""
 

@@ -37,12 +37,21 @@ class Page(msgspec.Struct, frozen=True, kw_only=True):
         more = ", and there are more" if self.next is not None else ""
         return f"<Page of {len(self.items)} at revision {self.revision}{more}>"
 
-    def to_pandas(self) -> pd.DataFrame:
-        """Return a DataFrame indexed by id, with a column for each property."""
-        return tables.to_frame(_object_rows(self.items))
+    def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
+        """Return a DataFrame indexed by id, with a column for each property.
+
+        Warns if there are more rows, unless ``partial``.
+        """
+        frame = tables.to_frame(_object_rows(self.items))
+        return tables.mark_incomplete(frame, self._omitted(), warn=not partial)
 
     def _repr_html_(self) -> str:
-        return tables.html_table(_object_rows(self.items))
+        return tables.html_table(_object_rows(self.items), self._omitted())
+
+    def _omitted(self) -> str:
+        if self.next is None:
+            return ""
+        return "There are more matches: raise limit=, pass next as page=, or use find_all() or synod.runs()."
 
 
 class Lineage(msgspec.Struct, frozen=True, kw_only=True):
@@ -57,16 +66,24 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True):
     revision: int
 
     def __repr__(self) -> str:
-        return (
-            f"<Lineage of {printable(self.nodes[self.root].label)}: {len(self.nodes)} objects, {len(self.edges)} edges>"
-        )
+        root, more = printable(self.nodes[self.root].label), ", and there are more" if self.cut else ""
+        return f"<Lineage of {root}: {len(self.nodes)} objects, {len(self.edges)} edges{more}>"
 
-    def to_pandas(self) -> pd.DataFrame:
-        """Return a DataFrame with a row for each edge."""
-        return tables.to_frame(self._rows(), index=None)
+    def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
+        """Return a DataFrame with a row for each edge.
+
+        Warns if there are more rows, unless ``partial``.
+        """
+        frame = tables.to_frame(self._rows(), index=None)
+        return tables.mark_incomplete(frame, self._omitted(), warn=not partial)
 
     def _repr_html_(self) -> str:
-        return tables.html_table(self._rows())
+        return tables.html_table(self._rows(), self._omitted())
+
+    def _omitted(self) -> str:
+        if not self.cut:
+            return ""
+        return "There are more edges: a limit stopped the traversal at the nodes in cut."
 
     def _rows(self) -> list[tables.Row]:
         return [
@@ -92,12 +109,21 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         older = "" if self.complete else ", and older ones that are not shown"
         return f"<History of {len(self.states)} states{older}>"
 
-    def to_pandas(self) -> pd.DataFrame:
-        """Return a DataFrame indexed by revision."""
-        return tables.to_frame(_object_rows(self.states), index="revision")
+    def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
+        """Return a DataFrame indexed by revision.
+
+        Warns if there are more rows, unless ``partial``.
+        """
+        frame = tables.to_frame(_object_rows(self.states), index="revision")
+        return tables.mark_incomplete(frame, self._omitted(), warn=not partial)
 
     def _repr_html_(self) -> str:
-        return tables.html_table(_object_rows(self.states))
+        return tables.html_table(_object_rows(self.states), self._omitted())
+
+    def _omitted(self) -> str:
+        if self.complete:
+            return ""
+        return "There were more states: older ones are beyond the limit, or were compacted."
 
 
 class Summaries(dict[int, dict[str, MetricSummary]]):

@@ -29,6 +29,7 @@ from replica.metadata.query.index_cache import IndexCache
 from replica.metadata.query.indexes import IndexSelector
 from replica.metadata.query.lineage import LineageWalker
 from replica.metadata.query.pages import PageScanner
+from replica.metadata.query.run_table import RunTableReader
 from replica.metadata.space.deleter import Deleter
 from replica.metadata.space.gc import GarbageCollector
 from replica.metadata.space.usage import UsageReader
@@ -72,6 +73,7 @@ class AsyncMetadata:
         candidates = CandidateScanner(db, types, reader, summaries=summaries, tags=tags, indexes=self._indexes)
         pages = PageScanner(db, self._indexes, candidates)
         self._finder = Finder(db, types, summaries, tags, candidates=candidates, pages=pages)
+        self._run_table = RunTableReader(backend, self._finder, candidates)
         self._lineage = LineageWalker(db, reader, self._finder, candidates)
         self._deletions = Deleter(backend, self._finder.find_all)
         self._collector = GarbageCollector(backend)
@@ -166,6 +168,7 @@ class AsyncMetadata:
     # Queries and history
     revision = delegate("backend.db", Database.revision)
     find = delegate("_finder", Finder.find)
+    runs = delegate("_run_table", RunTableReader.runs)
     find_all = delegate("_finder", Finder.find_all)
     find_beside = delegate("_finder", Finder.find_with_related)
     lineage = delegate("_lineage", LineageWalker.lineage)

@@ -134,6 +134,7 @@ class Metadata:
     by_name = _blocking(AsyncMetadata.by_name)
     by_external_id = _blocking(AsyncMetadata.by_external_id)
     find = _blocking(AsyncMetadata.find)
+    runs = _blocking(AsyncMetadata.runs)
     find_all = _blocking_iterator(AsyncMetadata.find_all)
     edges = _blocking(AsyncMetadata.edges)
     contexts_of = _blocking(AsyncMetadata.contexts_of)

@@ -13,6 +13,7 @@ from bench.micro.micro_metadata import (
     console_search,
     many_points,
     mlflow_api,
+    run_table,
     scale,
     search,
     slow_points,
@@ -27,6 +28,7 @@ COMMANDS: dict[str, ModuleType] = {
     "found": search,
     "pages": console_search,
     "mlflow": mlflow_api,
+    "runs": run_table,
 }
 
 

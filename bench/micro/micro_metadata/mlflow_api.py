@@ -93,13 +93,16 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
             raise SystemExit(f"PostgreSQL cannot be started: {error}") from None
         uri = f"postgresql+psycopg2:///?{database.replace(' ', '&')}"
         reference = stack.enter_context(mlflow_server(options.mlflow, uri, directory))
-        _fill_postgresql(database, options.runs)
-        asyncio.run(_fill_synod(endpoints, options.runs))
+        fill_postgresql(database, options.runs)
+        asyncio.run(fill_synod(endpoints, options.runs))
         console = stack.enter_context(console_server(endpoints))
         replicas = [each.process for each in Cluster.open(directory / "cluster").layout.replicas if each.process]
         sides: dict[str, tuple[str, Callable[[], Iterable[int]]]] = {
             "Synod": (console.url, lambda: [console.pid, *replicas]),
-            "MLflow": (reference.url, lambda: [*_family(reference.pid), *servers(directory / "postgresql").values()]),
+            "MLflow": (
+                reference.url,
+                lambda: [*process_family(reference.pid), *servers(directory / "postgresql").values()],
+            ),
         }
         timings, same = _run_rounds(options, sides, directory)
     cases = {case: {side: each.summary() for side, each in both.items()} for case, both in timings.items()}
@@ -122,7 +125,7 @@ def _run_rounds(
             for case, (call, calls, arguments) in CASES.items():
                 found = []
                 for side, (url, processes) in list(sides.items())[:: 1 if repetition % 2 else -1]:
-                    before = _cpu_times(processes())
+                    before = cpu_times(processes())
                     request = {"url": url, "call": call, "calls": calls, "arguments": arguments}
                     print(json.dumps(request), file=client.stdin, flush=True)
                     if not (line := client.stdout.readline()):
@@ -135,7 +138,7 @@ def _run_rounds(
                     timing.times_s += answer["times_s"]
                     timing.client_cpu_s += answer["cpu_s"]
                     timing.server_cpu_s += sum(
-                        used - before.get(pid, 0) for pid, used in _cpu_times(processes()).items()
+                        used - before.get(pid, 0) for pid, used in cpu_times(processes()).items()
                     )
                 if found[0] != found[1]:
                     log(f"the servers found different runs for {case!r}")
@@ -163,7 +166,7 @@ def _runs(count: int) -> Iterator[tuple[RunInfo, dict[str, float], dict[str, str
         yield info, {name: rng.random() for name in ("loss", "acc", "f1")}, params
 
 
-async def _fill_synod(endpoints: str, count: int) -> None:
+async def fill_synod(endpoints: str, count: int) -> None:
     async with connect_async(endpoints, timeout_s=60.0) as connection:
         store = MlflowStore(AsyncMetadata(connection), "")
         backend, experiment = store.metadata.backend, await store.experiments.ensure("0")
@@ -188,7 +191,7 @@ async def _fill_synod(endpoints: str, count: int) -> None:
         log(f"{count} runs are in Synod")
 
 
-def _fill_postgresql(database: str, count: int) -> None:
+def fill_postgresql(database: str, count: int) -> None:
     import psycopg  # an extra
 
     attributes = "run_uuid, name, experiment_id, user_id, status, start_time, end_time, artifact_uri, lifecycle_stage"
@@ -210,13 +213,13 @@ def _fill_postgresql(database: str, count: int) -> None:
         connection.execute("VACUUM ANALYZE")
 
 
-def _family(pid: int) -> list[int]:
+def process_family(pid: int) -> list[int]:
     import psutil  # an extra
 
     return [pid, *(each.pid for each in psutil.Process(pid).children(recursive=True))]
 
 
-def _cpu_times(pids: Iterable[int]) -> dict[int, float]:
+def cpu_times(pids: Iterable[int]) -> dict[int, float]:
     import psutil  # an extra
 
     found = {}

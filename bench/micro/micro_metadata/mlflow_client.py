@@ -24,7 +24,10 @@ def main() -> None:
         request = json.loads(line)
         if request["url"] not in runs:
             client = mlflow.MlflowClient(request["url"])
-            runs[request["url"]] = client, client.create_run(client.create_experiment("logging")).info.run_id
+            runs[request["url"]] = (
+                client,
+                client.create_run(client.create_experiment(f"logging-{len(runs)}")).info.run_id,
+            )
         client, run_id = runs[request["url"]]
         times_s, cpu_s, names = [], 0.0, []
         for step in itertools.islice(steps, request["calls"]):
@@ -39,6 +42,9 @@ def main() -> None:
                 client.log_metric(run_id, "loss", 1 / (step + 1), step=step)
             elif request["call"] == "log_batch":
                 client.log_batch(run_id, batch)
+            elif request["call"] == "frame":
+                mlflow.set_tracking_uri(request["url"])
+                names = list(mlflow.search_runs(["0"])["tags.mlflow.runName"])
             else:
                 names = [each.info.run_name for each in client.search_runs(["0"], **request["arguments"])]
             times_s.append(time.perf_counter() - began)

@@ -38,6 +38,7 @@ from replica.metadata.model import (
     FAILED,
     LEASE_ENDED,
     RUNNING,
+    SPELLING_TAG_PREFIX,
     Artifact,
     Context,
     Execution,
@@ -70,7 +71,7 @@ DELETED_FILTER: Final = f"custom.{DELETED_TIME} IS NOT NULL"
 RUN_NAME_TAG: Final = "mlflow.runName"
 PARENT_TAG: Final = "mlflow.parentRunId"
 CONTEXT_TAG: Final = "mlflow.data.context"
-SPELLING: Final = "synod.param."
+SPELLING: Final = SPELLING_TAG_PREFIX
 
 STATES: Final[Mapping[Status, str]] = {
     "RUNNING": RUNNING,

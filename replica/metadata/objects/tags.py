@@ -83,10 +83,11 @@ class TagStore:
     async def tags_at(self, ids: Sequence[int], revision: int) -> dict[int, dict[str, str]]:
         """Return the tags of many objects at a revision."""
         read = await self._db.fetch_prefixes([self._keys.tags_of(each) for each in ids], revision)
-        return {
-            each: dict(sorted(_tags.decode(item.value) for item in items))
-            for each, items in zip(ids, read, strict=True)
-        }
+        return {each: decode_tags(items) for each, items in zip(ids, read, strict=True)}
+
+
+def decode_tags(items: Sequence[KeyValue]) -> dict[str, str]:
+    return dict(sorted(_tags.decode(item.value) for item in items))
 
 
 def decode_tag(item: KeyValue | None) -> str | None:

@@ -173,7 +173,7 @@ class CandidateScanner:
         revision = plan.revision
         metrics, tagged, named = plan.names("metrics"), plan.names("tags"), plan.names("params")
         if plan.needs_contexts or metrics or tagged or named:
-            contexts = await self._contexts(ids, revision) if plan.needs_contexts else {}
+            contexts = await self.read_contexts(ids, revision) if plan.needs_contexts else {}
             # If most candidates will match, read now the other metrics that the caller wants.
             most_match = plan.residual is None or plan.possible is not None
             every = bool(metrics) and plan.every_metric and most_match
@@ -185,7 +185,7 @@ class CandidateScanner:
                     contexts.get(each, ()), summaries.get(each, {}), tags.get(each, {}), every, params.get(each, {})
                 )
 
-    async def _contexts(self, ids: Sequence[int], revision: int) -> dict[int, list[Context]]:
+    async def read_contexts(self, ids: Sequence[int], revision: int) -> dict[int, list[Context]]:
         """Return the contexts of many objects, reading each context once."""
         context_ids: dict[int, list[int]] = {}
         for begin in range(0, len(ids), EDGE_BATCH):

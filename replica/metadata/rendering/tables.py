@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -45,7 +46,17 @@ def to_frame(rows: Sequence[Row], index: str | None = "id") -> pd.DataFrame:
     return frame if index is None else frame.set_index(index)
 
 
-def html_table(rows: Sequence[Row]) -> str:
+def mark_incomplete(frame: pd.DataFrame, omitted: str, *, warn: bool) -> pd.DataFrame:
+    """Set ``attrs["complete"]``, and warn the caller of ``to_pandas`` if ``omitted`` describes missing rows."""
+    frame.attrs["complete"] = not omitted
+    if omitted and warn:
+        warnings.warn(
+            f"This frame has only {len(frame)} rows. {omitted} Pass partial=True to accept that.", stacklevel=3
+        )
+    return frame
+
+
+def html_table(rows: Sequence[Row], omitted: str = "") -> str:
     """Return an HTML table for notebooks, with all content escaped."""
     columns = _columns(rows)
     head = "".join(f"<th>{html_text(name)}</th>" for name in columns)
@@ -54,6 +65,7 @@ def html_table(rows: Sequence[Row]) -> str:
         for row in rows[:ROWS_SHOWN]
     )
     more = f"<p>and {len(rows) - ROWS_SHOWN} more</p>" if len(rows) > ROWS_SHOWN else ""
+    more += f"<p>{html_text(omitted)}</p>" if omitted else ""
     return f"<table><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>{more}"
 
 

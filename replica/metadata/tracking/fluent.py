@@ -1,12 +1,12 @@
-"""The top-level functions of `synod`: `start_run`, `set_alias`, `download` and `connect`."""
+"""The top-level functions of `synod`: `start_run`, `runs`, `set_alias`, `download` and `connect`."""
 
 from __future__ import annotations
 
 import atexit
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Any, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from replica.client import AsyncStore, Store
 from replica.client.options import OptionFields, Options, make_options
@@ -39,6 +39,9 @@ from replica.metadata.tracking.sync_run import SyncRun
 from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.uncaught import LAST_STATEMENT
 from replica.passwords import environment_token
+
+if TYPE_CHECKING:
+    import pandas as pd
 
 
 def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
@@ -204,6 +207,26 @@ def _start_on(store: Store, prefix: str, make: Callable[[AsyncMetadata], Run]) -
     LAST_STATEMENT.track()
     atexit.register(finish_at_exit)
     return run
+
+
+def runs(
+    experiment: str | Iterable[str] | None = None,
+    filter: str = "",
+    *,
+    deleted: bool = False,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> pd.DataFrame:
+    """Return all matching runs as a DataFrame: ``runs("mnist", filter="metrics.acc > 0.9")``.
+
+    It is indexed by id, newest first, with columns such as ``params.lr``, ``metrics.acc`` and ``tags.team``.
+    `AsyncMetadata.runs` describes the arguments and errors; ``endpoints`` is as for `connect`.
+    """
+    return CONNECTIONS.call(
+        _url(endpoints),
+        _own_options(),
+        lambda store: Metadata(store, prefix=prefix).runs(experiment, filter, deleted=deleted),
+    )
 
 
 def download(
