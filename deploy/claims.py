@@ -7,7 +7,6 @@ from ``synod cluster up``, is never touched.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import socket
 from collections.abc import Iterator
@@ -22,6 +21,7 @@ from replica.atomic_files import (
     AtomicFile,
     write_locked,
 )
+from replica.file_locks import lock
 from replica.platforms import home
 
 __all__ = ["Claim", "ClaimRecord", "abandoned_claims", "drop_abandoned_claim"]
@@ -91,7 +91,7 @@ def _lock_if_abandoned(path: Path) -> Iterator[BinaryIO | None]:
         return
     with file:
         try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock(file.fileno())
             abandoned = os.path.samestat(os.fstat(file.fileno()), path.stat())  # else the owner has just replaced it
         except OSError:
             abandoned = False

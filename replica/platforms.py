@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import sys
 import time
 from collections.abc import Callable
@@ -108,6 +109,11 @@ def clock_of(platform: str, clocks: object) -> Callable[[], float]:
 
 now: Final = clock_of(sys.platform, time)
 """Monotonic seconds, including time spent asleep."""
+
+
+def native_path(path: str) -> str:
+    """Convert the decoded path of a ``file:`` URI: on Windows, ``/C:/data`` is ``C:/data``."""
+    return re.sub(r"^/(?=[A-Za-z]:)", "", path) if sys.platform == "win32" else path
 
 
 def home() -> Path:

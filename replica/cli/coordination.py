@@ -290,6 +290,7 @@ def _wait(process: subprocess.Popen[bytes]) -> int:
             status = process.wait()
         except KeyboardInterrupt:
             # Forward the interrupt, and let the command decide how to exit.
-            process.send_signal(signal.SIGINT)
+            if sys.platform != "win32":  # there, the console has sent it to the command too
+                process.send_signal(signal.SIGINT)
             continue
         return status if status >= 0 else 128 - status

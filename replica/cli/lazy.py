@@ -169,6 +169,8 @@ def missing_extra(error: BaseException) -> str:
     if not isinstance(error, ModuleNotFoundError) or not error.name:
         return ""
     module = error.name.partition(".")[0]
+    if module in {"fcntl", "resource"}:
+        return "it needs Linux or macOS; this platform runs only clients"
     name = extras.extra_of(module)
     return str(extras.missing_extra(module, name)) if name else ""
 

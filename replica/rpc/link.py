@@ -104,7 +104,8 @@ class Link(asyncio.Protocol):
         self._arrived = len(data)
         self._caller_flushes = True
         try:
-            self.connection.receive(data)
+            # Windows's event loop passes a bytearray in some Python versions.
+            self.connection.receive(data if type(data) is bytes else bytes(data))
         finally:
             self._caller_flushes = False
         if self._out:

@@ -19,7 +19,7 @@ from typing import Final
 
 _CLOCK_MONOTONIC: Final = 1
 _TFD_TIMER_ABSTIME: Final = 1
-_TFD_NONBLOCK: Final = os.O_NONBLOCK
+_TFD_NONBLOCK: Final = getattr(os, "O_NONBLOCK", 0)
 _TFD_CLOEXEC: Final = getattr(os, "O_CLOEXEC", 0)
 
 FINE_S: Final = 0.00005

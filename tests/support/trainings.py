@@ -38,11 +38,11 @@ def wait_until(condition, what):
 class Training:
     """A training process. It reports on standard output and pauses by reading standard input."""
 
-    def __init__(self, path, environment):
+    def __init__(self, path, environment, launcher=()):
         self.errors = path.with_suffix(".stderr")
         with self.errors.open("w") as errors:
             self.process = subprocess.Popen(
-                [sys.executable, str(path)],
+                [*launcher, sys.executable, str(path)],
                 cwd=path.parent,
                 env=environment,
                 stdin=subprocess.PIPE,

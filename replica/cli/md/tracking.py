@@ -132,7 +132,7 @@ def takeover(*, url: str) -> None:
     try:
         owner = take_over(url)
     except SynodError as error:
-        fail(error, NOT_DONE)
+        raise click.ClickException(f"{error.reason} (nothing was changed)") from None
     click.echo("the store has no owner" if owner is None else f"the store no longer belongs to {owner}")
 
 

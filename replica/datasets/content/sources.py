@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import random
 import re
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -18,6 +19,7 @@ from urllib.parse import quote, unquote, urlsplit
 from replica.datasets.content.drivers import resolve
 from replica.datasets.content.errors import AccessDenied, Changed, ContentError, MissingLibrary, NoData, Unavailable
 from replica.extras import install_command
+from replica.platforms import native_path
 
 T = TypeVar("T")
 
@@ -144,7 +146,8 @@ class Source:
 
             def read_local() -> bytes:
                 with open(local, "rb", buffering=0) as file:
-                    return os.pread(file.fileno(), end - start, start)
+                    file.seek(start)
+                    return file.read(end - start)
 
             return self.retry(read_local)
         return self.retry(lambda: self._fetch(start, end, size))
@@ -235,6 +238,8 @@ def local_path(uri: str) -> Path | None:
 
 def _local(uri: str) -> str | None:
     if not _SCHEME.match(uri):
-        return os.path.expanduser(uri)
+        return os.path.expanduser(native_path(uri))
     parts = urlsplit(uri)
-    return unquote(parts.path) if parts.scheme == "file" and parts.netloc in {"", "localhost"} else None
+    if sys.platform == "win32" and parts.scheme == "file" and parts.netloc not in {"", "localhost"}:
+        return unquote(f"//{parts.netloc}{parts.path}")  # a network share
+    return native_path(unquote(parts.path)) if parts.scheme == "file" and parts.netloc in {"", "localhost"} else None

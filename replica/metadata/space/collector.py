@@ -30,6 +30,7 @@ from replica.metadata.space.reports import Deletion, Progress, Reason, Size, ign
 from replica.metadata.storage.file_paths import PARENTS, FilePath, parse_path
 from replica.metadata.storage.keys import LAYOUT_3, trailing_id
 from replica.metadata.storage.transaction import OPERATIONS_MAX
+from replica.platforms import native_path
 
 if TYPE_CHECKING:
     from replica.metadata.space.file_storage import StoredDirectory, StoredFile
@@ -288,8 +289,8 @@ def _is_inside(directory: StoredDirectory, roots: tuple[str, ...]) -> bool:
     location = directory.location
     if not location.startswith(roots) or ".." in location.split("/"):
         return False
-    local_roots = tuple(os.path.join(os.path.realpath(root), "") for root in roots if root.startswith("/"))
-    return not location.startswith("/") or os.path.realpath(location).startswith(local_roots)
+    local_roots = tuple(os.path.join(os.path.realpath(native_path(root)), "") for root in roots if root.startswith("/"))
+    return not location.startswith("/") or os.path.realpath(native_path(location)).startswith(local_roots)
 
 
 def _files_of(entry: Garbage, directory: StoredDirectory, files: Mapping[str, StoredFile]) -> dict[str, int]:

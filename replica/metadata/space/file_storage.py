@@ -15,6 +15,7 @@ from replica.datasets.content.manifest import Manifest
 from replica.datasets.content.sources import Source
 from replica.metadata.model import now_ms
 from replica.metadata.storage.file_paths import STORES
+from replica.platforms import native_path
 
 
 class StoredFile(NamedTuple):
@@ -30,6 +31,7 @@ class StoredDirectory:
     def __init__(self, root: str, directory: str, storage_options: Mapping[str, Any] | None) -> None:
         self._root, self._directory = Source(root, storage_options), directory
         self.location = root + directory
+        self._path = native_path(self.location)
         # A store's own directory is never removed, so its absence shows that the root is another machine's.
         self._fixed_depth = 2 if directory.startswith(f"{STORES}/") else 0
 
@@ -41,7 +43,7 @@ class StoredDirectory:
     def files(self) -> dict[str, StoredFile]:
         """Return all files by relative name. If the location is itself a file, its name is empty."""
         if self._root.path is not None:
-            return dict(_walk(self.location))
+            return dict(_walk(self._path))
         system, top = self._remote()
         try:
             listing = self._root.retry(lambda: system.find(top, detail=True))
@@ -65,7 +67,7 @@ class StoredDirectory:
             check()
             with suppress(FileNotFoundError, NoData):
                 if self._root.path is not None:
-                    os.unlink(f"{self.location}/{name}".removesuffix("/"))
+                    os.unlink(f"{self._path}/{name}".removesuffix("/"))
                 else:
                     system, top = self._remote()  # not `rm`, which expands wildcards in a name
                     self._root.retry(lambda: system.rm_file(f"{top}/{name}".removesuffix("/")))
@@ -74,10 +76,10 @@ class StoredDirectory:
 
     def remove_empty_directories(self) -> None:
         """Remove the local directories in and above this one that hold nothing."""
-        if self._root.path is None or os.path.islink(self.location):
+        if self._root.path is None or os.path.islink(self._path):
             return
         names = self._directory.split("/")
-        inside = [parent for parent, _, _ in os.walk(self.location, topdown=False)]
+        inside = [parent for parent, _, _ in os.walk(self._path, topdown=False)]
         above = [os.path.join(self._root.path, *names[:depth]) for depth in range(len(names), self._fixed_depth, -1)]
         for directory in inside + above:
             with suppress(OSError):

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from replica.platforms import home
+from replica.platforms import home, native_path
 
 MARK: Final = "\0"
 """A relative address is ``MARK path MARK root``."""
@@ -53,7 +53,7 @@ def root_uri(location: str | os.PathLike[str] | None = None) -> str:
         text = unquote(parts.path)
     elif "://" in text:
         return text.removesuffix("/") + "/"
-    return Path(text).expanduser().resolve().as_uri().removesuffix("/") + "/"
+    return Path(native_path(text)).expanduser().resolve().as_uri().removesuffix("/") + "/"
 
 
 def to_address(uri: str, roots: Iterable[str]) -> str:
@@ -85,4 +85,4 @@ _cached_root_uri: Final = functools.lru_cache(maxsize=8)(root_uri)
 
 
 def _exists(uri: str) -> bool:
-    return os.path.exists(unquote(uri.removeprefix("file://")))
+    return os.path.exists(native_path(unquote(uri.removeprefix("file://"))))

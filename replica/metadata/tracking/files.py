@@ -21,6 +21,7 @@ from replica.metadata.storage.file_paths import UNASSIGNED, prefix_tag, upload_d
 from replica.metadata.tracking.progress import progress_bar
 from replica.metadata.tracking.records import Header, LoggedFile
 from replica.metadata.tracking.settings import artifact_location
+from replica.platforms import native_path
 
 MANIFEST_BYTES_MAX: Final = 16 << 10
 """A larger manifest is stored with the files, which keeps lists of artifacts fast to read."""
@@ -60,7 +61,7 @@ def store_files(record: LoggedFile, path: Path, header: Header, options: Mapping
 def copy_files(record: LoggedFile, path: Path, directory: Path) -> LoggedFile:
     """Copy a file or directory into a log's directory, to upload later. Returns the record that points at the copy."""
     stored = _upload(path, str(directory / "copies"), record, None)
-    copy = Path(unquote(urlsplit(stored.uri).path)).resolve().relative_to(directory.resolve())
+    copy = Path(native_path(unquote(urlsplit(stored.uri).path))).resolve().relative_to(directory.resolve())
     return msgspec.structs.replace(record, copy=str(copy))
 
 

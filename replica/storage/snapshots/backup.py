@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -146,10 +147,12 @@ class BackupWriter:
             if self._staged is None:
                 return footer
             flush(self._file.fileno())
-            self._staged.rename(self.path)
+            self._close_on_windows()
+            self._staged.replace(self.path)
             self._staged = None
             self._file.close()  # releases the lock
-            sync_directory(self.path.absolute().parent)
+            if sys.platform != "win32":
+                sync_directory(self.path.absolute().parent)
         except OSError as error:
             raise BackupError(f"{self.path}: cannot be written: {error.strerror or error}") from None
         return footer
@@ -157,8 +160,15 @@ class BackupWriter:
     def abandon(self) -> None:
         """Remove the partial file. Does nothing after `finish`."""
         if self._staged is not None:
+            self._close_on_windows()
             self._staged.unlink(missing_ok=True)
             with suppress(OSError):  # on a full disk, closing fails like the write before it
+                self._file.close()
+
+    def _close_on_windows(self) -> None:
+        """Close the file early where an open one cannot be renamed or removed."""
+        if sys.platform == "win32":
+            with suppress(OSError):
                 self._file.close()
 
     def _end_chunk(self) -> None:

@@ -160,6 +160,7 @@ READS = {
     "open": Call(1, 3, 3, lambda s: s.md.open(s.alias)),
     "find": Call(1, 6, 11, lambda s: s.md.find(s.trained.type, "metrics.loss < 2")),
     "find_all": Call(1, 3, 6, lambda s: list(s.md.find_all(s.data.type, "properties.rows = 1"))),
+    "runs": Call(1, 12, 20, lambda s: s.trained and s.md.runs(filter="metrics.loss < 2")),
     "usage": Call(2, 12, 12, lambda s: s.trained and s.md.usage()),
     "lineage": Call(1, 6, 8, lambda s: s.md.lineage(s.version and s.trained and s.data)),
     "history": Call(1, 2, 2, lambda s: s.md.history(s.archived)),

@@ -1,0 +1,144 @@
+"""The table of runs: its content, its cost, and the warnings of frames that lack rows."""
+
+import random
+
+import pandas as pd
+import pytest
+
+import synod
+from replica.metadata import AsyncMetadata
+from replica.metadata.mlflow import MlflowStore
+from replica.metadata.mlflow.entities import Metric, Pair
+from replica.metadata.model import RUN_TYPE
+from replica.metadata.query import run_table
+from replica.metadata.storage import id_scan
+from replica.metadata.storage.keys import hexadecimal
+from replica.metadata.tracking import connections
+
+from .calls import TTL_S
+
+SEED = 2**62 + 1
+
+
+@pytest.fixture
+def where(new_scene, md, store, monkeypatch):
+    monkeypatch.setattr(store, "close", lambda: None)
+    monkeypatch.setattr(connections, "Store", lambda *_: store)
+    return {"endpoints": "memory:", "prefix": md._prefix}
+
+
+def log_through_mlflow(md, experiment, count, *, deleted=()):
+    async def log(store):
+        mlflow = MlflowStore(AsyncMetadata(store, prefix=md._prefix), "")
+        experiment_id = await mlflow.experiments.create(experiment)
+        for number in range(count):
+            run_id = (await mlflow.runs.create(experiment_id, name=f"m{number}", start_time=1 + number)).info.run_id
+            params = [Pair("lr", "1e-5"), Pair("depth", str(number))]
+            await mlflow.logger.log_batch(run_id, [Metric("acc", number / 8, 1, 0)], params, [Pair("team", "b")])
+            await mlflow.runs.update(run_id, "FINISHED", 1000, None)
+            if number in deleted:
+                await mlflow.runs.set_deleted(run_id, deleted=True)
+        await mlflow.metadata.backend.merger.merge_all()
+
+    md.store.call(log)
+
+
+def test_native_and_mlflow_runs_share_one_frame(md, where):
+    log_through_mlflow(md, "it's", 3, deleted=[0])
+    with synod.start_run("elsewhere", ttl_s=TTL_S, **where):
+        pass
+    params = {"lr": 0.1, "seed": SEED, "net": {"layers": [1, 2]}}
+    with synod.start_run("live", experiment="it's", params=params, tags={"team": "a"}, ttl_s=TTL_S, **where) as run:
+        run.log_metrics({"acc": 0.9})
+        run.log_metrics({"acc": 0.5})
+        run.flush()
+        frame = synod.runs("it's", **where)
+    assert frame.index[0] == run.id
+    assert frame[["name", "state", "params.lr", "metrics.acc", "tags.team"]].to_numpy().tolist() == [
+        ["live", "RUNNING", 0.1, 0.5, "a"],
+        ["m2", "COMPLETE", 1e-5, 0.25, "b"],
+        ["m1", "COMPLETE", 1e-5, 0.125, "b"],
+    ]
+    assert frame["params.seed"].tolist() == [SEED, pd.NA, pd.NA]
+    assert frame["params.net.layers"].iloc[0] == [1, 2]
+    assert not [name for name in frame if "synod.param" in name]
+    assert md.runs("it's", at=frame.attrs["revision"]).equals(frame)
+    assert len(md.runs("it's", deleted=True)) == 4
+    assert md.runs()["experiment"].value_counts().to_dict() == {"it's": 3, "default": 1}
+    assert md.runs(["default", "it's"]).equals(md.runs())
+
+
+def test_a_filter_matches_what_find_matches(md, meter, monkeypatch):
+    monkeypatch.setattr(run_table, "BATCH_RUNS", 4)
+    log_through_mlflow(md, "a", 6)
+    log_through_mlflow(md, "b", 3)
+    for text, count in {
+        "metrics.acc.max > 0.3 OR params.depth = 0": 4,
+        "name = 'm1'": 1,
+        "context = 'b'": 0,
+        "context = 'a' AND tags.team = 'b' AND NOT params.depth IN (1, 2)": 4,
+        "metrics.acc IS NULL": 0,
+        "params.depth IS NOT NULL": 6,
+    }.items():
+        frame = md.runs("a", text)
+        assert sorted(frame.index) == [run.id for run in md.find_all(RUN_TYPE, f"context = 'a' AND ({text})")]
+        assert len(frame["name"]) == count
+    with pytest.raises(synod.NotFound, match=r"no experiment 'c'.*'a'.*'b'"):
+        md.runs("c")
+    with pytest.raises(synod.FilterError):
+        md.runs("a", "metrics.acc >")
+    with pytest.raises(synod.InvalidValue):
+        md.runs(7)
+
+
+def test_an_empty_store_has_an_empty_frame(md, meter):
+    assert md.runs()["state"].tolist() == []
+
+
+def test_more_runs_than_a_page_take_no_more_requests(md, meter, where):
+    costs = {}
+    for count in (2, 101):
+        log_through_mlflow(md, f"e{count}", count)
+        with meter.measure() as costs[count]:
+            assert len(synod.runs(f"e{count}", filter="params.depth >= 0", **where)) == count
+    assert costs[101].rounds == 1, costs[101].log
+    assert costs[101].requests == costs[2].requests <= 16, costs[101].log
+    assert costs[101].records - costs[2].records == 99 * 7  # membership, run, two parameters, two tags, metric
+    page = md.find(RUN_TYPE)
+    with pytest.warns(UserWarning, match="only 100 rows. There are more") as caught:
+        page.to_pandas()
+    assert caught[0].filename == __file__
+    assert md.find(RUN_TYPE, page=page.next).to_pandas().attrs["complete"]
+
+
+def test_every_cut_result_says_so(lab, meter):
+    data, model = lab.put_artifact("Data"), lab.put_artifact("Model")
+    training = lab.put_execution("Train")
+    lab.put_input(training, data)
+    lab.put_output(training, model)
+    lab.update(data, properties={"rows": 1})
+    for result in (lab.find(limit=1), lab.lineage(model, hops=1), lab.history(data, limit=1)):
+        with pytest.warns(UserWarning, match="more"):
+            result.to_pandas()
+        assert not result.to_pandas(partial=True).attrs["complete"]
+        assert "re more" in result._repr_html_()
+
+
+def test_a_skip_scan_finds_every_key_and_reads_few_others(md, store, meter, monkeypatch):
+    monkeypatch.setattr(id_scan, "PAGE_KEYS_MAX", 8)
+    monkeypatch.setattr(id_scan, "SKIPPED_KEYS_MAX", 2)
+    monkeypatch.setattr(id_scan, "FETCHES_MAX", 4)
+    rng = random.Random(1)
+    keys = [[b"scan/%s/%02d" % (hexadecimal(n), k) for k in range(rng.choice((0, 1, 3, 12)))] for n in range(60)]
+    for group in keys:
+        for key in group:
+            store.put(key, b"")
+    revision = md.revision()
+    for count in range(61):
+        ids = sorted(rng.sample(range(60), count))
+        with meter.measure() as cost:
+            groups = store.call(
+                lambda inner, ids=ids: id_scan.scan_ids(AsyncMetadata(inner).backend.db, b"scan/", ids, revision)
+            )
+        assert [[item.key for item in group] for group in groups] == [keys[number] for number in ids]
+        assert cost.records <= sum(map(len, groups)) + 4 * count + 8
