@@ -1,0 +1,169 @@
+"""The files of traces in artifact storage. Everything here blocks.
+
+| Path under ``stores/STORE/traces/`` | Holds |
+| --- | --- |
+| ``spans/XX/NAME.json.gz`` | one batch of one trace's spans; written once |
+| ``files/t-HASH/`` | what MLflow's client uploads for a trace: attachments, and spans that it did not send by OTLP |
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import secrets
+import zlib
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from replica.atomic_files import flush_directory
+from replica.datasets.content.digests import for_each
+from replica.datasets.content.errors import ContentError, NoData, UnsafeName
+from replica.datasets.content.file_store import write_chunks
+from replica.datasets.content.listing import RESERVED_PREFIX
+from replica.datasets.content.sources import Source
+from replica.metadata.errors import InvalidValue
+from replica.metadata.space.file_storage import StoredDirectory
+from replica.metadata.storage.addresses import root_uri
+from replica.metadata.storage.file_paths import STORE_ID, STORES, hash_path, prefix_tag, to_location
+from replica.metadata.traces.model import Span, SpanBatch, TraceRecord
+
+TRACE_BYTES_MAX: Final = 128 << 20
+"""Of all spans of one trace, as JSON."""
+
+UPLOADED_SPANS: Final = "traces.json"
+
+_GZIP: Final = 16 + zlib.MAX_WBITS
+_NAME: Final = re.compile(r"[0-9a-f]{32}")
+_spans: Final = msgspec.json.Decoder(list[Span])
+
+
+def digest_of(content: bytes) -> str:
+    """Return the digest of a batch's JSON."""
+    return hashlib.sha256(content).hexdigest()[:32]
+
+
+def check_size(size: int) -> None:
+    """Raise `InvalidValue` if a trace's spans are too large."""
+    if size > TRACE_BYTES_MAX:
+        raise InvalidValue(f"the spans of a trace have at most {TRACE_BYTES_MAX >> 20} MiB; log large values as files")
+
+
+def merge_spans(spans: Iterable[Span]) -> list[Span]:
+    """Return the last version of each span: the root first, and then by start time."""
+    latest = {span.span_id: span for span in spans}
+    return sorted(latest.values(), key=lambda span: (bool(span.parent_span_id), span.start_time_unix_nano))
+
+
+class TraceFiles:
+    """The trace files of the stores with one key prefix. Whatever a record says, no path leads to another's.
+
+    Args:
+        roots: files are written to the first, and looked for in all.
+    """
+
+    def __init__(self, roots: Iterable[str], prefix: str, storage_options: Mapping[str, Any] | None = None) -> None:
+        self.roots = list(dict.fromkeys(map(root_uri, roots)))
+        self._sources = [Source(root, storage_options) for root in self.roots]
+        self._tag, self._options = prefix_tag(prefix), storage_options
+
+    def directory(self, store: str) -> str:
+        """Return the path of all trace files of a store. Raises `UnsafeName`."""
+        if not STORE_ID.fullmatch(store) or not store.startswith(self._tag):
+            raise UnsafeName(f"a trace names the directory of another store, {store[:80]!r}")
+        return f"{STORES}/{store}/traces"
+
+    def batch_path(self, batch: SpanBatch) -> str:
+        """Return the path of a batch. Raises `UnsafeName`."""
+        if not _NAME.fullmatch(batch.name):
+            raise UnsafeName(f"{batch.name[:80]!r} is not the name of a span file")
+        return f"{self.directory(batch.store)}/spans/{batch.name[:2]}/{batch.name}.json.gz"
+
+    def upload_directory(self, record: TraceRecord) -> str:
+        """Return the path under which clients upload a trace's files."""
+        return f"{self.directory(record.store)}/files/t-{hash_path(record.info.trace_id).decode()}"
+
+    def stored(self, path: str) -> list[StoredDirectory]:
+        """Return a path in each root."""
+        return [StoredDirectory(to_location(root), path, self._options) for root in self.roots]
+
+    def write_batch(self, store: str, spans: Sequence[Span]) -> SpanBatch:
+        """Write spans durably to a new file."""
+        content = msgspec.json.encode(spans)
+        check_size(len(content))
+        compressed = zlib.compress(content, 3, _GZIP)
+        batch = SpanBatch(store, secrets.token_hex(16), digest_of(content), len(content), len(compressed))
+        self._write(self.batch_path(batch), compressed)
+        return batch
+
+    def read_batches(self, batches: Sequence[SpanBatch]) -> list[Span]:
+        """Return the merged spans of batches. Raises `NoData` for a missing file, `ContentError` for a damaged one."""
+        check_size(sum(abs(batch.size) for batch in batches))
+        spans: dict[SpanBatch, list[Span]] = {}
+
+        def read(batch: SpanBatch) -> None:
+            path, content = self.batch_path(batch), b""
+            with suppress(zlib.error):
+                content = zlib.decompressobj(_GZIP).decompress(self.read(path), abs(batch.size) + 1)
+            if digest_of(content) != batch.digest:
+                raise ContentError(f"the span file {path} is damaged")
+            spans[batch] = _spans.decode(content)
+
+        if self._sources[0].path is None:
+            for_each(read, batches, remote=True)
+        else:
+            for batch in batches:
+                read(batch)
+        return merge_spans(span for batch in batches for span in spans[batch])
+
+    def remove_batches(self, batches: Iterable[SpanBatch]) -> None:
+        """Remove the files of batches, if they exist."""
+        for batch in batches:
+            for file in self.stored(self.batch_path(batch)):
+                file.remove([""], lambda: None)
+
+    def read_uploads(self, record: TraceRecord) -> dict[str, bytes]:
+        """Return the files that clients have uploaded for a trace, by name."""
+        directory = self.upload_directory(record)
+        names = sorted({name for stored in self.stored(directory) for name in stored.files()})
+        return {name: self.read(f"{directory}/{name}") for name in names if name and RESERVED_PREFIX not in name}
+
+    def write_uploads(self, record: TraceRecord, files: Mapping[str, bytes]) -> None:
+        """Write files as if a client had uploaded them. Raises `UnsafeName`."""
+        for name, content in files.items():
+            if "\0" in name or not {"", ".", ".."}.isdisjoint(re.split(r"[/\\:]", name)):
+                raise UnsafeName(f"{name[:80]!r} is not a relative path inside the directory of a trace")
+            self._write(f"{self.upload_directory(record)}/{name}", content)
+
+    def read(self, path: str) -> bytes:
+        """Return a file's content. Raises `NoData`, and `InvalidValue` beyond `TRACE_BYTES_MAX`."""
+        for root in self._sources:
+            with suppress(NoData):
+                content = bytearray()
+                for chunk in root.child(path).stream():
+                    content += chunk
+                    check_size(len(content))
+                return bytes(content)
+        raise NoData(f"the trace file {path} is not in {' or '.join(self.roots)}")
+
+    def _write(self, path: str, content: bytes) -> None:
+        root = self._sources[0]
+        if root.path is None:
+            system, top = root.filesystem()
+            target = f"{top.rstrip('/')}/{path}"
+            try:
+                root.retry(lambda: system.pipe_file(target, content))
+            except NoData:  # SFTP and the like need the directory first
+                if not system.exists(top):  # makedirs would create a mistyped bucket
+                    raise FileNotFoundError(f"{root.uri} does not exist") from None
+                system.makedirs(target.rpartition("/")[0], exist_ok=True)
+                root.retry(lambda: system.pipe_file(target, content))
+            return
+        *parents, name = path.split("/")
+        existed = os.path.isdir(os.path.join(root.path, *parents))
+        write_chunks(os.path.join(root.path, *parents, name), [content], fsync=True)
+        for depth in range(0 if existed else len(parents)):
+            flush_directory(os.path.join(root.path, *parents[:depth]))

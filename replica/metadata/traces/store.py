@@ -1,0 +1,212 @@
+"""`TraceStore`: keeps the records of traces and their files consistent, and reads and writes whole traces."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, TypeAlias, TypeVar
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from replica.client.errors import NotCommitted
+from replica.datasets.content.errors import ContentError, NoData
+from replica.datasets.content.sources import default_location
+from replica.metadata.backend import Backend
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.traces.files import TRACE_BYTES_MAX, TraceFiles, digest_of, merge_spans
+from replica.metadata.traces.model import COST, DERIVED_TAGS, TOKEN_USAGE, Span, SpanBatch, Trace, TraceRecord
+from replica.metadata.traces.records import TraceTable, decode_record
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+Change: TypeAlias = Callable[[TransactionBuilder, TraceRecord | None], Awaitable[TraceRecord | None]]
+"""Given a trace's record, returns the new one; None stands for no trace. It may be called repeatedly."""
+
+TRACES_IN_FLIGHT: Final = 128
+
+BATCHES_MAX: Final = 32
+"""A trace with more span files has its last ones merged."""
+
+
+async def map_concurrently(function: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
+    """Await a function of each item, `TRACES_IN_FLIGHT` at a time. Nothing is still running when an error is raised."""
+    if len(items) == 1:
+        return [await function(items[0])]
+    results: list[R] = []
+    for begin in range(0, len(items), TRACES_IN_FLIGHT):
+        calls = map(function, items[begin : begin + TRACES_IN_FLIGHT])
+        for result in await asyncio.gather(*calls, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+            results.append(result)
+    return results
+
+
+def split_by_size(records: Iterable[TraceRecord]) -> list[list[TraceRecord]]:
+    """Split records into groups whose spans may be in memory together."""
+    groups: list[list[TraceRecord]] = []
+    size = 0
+    for record in records:
+        if not groups or size > TRACE_BYTES_MAX // 8 or len(groups[-1]) == 32:
+            groups.append([])
+            size = 0
+        groups[-1].append(record)
+        size += sum(batch.size for batch in record.batches)
+    return groups
+
+
+async def open_traces(
+    backend: Backend, artifacts: str | os.PathLike[str] | None = None, storage_options: Mapping[str, Any] | None = None
+) -> TraceStore:
+    """Return a store's traces. Their root is ``artifacts``, else the one last written to, else the default one."""
+    await backend.db.open_nearby()
+    (recorded,) = await backend.db.fetch_nearby([backend.keys.trace_root])
+    roots = [os.fspath(artifacts or ""), recorded.value.decode() if recorded else "", default_location()]
+    return TraceStore(backend, list(filter(None, roots)), storage_options)
+
+
+class TraceStore:
+    """The traces of one metadata store, with their files in ``roots``. Use it on one event loop."""
+
+    def __init__(
+        self, backend: Backend, roots: Sequence[str], storage_options: Mapping[str, Any] | None = None
+    ) -> None:
+        self.backend, self._db, self._keys = backend, backend.db, backend.keys
+        self.table = TraceTable(backend.db)
+        self.files = TraceFiles(roots, backend.keys.prefix.decode(), storage_options)
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._root_recorded = False
+
+    async def update(self, trace_id: str, change: Change, prefetch: Sequence[bytes] = ()) -> TraceRecord | None:
+        """Change one record in one transaction, and return the result."""
+
+        async def build(txn: TransactionBuilder) -> tuple[TraceRecord | None, bool]:
+            before = await self.table.read_for_update(txn, trace_id)
+            after = await change(txn, None if before is None else decode_record(before))
+            self.table.write(txn, before, after)
+            created = before is None and after is not None
+            if created and not self._root_recorded:
+                txn.put(self._keys.trace_root, self.files.roots[0].encode())
+            return after, created
+
+        # A client sends the parts of a trace concurrently. Queueing them is cheaper than their conflicts.
+        async with self._locks.setdefault(trace_id, asyncio.Lock()):
+            record, created = await self._db.transact(None, build, prefetch=[self.table.id_key(trace_id), *prefetch])
+        self._root_recorded |= created
+        return record
+
+    async def commit_batch(
+        self, trace_id: str, batch: SpanBatch, change: Change, prefetch: Sequence[bytes] = ()
+    ) -> TraceRecord | None:
+        """Like `update`, for a change that may add a new file. Removes the file if no record ever named it."""
+        unanswered, unused = self._db.unanswered, False
+        try:
+            record = await self.update(trace_id, change, prefetch)
+            unused = record is None or batch not in record.batches
+            return record
+        except NotCommitted:
+            unused = True
+            raise
+        finally:
+            if unused and unanswered == self._db.unanswered:
+                with suppress(OSError, ContentError):  # gc finds it
+                    await asyncio.to_thread(self.files.remove_batches, [batch])
+
+    async def write_batch(self, spans: Sequence[Span]) -> SpanBatch:
+        """Write a span file, for `commit_batch`."""
+        return await asyncio.to_thread(self.files.write_batch, await self.backend.files.identity.ensure(), spans)
+
+    async def spans(self, record: TraceRecord) -> list[Span]:
+        """Return the spans in a trace's batches; none if it has been deleted since. Raises `ContentError`."""
+        while record.batches:
+            try:
+                return await asyncio.to_thread(self.files.read_batches, record.batches)
+            except NoData:
+                current, _ = await self.table.read([record.info.trace_id])
+                if not current:
+                    break
+                if current[0].batches == record.batches:
+                    raise
+                record = current[0]  # its files were merged
+        return []
+
+    async def compact(self, record: TraceRecord) -> None:
+        """Merge a trace's last files. An earlier one joins only if it is not much larger, so few are rewritten."""
+        merged = record.batches[-2:]
+        for earlier in reversed(record.batches[:-2]):
+            if earlier.size > 2 * sum(batch.size for batch in merged) and len(merged) >= BATCHES_MAX // 2:
+                break
+            merged.insert(0, earlier)
+        try:
+            batch = await self.write_batch(await asyncio.to_thread(self.files.read_batches, merged))
+        except NoData:  # another writer has merged them
+            return
+        where = slice(len(record.batches) - len(merged), len(record.batches))
+
+        async def replace(_txn: TransactionBuilder, current: TraceRecord | None) -> TraceRecord | None:
+            if current is not None and current.batches[where] == merged:
+                current.batches[where] = [batch]
+            return current
+
+        if (result := await self.commit_batch(record.info.trace_id, batch, replace)) and batch in result.batches:
+            await self._release(merged)
+
+    async def is_pinned(self) -> bool:
+        """Return True if a backup may still read files that this client has seen dropped."""
+        return bool(await self._db.read_prefix(self._keys.pins, self._db.newest_revision))
+
+    async def read_all(self, revision: int, experiment: int | None = None) -> AsyncIterator[tuple[int, Trace]]:
+        """Yield whole traces, each with the native id of its experiment. Raises `ContentError`."""
+        async for page in self.table.pages(revision, experiment):
+            for group in split_by_size(page):
+                for record, trace in zip(group, await map_concurrently(self.read_whole, group), strict=True):
+                    yield record.experiment, trace
+
+    async def read_whole(self, record: TraceRecord) -> Trace:
+        """Return a trace with its spans and files. Raises `ContentError`."""
+        return Trace(record.info, await self.spans(record), await asyncio.to_thread(self.files.read_uploads, record))
+
+    async def write_all(self, experiment: int, traces: Sequence[Trace]) -> int:
+        """Store whole traces in place of any with their ids, and return how many differed. Raises `InvalidValue`."""
+        await self.backend.files.identity.ensure()
+        records, _ = await self.table.read([trace.info.trace_id for trace in traces])
+        known = {record.info.trace_id: record for record in records}
+        return sum(await map_concurrently(partial(self._write_whole, experiment, known), traces))
+
+    async def _write_whole(self, experiment: int, known: Mapping[str, TraceRecord], trace: Trace) -> bool:
+        before, spans = known.get(trace.info.trace_id), merge_spans(trace.spans)
+        tags = {key: value for key, value in trace.info.tags.items() if key not in DERIVED_TAGS}
+        record = TraceRecord(
+            experiment,
+            self.backend.files.identity.id,
+            msgspec.structs.replace(trace.info, tags=tags),
+            before.batches if before else [],
+            has_root=any(not span.parent_span_id for span in spans),
+            has_usage=TOKEN_USAGE in trace.info.metadata or COST in trace.info.metadata,
+        )
+        if trace.files:
+            await asyncio.to_thread(self.files.write_uploads, record, trace.files)
+        digests = [digest_of(msgspec.json.encode(spans))] if spans else []
+        if record == before and [batch.digest for batch in record.batches] == digests:
+            return False
+        record.batches = [await self.write_batch(spans)] if spans else []
+
+        async def replace(txn: TransactionBuilder, _current: TraceRecord | None) -> TraceRecord:
+            await txn.require_object(self._keys, experiment)
+            return record
+
+        await self.update(trace.info.trace_id, replace)
+        await self._release(before.batches if before else [])
+        return True
+
+    async def _release(self, batches: Sequence[SpanBatch]) -> None:
+        """Remove files that their record has dropped, or leave them to gc. A copy of a store shares the original's."""
+        own = [batch for batch in batches if batch.store == self.backend.files.identity.id]
+        if own and not await self.is_pinned():
+            with suppress(OSError, ContentError):
+                await asyncio.to_thread(self.files.remove_batches, own)
